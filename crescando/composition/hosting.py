@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from time import perf_counter, sleep
-from typing import Any
+from typing import Any, cast
 
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
@@ -245,9 +245,9 @@ class Processes:
                     partial(self._on_executed, hosted, pump, 0),
                 )
                 return
-            if replica is not None:
-                replica.close(for_cycle=True)
             engine = hosted.engine
+            if replica is not None:
+                replica.close_for_cycle(cast(Storage, core), engine)
             is_light = work.is_light and runs_inline(work)
             is_inline = is_light or (
                 replica is not None and not self._n_scanning and replica.runs_inline(work, engine)

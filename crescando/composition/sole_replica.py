@@ -5,8 +5,8 @@ every acknowledged write and nothing that a crash could undo.
 
 The replica is closed before the engine changes and before the process confirms a delivery, and opened again
 after the turn in which the process becomes idle. A scan takes its snapshot while the replica is open, and
-then runs in `readers`. If it arrives during a cycle, it waits for the replica to open. Any other read that
-finds the replica closed takes the log.
+then runs in `readers`. If it arrives during a cycle, it waits until the replica opens, or until the end of a
+later cycle that has left nothing queued. Any other read that finds the replica closed takes the log.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from time import perf_counter
-from typing import Any
+from typing import Any, cast
 
 from crescando.client.execution.direct import Reads
 from crescando.client.execution.local_rows import outcome_of
@@ -31,7 +31,7 @@ INLINE_S = 0.02
 """After a cycle that took longer, as on a slow disk, the next one runs in the scan thread."""
 
 CYCLES_MAX = 3
-"""Scans wait for at most this many cycles in a row, since a busy process might never become idle."""
+"""Scans take the log if more cycles in a row leave operations queued."""
 
 SKIPPED_SEARCHES, _SHAPES_MAX = 16, 1_024
 """A search by key that finds too many rows is wasted, so the next reads of its shape skip it."""
@@ -44,8 +44,10 @@ class SoleReplica:
         self._readers = readers
         self._postponed: list[Scan] | None = None
         """The scans that wait for the replica to open; None if new ones must not wait."""
+        self._n_due = 0
+        """How many of them arrived before the running cycle, if that brings the engine to `_position`."""
         self._n_cycles = 0
-        """The cycles that have begun since it was open."""
+        """The latest cycles in a row that have left operations queued."""
         self.lock = threading.Lock()
         """Held to use the engine while the replica is open."""
         self._engine: ScanEngine | None = None
@@ -115,17 +117,27 @@ class SoleReplica:
         self._cycle_s = perf_counter() - began_s
         return result
 
-    def close(self, *, for_cycle: bool = False) -> None:
+    def close_for_cycle(self, storage: Storage, engine: Engine) -> None:
+        """Close before a cycle runs. The scans that have waited for the previous one begin first."""
+        is_complete = storage.has_empty_queue and self._may_serve(storage, engine)
+        self._n_cycles = 0 if is_complete else self._n_cycles + 1
+        with self.lock:
+            begun = self._begin_postponed(self._n_due, engine) if self._n_due else None
+            if self._postponed is None and (is_complete or self._engine is not None):
+                self._postponed = []
+            self._engine, self._position = None, storage.multicast.delivered
+            self._n_due = len(self._postponed or ()) if is_complete else 0
+        if begun:
+            self._submit(begun)
+        if self._n_cycles > CYCLES_MAX:
+            self.close()
+
+    def close(self) -> None:
         """Wait for the read in progress, and refuse further ones."""
-        if self._engine is not None:
+        if self._engine is not None or self._postponed is not None:
             with self.lock:
-                self._engine, self._postponed, self._n_cycles = None, [] if for_cycle else None, 1
-        elif for_cycle and self._n_cycles < CYCLES_MAX:
-            self._n_cycles += 1
-        elif self._postponed is not None:
-            with self.lock:
-                postponed, self._postponed = self._postponed, None
-            decline_all(postponed)
+                postponed, self._engine, self._postponed, self._n_due = self._postponed, None, None, 0
+            decline_all(postponed or ())
 
     def fail(self) -> None:
         """Close for good, because a process has stopped. Reads must then report an outage as writes do."""
@@ -133,12 +145,18 @@ class SoleReplica:
         self.close()
         self._readers.stop()
 
-    def update(self, storage: Storage, engine: Engine | None) -> None:
+    def update(self, storage: Storage, engine: Engine) -> None:
         """Open or close after a turn of a storage process."""
-        if not storage.is_current or self._has_failed or type(engine) is not ScanEngine:
+        if not (storage.is_current and self._may_serve(storage, engine)):
             if self._postponed is None or not storage.is_busy:
                 self.close()
-            return
+        elif self._postponed is None:
+            self._position, self._engine = storage.multicast.delivered, cast(ScanEngine, engine)
+        else:
+            self._reopen(storage.multicast.delivered, engine)
+
+    def _may_serve(self, storage: Storage, engine: Engine) -> bool:
+        """Return whether the process has the only copy of all data, in an engine that runs programs."""
         if (config := storage.config) is not self._config:
             self._config = config
             # A routing plug-in may refuse or count reads.
@@ -146,22 +164,31 @@ class SoleReplica:
                 type(config) is Rubberband
                 and config.storages == {storage.me}
                 and config.owned_arcs(storage.me) == (FULL_RING,)
+                and type(engine) is ScanEngine
             )
-        if not self._is_sole:
-            self.close()
-        elif self._postponed is None:
-            self._position, self._engine = storage.multicast.delivered, engine
-        else:
-            self._reopen(storage.multicast.delivered, engine)
+        return self._is_sole and not self._has_failed
 
-    def _reopen(self, position: int, engine: ScanEngine) -> None:
+    def _reopen(self, position: int, engine: Engine) -> None:
         """Open after a cycle, and start the scans that have waited for it."""
         with self.lock:
-            self._position, scans = position, self._postponed or []
-            for each in scans:  # If one raises, `fail` declines them all.
-                self._begin(each, engine)
-            self._engine, self._postponed = engine, None
-        if started := scans and [each for each in scans if each.executions]:
-            self._readers.submit(started)
-        if scans:
-            Scan.notify_all([each for each in scans if each._is_done])
+            self._position = position
+            begun = self._begin_postponed(len(self._postponed), engine) if self._postponed else None
+            self._engine, self._postponed = cast(ScanEngine, engine), None
+        self._n_due = self._n_cycles = 0
+        if begun:
+            self._submit(begun)
+
+    def _begin_postponed(self, n_scans: int, engine: Engine) -> list[Scan]:
+        """Begin and return the oldest waiting scans. The caller holds the lock."""
+        assert self._postponed is not None
+        scans = self._postponed[:n_scans]
+        for each in scans:  # If one raises, `fail` declines them all.
+            self._begin(each, cast(ScanEngine, engine))
+        del self._postponed[:n_scans]
+        return scans
+
+    def _submit(self, begun: list[Scan]) -> None:
+        answered = [each for each in begun if not each.executions]
+        if len(answered) < len(begun):
+            self._readers.submit([each for each in begun if each.executions])
+        Scan.notify_all(answered)

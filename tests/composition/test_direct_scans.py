@@ -3,6 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -108,7 +109,8 @@ def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, mon
         return result
 
     if has_bug:
-        monkeypatch.setattr(SoleReplica, "close", lambda *_, **__: None)
+        monkeypatch.setattr(SoleReplica, "close", lambda *_: None)
+        monkeypatch.setattr(SoleReplica, "close_for_cycle", lambda *_: None)
     monkeypatch.setattr(Execution, "run", slowly_logged)
     store.table("stock").update("id = 1", {"taken": 7})
     has_run.wait(WAIT_S)
@@ -120,15 +122,31 @@ def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, mon
     assert (future.result(), is_early, observer.n_answered) == ([(7, 7)], has_bug, before + 1)
 
 
-def test_scans_do_not_wait_for_a_process_that_stays_busy():
+def busy_process(position, has_empty_queue):
+    return SimpleNamespace(has_empty_queue=has_empty_queue, multicast=SimpleNamespace(delivered=position))
+
+
+def test_scans_do_not_wait_for_a_process_that_falls_behind():
     replica, reads = SoleReplica(readers.Readers(1, SERIAL, pytest.fail)), [(object(), ())]
-    replica._engine = object()
-    replica.close(for_cycle=True)
+    replica._engine = engine = object()
+    replica.close_for_cycle(behind := busy_process(1, False), engine)
     scan = replica.scan(reads)
     for _ in range(CYCLES_MAX):
         assert not scan.done()
-        replica.close(for_cycle=True)
+        replica.close_for_cycle(behind, engine)
     assert (scan.result(), replica.scan(reads)) == (None, None)
+
+
+def test_a_scan_begins_between_cycles_once_one_has_executed_all_that_preceded_it(monkeypatch):
+    monkeypatch.setattr(SoleReplica, "_may_serve", lambda *_: True)
+    monkeypatch.setattr(SoleReplica, "_begin", lambda replica, scan, _: scan.fulfil(replica._position))
+    replica, reads = SoleReplica(readers.Readers(1, SERIAL, pytest.fail)), [(object(), ())]
+    waiting, positions = [], []
+    for position, has_empty_queue in enumerate([True, True, False, True, True]):
+        replica.close_for_cycle(busy_process(position, has_empty_queue), None)
+        waiting.append(replica.scan(reads))
+        positions.append([each.result() for each in waiting if each.done()])
+    assert positions == [[], [], [1], [1], [1, 3, 3]]
 
 
 def test_a_scan_follows_the_writes_of_its_session_that_are_in_flight(store, observer):

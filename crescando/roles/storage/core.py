@@ -231,7 +231,12 @@ class Storage:
     @property
     def is_current(self) -> bool:
         """Whether the engine reflects every delivered message and is not in use. Deferred scans may run."""
-        return not (self._is_busy or self.waiting.n or self.certifier.held) and self.follower.is_joined
+        return not self._is_busy and self.has_empty_queue
+
+    @property
+    def has_empty_queue(self) -> bool:
+        """Whether the engine reflects every delivered message, once any running cycle has ended."""
+        return not (self.waiting.n or self.certifier.held) and self.follower.is_joined
 
     @property
     def is_busy(self) -> bool:

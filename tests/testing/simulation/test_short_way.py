@@ -36,8 +36,7 @@ def test_reads_on_the_short_way_are_linearizable_and_durable():
 
 
 def open_during_cycles(monkeypatch):
-    close = SoleReplica.close
-    monkeypatch.setattr(SoleReplica, "close", lambda self, for_cycle=False: for_cycle or close(self))
+    monkeypatch.setattr(SoleReplica, "close_for_cycle", lambda *_: None)
 
 
 def open_before_the_flush(monkeypatch):

@@ -106,7 +106,7 @@ class SoleNode(SimulatedNode):
         if not isinstance(work, Execution):
             super()._execute(work)
             return
-        self.world.replica.close(for_cycle=True)
+        self.world.replica.close_for_cycle(self.core, self.engine.inner)
         if work.is_light or self.world.replica.runs_inline(work, self.engine.inner):
             self.pump.executed(work.run(self.engine))
         else:
