@@ -50,6 +50,8 @@ class Facts:
     duplicated, unindexed, inexact : set of int
         The joined relations whose keys repeat, those without a kept index, and those whose index may lead to
         a row with another key.
+    sparse : set of int
+        The joined relations whose keys span too many values to address the sets of a team's members.
     """
 
     varying: set[int] = field(default_factory=set)
@@ -64,6 +66,7 @@ class Facts:
     duplicated: set[int] = field(default_factory=set)
     unindexed: set[int] = field(default_factory=set)
     inexact: set[int] = field(default_factory=set)
+    sparse: set[int] = field(default_factory=set)
 
 
 def with_room(low: int, high: int) -> tuple[int, int]:

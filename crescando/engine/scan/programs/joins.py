@@ -6,13 +6,14 @@ be scanned first, and then looked up among the groups of that scan.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
@@ -34,6 +35,8 @@ KEPT_SHARE = 4
 _LOOKED_UP_MAX = 1 << 10
 """More string keys are translated through their whole dictionary, which is kept."""
 
+_ADDRESSED_SPAN_MAX = 1 << 18
+"""Keys that span no more values address the sets of a team's members."""
 
 _NO_WORDS: I64 = np.zeros(0, np.int64)
 
@@ -110,6 +113,8 @@ class _Found(NamedTuple):
     rows: I64 = _NO_WORDS
     ranges: I64 = _NO_WORDS
     sets: I64 = _NO_WORDS
+    sets_by_key: tuple[int, ...] = ()
+    """The slots of `STEPS`, if keys address the sets."""
 
 
 class Scanned:
@@ -134,9 +139,12 @@ class Scanned:
         """Whether each group ends with a row without a partner, for the members that accept no other."""
         self._has_duplicates = self._pads_groups or (needs_rows and self._number in inner.facts.duplicated)
         self._needs_rows, self._width = needs_rows, 1 + len(self._parts) + self._has_sets
+        self._rows = array_slots(lambda binding: binding.products[self].rows, self._width)
         differs = self._has_sets or inner.differs(join.condition)
         if differs and (join.kind == "not in" or (join.kind == "left" and join.condition is not None)):
             raise UnsupportedError
+        is_dense = len(words) == 1 and self._number not in inner.facts.sparse
+        self._has_sets_by_key = is_dense and self.only_intersects(join)
         if needs_rows or self._has_sets:
             assembler.collect(
                 [groups, *(each.places for each in self._parts.values()), *[inner.sets] * self._has_sets]
@@ -167,7 +175,19 @@ class Scanned:
         padded = binding.resources.buffers.take(rows.size + self._width)[: rows.size + self._width]
         padded[: rows.size], padded[rows.size :] = rows.reshape(-1), -1
         scan.set_region(ops.ROWS, _NO_WORDS, 0)
-        binding.products[self] = _Found(scan, padded, ranges, sets)
+        by_key = self._sets_by_key(scan, sets[:-1]) if self._has_sets_by_key else ()
+        binding.products[self] = _Found(scan, padded, ranges, sets, by_key)
+
+    def _sets_by_key(self, scan: Scan, sets: I64) -> tuple[int, ...]:
+        """Return the slots of `STEPS` for an array with an empty set before and after those of the keys."""
+        keys = scan.region(ops.GROUPS)[::2]
+        low, high = (int(keys.min()) - 1, int(keys.max()) + 1) if len(keys) else (0, 0)
+        if high - low > _ADDRESSED_SPAN_MAX or low < KEY_MIN or high > KEY_MAX:
+            scan.binding.facts.sparse.add(self._number)
+            raise OutdatedError
+        by_key = np.zeros(high - low + 1, np.int64)
+        by_key[keys - low] = sets
+        return scan.binding.address(by_key), 0, low, high
 
     def found(self, index: int, probe: Operand, binding: Binding) -> I64:
         """Return the values of a key, as the numbers of a stored column that probes it."""
@@ -192,6 +212,13 @@ class Scanned:
         probes = probes_of(translator, join.probes, self.keys)
         if kind == "not in":
             self._keep_absent(assembler, probes)
+            return
+        if self._has_sets_by_key:
+            # The few rows that remain after all intersections look up their partners.
+            slots = Slots(4, lambda binding: binding.products[self].sets_by_key)
+            sets = assembler.emit(ops.STEPS, probes.numbers[0], x=slots)
+            translator.intersect(assembler.both(sets, probes.can_match))
+            self._locate_parts(translator, False, partial(self._find, assembler, *probes.numbers))
             return
         found = assembler.either(self._find(assembler, *probes.numbers), ~probes.can_match)
         accepted, differs = _is_found(assembler, found), self._has_sets or translator.differs(condition)
@@ -251,13 +278,17 @@ class Scanned:
     def _add_parts(
         self, translator: Translator, is_outer: bool, rows: Linear, *, has_sets: bool = True
     ) -> None:
-        width = self._width
-        places = array_slots(lambda binding: binding.products[self].rows, width)
         if self._has_sets and has_sets:
-            translator.keep_sets(translator.assembler.emit(ops.ELEMENT, rows, x=places, y=width, z=width - 1))
+            translator.keep_sets(self._word(translator.assembler, lambda: rows, self._width - 1))
+        self._locate_parts(translator, is_outer, lambda: rows)
+
+    def _locate_parts(self, translator: Translator, is_outer: bool, rows: Callable[[], Linear]) -> None:
         for word, (number, part) in enumerate(self._parts.items(), 1):
-            locate = partial(translator.assembler.emit, ops.ELEMENT, rows, x=places, y=width, z=word)
+            locate = partial(self._word, translator.assembler, rows, word)
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or is_outer)
+
+    def _word(self, assembler: Assembler, rows: Callable[[], Linear], word: int) -> Linear:
+        return assembler.emit(ops.ELEMENT, rows(), x=self._rows, y=self._width, z=word)
 
 
 class Pause:
