@@ -179,29 +179,36 @@ class Collector:
 
     def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
         """Add the matches of aggregate or LIMIT reads, given as one bitmap per read."""
-        sink, n_reads = self._grouping or self._top, len(found.counts)
         if self._counts is not None:
             self._counts[found.operations] += found.counts
             return
-        dense = found.counts >= DENSE_SHARE_MIN * block.n_rows
-        shape = self._group.plan.shape
-        # Without GROUP BY, DISTINCT or LIMIT, `_add_shared` costs much less, so fewer matches suffice.
-        has_cells = bool(shape.group_by) or any(
-            each.function == "count_distinct" for each in shape.aggregates
-        )
-        if n_reads <= _FEW_READS and isinstance(sink, TopRows) and dense.any():
-            for index in dense.nonzero()[0].tolist():
-                one, mask = found.operations[index : index + 1], found.mask(index, block.n_rows)
-                dense[index] = whole_blocks.add_block(sink, shape, block, one, mask)
-            found = found.pick((~dense).nonzero()[0])
-        fixed, each = (x if has_cells or self._top else x / 4 for x in SHARED_MATCHES_MIN)
-        is_shared = found.counts.sum() >= max((fixed + each * len(found.counts)) * block.n_rows, 1)
-        is_shared = is_shared and self._has_shared_outputs
+        if self._top is not None and len(found.counts) <= _FEW_READS:
+            found = self._add_dense(self._top, block, found)
+        is_shared = self._pays_to_share(block, found)
         n_rows = min(VALUES_MAX // len(self._terms), 2 * _CACHED_PAIRS) if is_shared else block.n_rows + 63
         for sub_block, subset in found.split(block, n_rows):
             for pairs in (self._add_shared(sub_block, subset) if is_shared else subset).pairs():
                 self.add(sub_block, pairs.rows, pairs.operations, None)
         self._drop_oversized()
+
+    def _add_dense(self, top: TopRows, block: Block, found: Bitmaps) -> Bitmaps:
+        """Add the reads that match much of a block on its stored encoding; return the others."""
+        is_added = found.counts >= DENSE_SHARE_MIN * block.n_rows
+        if not is_added.any():
+            return found
+        for index in is_added.nonzero()[0].tolist():
+            one, mask = found.operations[index : index + 1], found.mask(index, block.n_rows)
+            is_added[index] = whole_blocks.add_block(top, self._group.plan.shape, block, one, mask)
+        return found.pick((~is_added).nonzero()[0])
+
+    def _pays_to_share(self, block: Block, found: Bitmaps) -> bool:
+        """Return whether `_add_shared` is cheaper than listing the pairs."""
+        shape, (fixed, per_read) = self._group.plan.shape, SHARED_MATCHES_MIN
+        n_matches_min = (fixed + per_read * len(found.counts)) * block.n_rows
+        has_distinct = any(each.function == "count_distinct" for each in shape.aggregates)
+        if not (shape.group_by or has_distinct or self._top):  # Plain totals cost much less.
+            n_matches_min /= 4
+        return bool(found.counts.sum() >= max(n_matches_min, 1)) and self._has_shared_outputs
 
     def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:
         """Compute the outputs once per row and aggregate or prune the bitmaps; return the matches left to
@@ -215,12 +222,6 @@ class Collector:
         for index, term in enumerate(self._terms):
             if term is None or (self._top and index in self._late):
                 values.append(None)
-            elif (
-                isinstance(term, ColumnRef)
-                and index >= n_keys
-                and shape.aggregates[index - n_keys].function != "count_distinct"
-            ):
-                values.append(whole_blocks.narrow_values(block, term.column))
             else:
                 values.append(evaluate(term, frame).broadcast(block.n_rows))
         if any(each is not None and each.error is not None and each.error.any() for each in values):

@@ -18,7 +18,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask, float_keys
-from crescando.engine.expressions.values import Value, both_valid
+from crescando.engine.expressions.values import both_valid
 from crescando.engine.kernels import reducing
 from crescando.engine.scan.read.rowset import TopRows
 from crescando.engine.statement.shape import Shape
@@ -80,18 +80,6 @@ def _encoded(block: Block, column: int, subset: I64 | None = None) -> _BlockColu
     data = lane[rows]
     data = data.view(np.int8) if data.dtype.kind == "b" else data
     return _BlockColumn(data, valid, block.dictionaries.get(column))
-
-
-def narrow_values(block: Block, column: int) -> Value:
-    """Return a column; integers that fit 32 bits keep that width, whatever their type."""
-    lane, bits = block.segment.data[column], block.segment.valid.get(column)
-    if not isinstance(lane, FrameOfReference) or lane.scale != 1 or lane.width > 2:
-        return block.column(column)
-    if abs(lane.base) >= 1 << 30 or lane.dtype.itemsize <= 4:
-        return block.column(column)
-    rows = slice(block.start, block.stop)
-    numbers = np.add(lane.numbers[rows], np.int32(lane.base), dtype=np.int32)
-    return Value(block.types[column], numbers, None if bits is None else bits[rows])
 
 
 def _first_rows(block: Block, order: Sequence[tuple[int, bool]], limit: int, tied: Mask | None) -> I64:

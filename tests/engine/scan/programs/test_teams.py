@@ -40,6 +40,8 @@ SHAPES = {
     "patterns": f"SELECT count(DISTINCT x) {STAR} WHERE a.s LIKE '%{{0}}' AND b.s NOT LIKE 's{{1}}%'",
     "evaluated": f"SELECT sum(DISTINCT z * a.v) {STAR} WHERE (a.v + z) % 9 = {{0}} AND b.v < {{1}}",
     "wide steps": f"SELECT count(*) {STAR} WHERE a.wide BETWEEN {{0}}000000 AND {{1}}000000",
+    "sparse keys": "SELECT count(*), sum(a.v) FROM f JOIN a ON a.id * 10000000000 = x * 10000000000"
+    " WHERE a.v < {0} AND z < {1}",
     "duplicates": "SELECT b.v, count(*) FROM f JOIN b ON b.v = z WHERE b.id < {1}0 AND x < {0} GROUP BY 1",
     "best rows": f"SELECT f.id, z {STAR} WHERE a.v = {{0}} AND b.v < {{1}} ORDER BY z DESC, f.id LIMIT 5",
     "grouped subquery": "SELECT a.id, c FROM a JOIN (SELECT x, count(*) c FROM f WHERE z < {0} GROUP BY 1) g"
