@@ -122,7 +122,7 @@ class SoleReplica:
         is_complete = storage.has_empty_queue and self._may_serve(storage, engine)
         self._n_cycles = 0 if is_complete else self._n_cycles + 1
         with self.lock:
-            begun = self._begin_postponed(self._n_due, engine) if self._n_due else None
+            begun = self._begin_postponed(self._n_due, cast(ScanEngine, engine)) if self._n_due else None
             if self._postponed is None and (is_complete or self._engine is not None):
                 self._postponed = []
             self._engine, self._position = None, storage.multicast.delivered
@@ -145,7 +145,7 @@ class SoleReplica:
         self.close()
         self._readers.stop()
 
-    def update(self, storage: Storage, engine: Engine) -> None:
+    def update(self, storage: Storage, engine: Engine | None) -> None:
         """Open or close after a turn of a storage process."""
         if not (storage.is_current and self._may_serve(storage, engine)):
             if self._postponed is None or not storage.is_busy:
@@ -153,9 +153,9 @@ class SoleReplica:
         elif self._postponed is None:
             self._position, self._engine = storage.multicast.delivered, cast(ScanEngine, engine)
         else:
-            self._reopen(storage.multicast.delivered, engine)
+            self._reopen(storage.multicast.delivered, cast(ScanEngine, engine))
 
-    def _may_serve(self, storage: Storage, engine: Engine) -> bool:
+    def _may_serve(self, storage: Storage, engine: Engine | None) -> bool:
         """Return whether the process has the only copy of all data, in an engine that runs programs."""
         if (config := storage.config) is not self._config:
             self._config = config
@@ -168,22 +168,22 @@ class SoleReplica:
             )
         return self._is_sole and not self._has_failed
 
-    def _reopen(self, position: int, engine: Engine) -> None:
+    def _reopen(self, position: int, engine: ScanEngine) -> None:
         """Open after a cycle, and start the scans that have waited for it."""
         with self.lock:
             self._position = position
             begun = self._begin_postponed(len(self._postponed), engine) if self._postponed else None
-            self._engine, self._postponed = cast(ScanEngine, engine), None
+            self._engine, self._postponed = engine, None
         self._n_due = self._n_cycles = 0
         if begun:
             self._submit(begun)
 
-    def _begin_postponed(self, n_scans: int, engine: Engine) -> list[Scan]:
+    def _begin_postponed(self, n_scans: int, engine: ScanEngine) -> list[Scan]:
         """Begin and return the oldest waiting scans. The caller holds the lock."""
         assert self._postponed is not None
         scans = self._postponed[:n_scans]
         for each in scans:  # If one raises, `fail` declines them all.
-            self._begin(each, cast(ScanEngine, engine))
+            self._begin(each, engine)
         del self._postponed[:n_scans]
         return scans
 
