@@ -1,4 +1,4 @@
-"""Validate an untrusted `JoinShape`, and derive what its passes need. Engines cache the plan."""
+"""Validate an untrusted `JoinShape`, and derive what its programs need. Engines cache the plan."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from crescando.engine.statement.relations import (
 )
 from crescando.engine.statement.shape import (
     Aggregate,
-    Apply,
     ColumnRef,
     JoinShape,
     Kind,
@@ -37,23 +36,6 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 
 Types = dict[int, DataType]
 """The columns that a term can use."""
-
-_PLAIN_OPERATORS = {
-    "=",
-    "<>",
-    "<",
-    "<=",
-    ">",
-    ">=",
-    "in",
-    "is_null",
-    "is_true",
-    "is_false",
-    "and",
-    "or",
-    "not",
-}
-_PLAIN_OPERATORS |= {"case", "coalesce", "+", "-", "*", "neg", "cast", "widen"}
 
 _COUNT = (Aggregate("count", None, "n"),)
 
@@ -78,15 +60,6 @@ def terms_below(relation: Relation) -> Iterable[Term]:
     return (term for each in relation.walk() for term in each.terms())
 
 
-def _calls_function(term: Term) -> bool:
-    """Return whether an expression does more with a column than compare, choose, add and multiply."""
-    if not isinstance(term, Apply):
-        return False
-    if term.op in _PLAIN_OPERATORS and not (term.op == "cast" and term.type.is_textual):
-        return any(map(_calls_function, term.args))
-    return bool(columns_of(term))
-
-
 class JoinPlan:
     """A valid join. The constructor raises `StaleShape` or `StatementError`, as `validate_shape` does.
 
@@ -102,9 +75,6 @@ class JoinPlan:
         By table, the ids of the columns that the join reads.
     guarding : set of int
         See `join_rules.guarding`.
-    key_parameters : tuple of int
-        Those in join keys, and in expressions with functions other than the tables' filters. All queries of a
-        pass must agree on them, since such an expression is fast only if it is the same for all.
     """
 
     def __init__(
@@ -130,12 +100,6 @@ class JoinPlan:
         self.output = make_plan(output, _schema(self._check(self.root)))
         terms = (*terms_of(output), *(term for each in relations for term in each.terms()))
         self.parameters = parameters_in(terms)
-        joins = [join for each in relations for join in each.joins]
-        keys = [term for each in joins for term in (*each.probes, *each.keys)]
-        filters = {id(each.where) for each in relations}
-        self.key_parameters = indexes_in(
-            [*keys, *(x for x in terms if id(x) not in filters and _calls_function(x))]
-        )
         self.stored: dict[int, set[int]] = {table: set() for table in self.schemas}
         tables = {each.number: each.table for each in relations if not isinstance(each.source, Grouped)}
         for number, column in map(split_id, columns_in(terms)):
@@ -146,17 +110,6 @@ class JoinPlan:
                 self._plan_filter(each, {} if known is None else known)
         self.guarding = guarding(relations, self.visible)
         self.placement = Placement(self.root, self.schemas)
-
-    def may_have_unique_key(self, join: Join) -> bool:
-        """Return whether the keys of a join are its source's primary key or grouping keys, if it has any."""
-        source, number = join.relation.source, join.relation.number
-        if isinstance(source, Grouped):
-            own = set(range(len(source.keys)))
-        else:
-            schema = self.schemas[source.table]
-            own = {schema.column(name).id for name in schema.primary_key}
-        keys = {each.column for each in join.keys if isinstance(each, ColumnRef)}
-        return not own or keys == {column_id(number, each) for each in own}
 
     def _check(self, relation: Relation) -> Types:
         types = self._source(relation)

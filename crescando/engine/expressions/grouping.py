@@ -84,17 +84,6 @@ class Grouping:
         self._n_groups += len(rows)
         self._maybe_compact()
 
-    def add_groups(self, operations: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
-        """Add the same distinct, already aggregated groups to each of the given reads."""
-        for operation in operations.tolist():
-            for accumulator, other in zip(self._accumulators, accumulators, strict=True):
-                accumulator.join(other, self._n_groups if keys else operation)
-            if keys:
-                self._operations.append(np.full(len(keys[0].data), operation))
-                self._keys.append(keys)
-                self._n_groups += len(keys[0].data)
-                self._maybe_compact()
-
     def add_aggregated(
         self, owners: I64 | None, keys: list[Value], accumulators: Sequence[Accumulator]
     ) -> None:
@@ -106,12 +95,6 @@ class Grouping:
             self._keys.append(keys)
             self._n_groups += len(owners)
             self._maybe_compact()
-
-    def adopt(self, owners: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
-        """Take over all groups of the reads, which have had none. Without keys, each read has one."""
-        self.counts, self._accumulators = None, list(accumulators)
-        if keys:
-            self._operations, self._keys, self._n_groups = [owners], [keys], len(owners)
 
     def join(self, others: Grouping) -> None:
         """Merge in the groups that another part of the scan accumulated for the same reads."""

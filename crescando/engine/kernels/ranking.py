@@ -62,14 +62,6 @@ def colliding_rows(hashes: I64, n_bits: int) -> I64:
 
 
 @kernel
-def list_cells(matrix: I64, rows: I64, n_columns: int) -> tuple[I64, I64, I64]:
-    """Return the nonzero cells in the first columns of some rows: the index in `rows`, column and value."""
-    chosen = matrix[rows, :n_columns]
-    indices, columns = chosen.nonzero()
-    return indices.copy(), columns.copy(), chosen[indices, columns]
-
-
-@kernel
 def list_bits(words: I64) -> I64:
     """Return the positions of the bits that are set."""
     used = words.nonzero()[0]

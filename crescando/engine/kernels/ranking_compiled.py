@@ -12,7 +12,7 @@ from crescando.engine.kernels.base import I64, U8
 from crescando.engine.kernels.jit import compiled, inlined, readable
 from crescando.engine.kernels.ranking import HASH_FACTOR, SPAN_MAX
 
-_INT, _INPUT, _OUTPUT, _MATRIX = types.int64, readable(types.int64), types.int64[::1], types.int64[:, ::1]
+_INT, _INPUT, _OUTPUT = types.int64, readable(types.int64), types.int64[::1]
 
 _KEY_MAX = (1 << 63) - 1
 
@@ -87,25 +87,6 @@ def colliding_rows(hashes: I64, n_bits: int) -> I64:
             rows[n] = i
             n += 1
     return rows[:n]
-
-
-@compiled((_MATRIX, _INPUT, _INT, _MATRIX))
-def _list_cells(matrix: I64, rows: I64, n_columns: int, found: I64) -> int:
-    n = 0
-    for i in range(rows.size):
-        row = _at(rows[i])
-        for column in range(n_columns):
-            value = matrix[row, column]
-            found[0, _at(n)], found[1, _at(n)], found[2, _at(n)] = i, column, value
-            n += value != 0
-    return n
-
-
-def list_cells(matrix: I64, rows: I64, n_columns: int) -> tuple[I64, I64, I64]:
-    """See `ranking.list_cells`. Unlike numba, NumPy requests huge pages for a large result."""
-    found = np.empty((3, np.count_nonzero(matrix) + 1), np.int64)
-    indices, columns, values = found[:, : _list_cells(matrix, rows, n_columns, found)]
-    return indices, columns, values
 
 
 @compiled((_INPUT, _OUTPUT))

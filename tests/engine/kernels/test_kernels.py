@@ -437,7 +437,6 @@ def test_keys_are_ranked_alike(n):
     _same(ranking.mix_column, keys, groups)
     _same(ranking.colliding_rows, keys, 12)
     _same(ranking.list_bits, keys)
-    _same(ranking.list_cells, rng.integers(0, 2, (n, 5)), rng.permutation(n)[::2].copy(), 4)
     limbs = rng.integers(0, 5, n, np.uint8)
     _same(ranking.merge_entries, groups, limbs, rng.integers(-2, 3, n) + 3 * (limbs == 4), 4)
     offsets, weights = np.unique([0, n, *rng.integers(0, n, n // 5)]), groups % 2 + 1
