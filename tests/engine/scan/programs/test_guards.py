@@ -130,6 +130,16 @@ def test_a_sum_that_outgrows_one_word_is_split(store, run, monkeypatch):
     run("SELECT avg(n) FROM t")
 
 
+def test_summands_that_could_overflow_two_words_in_a_larger_table_are_listed(store, run):
+    query, change = CHANGES["largest summands"]
+    with spy(totals, "_accumulated") as calls:
+        run(query)
+        assert not calls.called
+        store.sql(change)
+        run(query)
+    assert calls.called
+
+
 def test_a_memo_learns_the_scale_of_its_decimals(run):
     with spy(Call, "emit") as calls:
         run("SELECT sum(d) FROM t")
