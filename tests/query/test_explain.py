@@ -1,7 +1,7 @@
 import pytest
 
 WINDOW = "it has the window function rank()"
-UNCONNECTED = "no equality of matching types connects a table to the others"
+UNCONNECTED = "no equality of matching types, other than floats, connects a table to the others"
 UNREDUCED = "storage can run no part that reduces the rows"
 
 

@@ -6,6 +6,7 @@ from decimal import Decimal
 import pytest
 
 import crescando
+from crescando.client.data.answer import Answer
 from crescando.query.executor import Executor
 from tests.scale import full_only
 from tests.spark.conftest import JDBC_DRIVER
@@ -45,7 +46,8 @@ def test_filters_and_columns_reach_the_store(spark, server, jdbc, monkeypatch):
     monkeypatch.setattr(Executor, "run_or_submit", record)
 
     assert sorted(map(tuple, frame.collect())) == [(95,), (97,), (99,)]
-    assert [sorted(handle.result().rows()) for handle in handles] == [[(95,), (97,), (99,)]]
+    answers = [each if isinstance(each, Answer) else each.result() for each in handles]
+    assert [sorted(each.rows()) for each in answers] == [[(95,), (97,), (99,)]]
 
 
 @full_only

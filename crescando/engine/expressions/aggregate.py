@@ -557,10 +557,10 @@ def _entry_values(states: States) -> Value:
     return value_of(states.values) if states.function in DISTINCT_SUMS else from_column(states.values)
 
 
-def count_states(counts: I64) -> States:
-    """Return the states of count(*), given the count of each group."""
+def count_states(counts: I64, kind: DataType = DataType.INT64) -> States:
+    """Return the states of count(*), or of the count of an argument of some type, given each group's."""
     group = counts.nonzero()[0]
-    return States("count", DataType.INT64, group, np.full(len(group), _COUNT, np.uint8), counts[group])
+    return States("count", kind, group, np.full(len(group), _COUNT, np.uint8), counts[group])
 
 
 def accumulator_of(aggregate: Aggregate) -> Accumulator:

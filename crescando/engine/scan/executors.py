@@ -24,7 +24,7 @@ def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool) -> str
         return "the compiled kernels are not loaded"
     if is_long or (plan.reduces_rows and not plan.is_simple and table.n_stored >= PROGRAM_ROWS_MIN):
         return None
-    return "it is short; if it can skip the log, a prepared program"
+    return "it is short, unless it skips the log and runs as a prepared program"
 
 
 def names_keys(plan: ShapePlan, table: ScanTable) -> bool:

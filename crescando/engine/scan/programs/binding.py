@@ -43,13 +43,17 @@ class Resources(NamedTuple):
 
 
 class Request(NamedTuple):
-    """A read with the states that it sees. `number` and `position` only label its result."""
+    """A read with the states that it sees. `number` and `position` only label its result.
+
+    If it `is_final`, no partial result is merged with its own: neither another process's nor a transaction's.
+    """
 
     parameters: tuple[Any, ...]
     states: TableStates
     scope: Scope = WHOLE_SCOPE
     number: int = 0
     position: int = 0
+    is_final: bool = True
 
 
 class _Rows(NamedTuple):

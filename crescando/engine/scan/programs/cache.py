@@ -9,7 +9,7 @@ from weakref import ref
 
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
-from crescando.engine.scan.programs.binding import Request, Resources
+from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Request, Resources
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.states import Lease, States, TableState, TableStates
@@ -63,7 +63,11 @@ class Programs:
     def begin(self, prepared: Prepared, operation: Operation, copies: TableStates) -> Execution:
         """Begin a valid read on the current state of the tables."""
         lease, states = self._open(prepared, copies)
-        request = Request(operation.parameters, states, operation.scope, operation.number, operation.position)
+        # A transaction adds the rows that it has written to a read of one table, but never to a join.
+        is_final = prepared.is_join and operation.scope == WHOLE_SCOPE
+        request = Request(
+            operation.parameters, states, operation.scope, operation.number, operation.position, is_final
+        )
         return Execution(prepared, request, self.resources, lease, self._counters)
 
     def begin_whole(

@@ -94,7 +94,8 @@ class Compiler:
         if output.is_grouped:
             totals = Totals(rows.translator, output.group_by, output.aggregates)
             rows.translator.assembler.output.when_full[ops.GROUPS] = _check_groups
-            finish = partial(_group_pages, totals)
+            counted = [DataType.INT64 if each.term is None else each.term.type for each in output.aggregates]
+            finish = partial(_group_pages, totals, counted)
         else:
             projected = OutputRows(rows.translator, output, root.first_rows, is_join=self._sample.is_join)
             finish = partial(_row_pages, projected, tuple(each.name for each in output.projections))
@@ -290,11 +291,14 @@ def _check_groups(scan: Scan) -> bool:
     return False
 
 
-def _group_pages(totals: Totals, scan: Scan) -> list[list[Page]]:
+def _group_pages(totals: Totals, counted: Sequence[DataType], scan: Scan) -> list[list[Page]]:
     binding = scan.binding
     _check_groups(scan)
-    n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.scope == WHOLE_SCOPE)
-    states = [each.states() if isinstance(each, Accumulator) else count_states(each) for each in found]
+    n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.is_final)
+    states = [
+        total.states() if isinstance(total, Accumulator) else count_states(total, kind)
+        for total, kind in zip(found, counted, strict=True)
+    ]
     if offsets is None:
         return [group_pages(binding.request, n_groups, keys, states)]
     return [

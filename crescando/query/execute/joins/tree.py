@@ -135,7 +135,9 @@ class TreeBuilder:
                     by_parent.setdefault(above(self._tables_of(key[0])), []).append(key)
                 options += (((_is_unique(table, y), self._size(x)), table, x) for x, y in by_parent.items())
             if not options:
-                raise UnshareableError("no equality of matching types connects a table to the others")
+                raise UnshareableError(
+                    "no equality of matching types, other than floats, connects a table to the others"
+                )
             _, table, parent = max(options, key=lambda option: option[0])
             parents[table] = parent
             paths |= dict.fromkeys(table.numbers, paths[parent.number] + [table] * (table.kind == "inner"))

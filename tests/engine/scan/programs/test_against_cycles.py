@@ -5,17 +5,20 @@ The reference is a cycle for one table, and DuckDB for a join.
 
 from collections import Counter
 from functools import partial
+from itertools import count, filterfalse, islice
 from random import Random
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 
 import crescando
+from crescando.engine.scan import ScanEngine, executors
 from crescando.engine.scan.programs import joins
 from crescando.engine.scan.programs.execution import Execution
 from crescando.errors import CrescandoError
 from tests.engine.compiled import using
-from tests.engine.scan.programs.harness import in_cycles
+from tests.engine.scan.programs.harness import in_cycles, spy
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb
 
@@ -194,6 +197,48 @@ def play(run, run_reference, monkeypatch, seeds):
 
 def test_programs_equal_the_reference(store, monkeypatch):
     assert play(partial(outcome, store.sql), partial(reference, store), monkeypatch, range(N_SHAPES)) > 0.6
+
+
+def mixed_shapes(n_shapes):
+    """Yield queries of one table, with every aggregate on several types among them."""
+    for column in "good", "shop", "sold", "fee", "rate", "total":
+        yield f"SELECT units, count({column}), count(DISTINCT {column}), max({column}) FROM sales GROUP BY 1"
+    yield "SELECT count(DISTINCT units), count(rate), sum(fee), avg(rate) FROM sales"
+    queries = (shape(Random(seed)).format(n=seed % 99 + 1, day=10 + seed % 19) for seed in count())
+    yield from islice(filterfalse(is_join, queries), n_shapes)
+
+
+def test_a_transaction_adds_its_own_rows_to_the_result_of_a_program(store):
+    with store.session("writer") as session, spy(Execution, "end") as ended:
+        session.sql("BEGIN")
+        for write in WRITES[:2]:
+            session.sql(write.format(id=900_000 + len(write), n=7))
+        for query in mixed_shapes(N_SHAPES // 10):
+            with in_cycles():
+                expected = outcome(session.sql, query)
+            assert outcome(session.sql, query) == expected, query
+        session.sql("ROLLBACK")
+    assert ended.call_count >= 7
+
+
+def test_the_results_of_programs_and_cycles_merge(monkeypatch):
+    monkeypatch.setattr(executors, "PROGRAM_ROWS_MIN", 0)
+    can_be_programs, engines = ScanEngine._can_be_programs, []
+
+    def only_in_one(engine, *arguments):
+        engines.append(engine)
+        return engine is engines[0] and can_be_programs(engine, *arguments)
+
+    with using("numba"), crescando.open(storages=2, replication=1) as store, spy(Execution, "end") as ended:
+        store.sql(TABLES[3])
+        store.sql(TABLES[-1].replace(str(N_SALES), "5000"))
+        for query in mixed_shapes(N_SHAPES // 2):
+            with in_cycles():
+                expected = outcome(store.sql, query)
+            with patch.object(ScanEngine, "_can_be_programs", only_in_one):
+                assert outcome(store.sql, query) == expected, query
+    assert len(set(engines)) == 2
+    assert ended.call_count >= 7
 
 
 def test_a_planted_bug_is_found(store, monkeypatch):
