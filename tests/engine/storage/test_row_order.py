@@ -8,7 +8,7 @@ from crescando.client.bulk import chunks
 from crescando.engine.scan.match import monotonic, sampling
 from crescando.engine.storage import row_access, segment_set, zones
 from crescando.errors import ReadFailedError
-from tests.composition.direct_scans import through_the_log
+from tests.engine.scan.programs.harness import in_cycles
 
 N_ROWS, ZONE_ROWS = 30_000, 64
 
@@ -20,7 +20,7 @@ def small_units(monkeypatch):
     monkeypatch.setattr(sampling, "ZONED_ROWS_MIN", 0)
     monkeypatch.setattr(segment_set, "SMALL_ROWS", 4_096)
     monkeypatch.setattr(chunks, "ROWS_MAX", 1_000)
-    with through_the_log():  # The size of a zone is compiled into the kernel of prepared programs.
+    with in_cycles():  # The size of a zone is compiled into the kernel of prepared programs.
         yield
 
 

@@ -237,7 +237,12 @@ class Translator:
         holds = teams.compared(
             self.assembler, keys, left, [("=", comparisons[0][1])] if is_negated else comparisons
         )
-        return self._where_valid(~holds if is_negated else holds, left.valid)
+        valid, (op, right) = left.valid, comparisons[0]
+        if op == "in" and left.is_nullable:
+            valid = self.assembler.either(
+                valid, teams.with_empty_list(self.assembler, right, has_members=True)
+            )
+        return self._where_valid(~holds if is_negated else holds, valid)
 
     def number(self, term: Term) -> Operand | None:
         """Return an expression as units, if that needs no call."""
@@ -484,6 +489,8 @@ class Translator:
                 valid = assembler.both(
                     valid, assembler.either(holds, assembler.emit(ops.ARGUMENT, x=is_complete))
                 )
+            if left.is_nullable:  # Not even NULL is in an empty list.
+                valid = assembler.either(valid, teams.with_empty_list(assembler, right, has_members=False))
             return holds, valid
         if left.form is Form.FLOAT:
             keys = assembler.emit(ops.FLOAT_KEY, keys)

@@ -117,6 +117,22 @@ def compared(
     return assembler.emit(ops.STEPS, keys, x=Slots(4, bind))
 
 
+def with_empty_list(assembler: Assembler, parameter: Term, *, has_members: bool) -> Linear:
+    """Return whether a list is empty: as a mask, or as the set of the members for which it is."""
+    assert isinstance(parameter, Parameter)
+
+    def is_empty(binding: Binding) -> bool:
+        values = binding.parameters[parameter.index]
+        return values is not None and not len(values)
+
+    def bind(binding: Binding) -> tuple[int]:
+        if not has_members:
+            return (-is_empty(binding),)
+        return (wrapped(sum([is_empty(each) << number for number, each in enumerate(binding.members)])),)
+
+    return assembler.emit(ops.ARGUMENT, x=Slots(1, bind))
+
+
 def _single(interval: Any, member: Binding) -> list[tuple[int, int]]:
     low, high = interval(member)
     return [(int(low), int(high))]

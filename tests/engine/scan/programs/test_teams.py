@@ -7,6 +7,7 @@ from random import Random
 import numpy as np
 import pyarrow as pa
 import pytest
+from msgspec.structs import replace
 
 import crescando
 from crescando.engine.parallel import SERIAL
@@ -107,6 +108,19 @@ def test_members_may_differ_in_the_constants_of_any_predicate(store, sql):
         with routed(method):
             found, sizes = recorded.in_teams()
         assert (bags(found), sizes) == (expected, [7]), method
+
+
+def test_null_is_not_in_an_empty_list(store):
+    join = "SELECT count(*) FROM f JOIN a ON a.id = x"
+    (read,) = (recorded := Recorded(store, [f"{join} WHERE NOT (z IN (47, 48) OR a.v > 99)"])).reads
+    lists = {(): "", (3,): "AND z <> 3", (3, 4): "AND z NOT BETWEEN 3 AND 4", (99,): "AND z IS NOT NULL"}
+    recorded.reads = [
+        replace(read, number=number, parameters=tuple(own if x == (47, 48) else x for x in read.parameters))
+        for number, own in enumerate(lists)
+    ]
+    expected = [store.sql(f"{join} WHERE a.v <= 99 {each}").rows() for each in lists.values()]
+    assert recorded.alone() == dict(enumerate(expected))
+    assert recorded.in_teams() == (dict(enumerate(expected)), [4])
 
 
 @pytest.mark.parametrize(("n", "expected"), [(3, []), (64, [64]), (69, [35, 34])])
