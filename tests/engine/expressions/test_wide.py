@@ -160,6 +160,7 @@ def store():
         "SELECT sum(CASE WHEN g < 9 THEN p * m ELSE 0 END), sum(p::float8::numeric) FROM t",
         "SELECT count(*) FROM t WHERE p * m IS NOT NULL AND m > 5",
         "SELECT sum(a.p * b.n) FROM t a JOIN t b ON a.g = b.id",
+        "SELECT sum(a.p / b.m), avg(a.p / b.m) FROM t a JOIN t b ON a.g = b.id GROUP BY a.g % 3",
         "SELECT count(*) FROM t a WHERE p < (SELECT 0.2 * avg(p) FROM t WHERE g = a.g)",
         "SELECT count(*) FROM t WHERE g IN (SELECT g FROM t GROUP BY g HAVING sum(p) > 300)",
     ],

@@ -26,8 +26,8 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.program_groups import count_distinct
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.distinct_sums import DistinctSums
 from crescando.engine.scan.programs.division import listed_pairs
+from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
@@ -186,12 +186,16 @@ class _Emitter:
         self._waiting: list[Callable[[Linear], object]] = []
         self._output = translator.assembler.output
         self._words: dict[tuple[int, Linear], int] = {(ops.ADD, constant(1)): self._output.n_keys}
-        self._hashed = [
-            x for x in dict.fromkeys(aggregates) if x.function in DISTINCT_SUMS and type(x.term) is Apply
-        ]
-        self._distinct_sums = DistinctSums(translator, self._hashed)
-        if self._hashed:
-            self._waiting.append(self._distinct_sums.emit)
+        unique, irregular = list(dict.fromkeys(aggregates)), translator.facts.irregular
+        self._evaluated: dict[Aggregate, EvaluatedSums] = {}
+        for are_distinct, own in (
+            (True, [each for each in unique if each.function in DISTINCT_SUMS and type(each.term) is Apply]),
+            (False, [each for each in unique if each.function in SUMS and each.term in irregular]),
+        ):
+            if own:
+                sums = EvaluatedSums(translator, own, are_distinct=are_distinct)
+                self._evaluated |= dict.fromkeys(own, sums)
+                self._waiting.append(sums.emit)
 
     def begin(self, group: Linear) -> None:
         """Set the group of each row, and emit the instructions that have waited for it."""
@@ -212,9 +216,9 @@ class _Emitter:
             return lambda groups: groups.words[word]
         if function == "count_distinct":
             return self._distinct_count(aggregate, term, translator.key(term))
-        if aggregate in self._hashed:
-            return partial(_distinct_sum, self._distinct_sums, aggregate)
-        if function in SUMS and term not in translator.facts.irregular:
+        if aggregate in self._evaluated:
+            return partial(_evaluated_sum, self._evaluated[aggregate], aggregate)
+        if function in SUMS:
             return self._float_sum(aggregate, term) if term.type.is_float else self._sum(aggregate, term)
         operand = translator.operand(term)
         if function in ("min", "max") and operand.form in (Form.UNITS, Form.FLOAT):
@@ -352,7 +356,7 @@ def _accumulated(aggregate: Aggregate, operand: Operand, region: int, groups: Gr
     return _completed(accumulator, groups)
 
 
-def _distinct_sum(sums: DistinctSums, aggregate: Aggregate, groups: Groups) -> Total:
+def _evaluated_sum(sums: EvaluatedSums, aggregate: Aggregate, groups: Groups) -> Total:
     accumulator = sums.accumulator(aggregate, groups.scan.binding)
     if groups.positions is not None:
         accumulator.renumber(groups.positions, merges=False)

@@ -6,7 +6,7 @@ import pytest
 
 from crescando.engine.scan.programs import rows
 from crescando.engine.scan.programs.calls import Call
-from crescando.engine.scan.programs.distinct_sums import DistinctSums
+from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
 from crescando.engine.scan.programs.program import Program
 from tests.engine.scan.programs.harness import spy
 from tests.sql.paths import duckdb_runs, in_duckdb, in_storage
@@ -29,7 +29,7 @@ EVENTS = "FROM events e JOIN d ON d.id = e.n"
     ],
 )
 def test_distinct_sums_of_expressions(store, sql):
-    with spy(DistinctSums, "emit") as sums:
+    with spy(EvaluatedSums, "emit") as sums:
         assert Counter(in_storage(store, sql).rows()) == Counter(in_duckdb(store, sql).rows())
 
     assert sums.called

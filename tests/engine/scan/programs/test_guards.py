@@ -130,9 +130,9 @@ def test_a_sum_that_outgrows_one_word_is_split(store, run, monkeypatch):
     run("SELECT avg(n) FROM t")
 
 
-def test_summands_that_could_overflow_two_words_in_a_larger_table_are_listed(store, run):
+def test_summands_that_could_overflow_two_words_in_a_larger_table_are_evaluated(store, run):
     query, change = CHANGES["largest summands"]
-    with spy(totals, "_accumulated") as calls:
+    with spy(totals, "_evaluated_sum") as calls:
         run(query)
         assert not calls.called
         store.sql(change)

@@ -1,6 +1,7 @@
-"""Evaluate the arguments of ``sum(DISTINCT ...)`` without repeating work.
+"""Evaluate the arguments of the sums that the kernel cannot add, and add them tile by tile.
 
-Such sums usually undo the duplicates of a one-to-many join, and come in pairs that share an expensive hash.
+These are sums of long decimals or extreme floats, and ``sum(DISTINCT ...)``. Distinct sums usually undo the
+duplicates of a one-to-many join, and come in pairs that share an expensive hash.
 """
 
 from __future__ import annotations
@@ -25,15 +26,17 @@ _CONDITIONAL = "case", "coalesce", "and", "or"
 _TILE_ROWS = 1 << 15
 
 
-class DistinctSums:
-    """Some distinct sums of one scan. Common parts of their arguments become columns with negative ids."""
+class EvaluatedSums:
+    """Some sums of one scan. Common parts of their arguments become columns with negative ids."""
 
-    def __init__(self, translator: Translator, aggregates: Sequence[Aggregate]) -> None:
-        self._assembler, self._aggregates = translator.assembler, aggregates
+    def __init__(
+        self, translator: Translator, aggregates: Sequence[Aggregate], *, are_distinct: bool
+    ) -> None:
+        self._assembler, self._aggregates, self._are_distinct = translator.assembler, aggregates, are_distinct
         self._common: dict[Term, ColumnRef] = {}
         terms, parameters = [each.term for each in aggregates if each.term], dict[str, Parameter]()
         self._columns = translator.columns(terms)
-        unified = [_unified(each, translator, parameters) for each in terms]
+        unified = [_unified(each, translator, parameters) for each in terms] if are_distinct else terms
         uses = Counter(each for term in unified for each in _calls(term))
         self._terms = [self._shared(each, uses) for each in unified]
 
@@ -59,8 +62,10 @@ class DistinctSums:
 
     def _add(self, scan: Scan) -> None:
         binding, (_, *registers) = scan.binding, scan.registers()
-        differs = np.logical_or.reduce([each[1:] != each[:-1] for each in registers])
-        kept = np.append(True, differs).nonzero()[0]
+        kept = np.arange(len(registers[0]))
+        if self._are_distinct:  # A row that repeats the previous one adds nothing.
+            kept = kept[np.append(True, np.logical_or.reduce([each[1:] != each[:-1] for each in registers]))]
+            binding.charge(32 * len(kept) * len(self._terms))
         groups, *inputs = (each[kept] for each in registers)
         columns = {
             column: operand.value(binding, numbers, mask != 0 if operand.is_nullable else None)
@@ -73,7 +78,6 @@ class DistinctSums:
         for aggregate, term in zip(self._aggregates, self._terms, strict=True):
             check_errors(value := binding.evaluate(term, columns, len(kept)))
             self.accumulator(aggregate, binding).add(groups, int(scan.frame[ops.N_GROUPS]), value)
-        binding.charge(32 * len(kept) * len(self._terms))
         scan.count_evaluated(4 * len(kept) * len(self._terms))
         scan.skip()
 
