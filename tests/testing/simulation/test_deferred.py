@@ -4,9 +4,12 @@ import pytest
 
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.generations import Generation, Generations
+from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.statement.shape import Kind
 from crescando.testing.simulation.elastic import run_elastic_seed
 from crescando.testing.simulation.run import EVENTS_MAX, run_seed
+from tests.engine.compiled import using
+from tests.engine.scan.programs.harness import spy
 from tests.scale import scaled
 from tests.testing.worlds.durable import run_durable_seed
 from tests.testing.worlds.loading import run_loading_seed
@@ -18,11 +21,19 @@ def deferring():
     return ScanEngine(block_rows=8, long_rows=0)
 
 
+@pytest.fixture(autouse=True)
+def kernel_set(request):
+    """With the NumPy kernels, scans run in generations; with the compiled ones, as programs."""
+    with using(getattr(request, "param", "numpy")) as name:
+        yield name
+
+
+@pytest.mark.parametrize("kernel_set", ["numpy", "numba"], indirect=True)
 @pytest.mark.parametrize(
     "run",
     scaled([run_seed], [run_seed, run_elastic_seed, run_loading_seed, run_durable_seed]),
 )
-def test_every_seed_is_correct(run, monkeypatch):
+def test_every_seed_is_correct(run, kernel_set, monkeypatch):
     start, replaying = Generation.start, []
 
     def counted(self):
@@ -33,10 +44,11 @@ def test_every_seed_is_correct(run, monkeypatch):
     # Deferring adds events, and the heartbeats of a run that waits for a lease alone come close to the limit.
     for module in ("run", "elastic"):
         monkeypatch.setattr(f"crescando.testing.simulation.{module}.EVENTS_MAX", 2 * EVENTS_MAX)
-    for seed in scaled([3], range(40)):
-        verdict = run(seed, engine=deferring)
-        assert verdict.is_correct, f"seed {seed}: {verdict.violations[:5]}"
-    assert any(replaying)
+    with spy(ProgramBatch, "resume") as resumed:
+        for seed in scaled([3], range(40)):
+            verdict = run(seed, engine=deferring)
+            assert verdict.is_correct, f"seed {seed}: {verdict.violations[:5]}"
+    assert any(replaying) if kernel_set == "numpy" else resumed.called
 
 
 def test_the_checker_finds_a_snapshot_that_is_taken_too_late(monkeypatch):
