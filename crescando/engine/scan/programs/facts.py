@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
@@ -50,6 +51,8 @@ class Facts:
     duplicated, unindexed, inexact : set of int
         The joined relations whose keys repeat, those without a kept index, and those whose index may lead to
         a row with another key.
+    large_memos : Counter
+        How many large memos each expression has filled.
     sparse : set of int
         The joined relations whose keys span too many values to address the sets of a team's members.
     """
@@ -66,6 +69,7 @@ class Facts:
     duplicated: set[int] = field(default_factory=set)
     unindexed: set[int] = field(default_factory=set)
     inexact: set[int] = field(default_factory=set)
+    large_memos: Counter[Term] = field(default_factory=Counter)
     sparse: set[int] = field(default_factory=set)
 
 

@@ -24,7 +24,7 @@ from crescando.engine.plan import calls_in
 from crescando.engine.scan.programs.assembler import TRUE, Assembler, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.calls import single_units
-from crescando.engine.scan.programs.facts import Facts, OutdatedError
+from crescando.engine.scan.programs.facts import Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.memos import Memo
 from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
 from crescando.engine.scan.programs.scans import Scan
@@ -36,6 +36,14 @@ ENTRIES_MAX, STRING_ENTRIES_MAX = 1 << 18, 1 << 22
 
 _AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 16, 1 << 10
 """Each miss also fills entries that nobody has asked for, four times as many as the one before."""
+
+_DENSE_MIN = 1 << 7
+"""So many missing entries in a run show that the scan needs most of the following ones too."""
+
+_LARGE_ENTRIES, _LARGE_MEMOS_MAX = 1 << 16, 2
+"""If more memos of one expression have had so many entries in such runs, its constants keep changing. A cycle
+is then faster, since it matches a column with automata or its cached function results.
+"""
 
 
 class Digit(NamedTuple):
@@ -172,9 +180,13 @@ class Lookup:
 
     def _ahead(self, binding: Binding, memo: Memo, missing: I64) -> I64:
         """Return further entries to fill, so that a scan which needs many is suspended only a few times."""
-        memo.n_ahead = min(max(4 * memo.n_ahead, 8 * len(missing)), self._ahead_max)
         # Codes and times mostly ascend with the rows, so the scan will next miss the following entries.
         is_run = missing[-1] - missing[0] < 4 * len(missing)
+        is_dense = is_run and len(missing) >= _DENSE_MIN
+        n_ahead_max = _AHEAD_MAX if is_dense else self._ahead_max
+        memo.n_ahead = min(max(4 * memo.n_ahead, 8 * len(missing)), n_ahead_max)
+        if is_dense and not binding.is_join:
+            self._count_dense(memo)
         first = int(missing[-1]) + 1 if is_run else memo.cursor
         if not is_run:
             memo.cursor = first + memo.n_ahead
@@ -183,6 +195,14 @@ class Lookup:
         for digit, numbers in zip(self._digits, self._split(indices), strict=True):
             exists &= digit.exists(binding, numbers)
         return indices[exists]
+
+    def _count_dense(self, memo: Memo) -> None:
+        """Leave the shape to cycles if its executions keep filling large memos."""
+        n_before, memo.n_dense = memo.n_dense, memo.n_dense + memo.n_ahead
+        if n_before < _LARGE_ENTRIES <= memo.n_dense:
+            self._facts.large_memos[self._term] += 1
+            if self._facts.large_memos[self._term] > _LARGE_MEMOS_MAX:
+                raise UnsupportedError
 
     def _split(self, indices: I64) -> Sequence[I64]:
         return (

@@ -31,6 +31,8 @@ class Memo:
         self.entries = np.zeros(size, np.int32 if width == 4 else np.int64)
         self.address = self.entries.ctypes.data
         self.n_ahead, self.cursor = _AHEAD_MIN, 0
+        self.n_dense = 0
+        """The entries that were filled ahead of a scan which needed most of them."""
         self.writer: dict[None, object] = {}
         self._dictionary = new_dictionary(kind)
         self.strings: Dictionary = DictionaryView(self._dictionary)
