@@ -520,11 +520,12 @@ class Lane(NamedTuple):
     """The deferred reads that can share a scan.
 
     Reads that run as programs end one by one and have their own snapshots, so any number of such scans may
-    have started.
+    have started. Those that `are_long` gain more from gathering than they lose by waiting.
     """
 
     table: Hashable
     has_programs: bool = False
+    are_long: bool = False
 
 
 class DeferredScan(Protocol):

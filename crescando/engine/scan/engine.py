@@ -47,12 +47,13 @@ from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
-from crescando.engine.scan.program_reads import ProgramBatch
+from crescando.engine.scan.program_reads import LONG_WORK, ProgramBatch
 from crescando.engine.scan.programs.binding import Resources
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.cache import Programs, Read
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.memos import Memos
+from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.results import ResultBuilder
@@ -383,7 +384,8 @@ class ScanEngine(OldEngineMethods):
             return self._execute_plain(operations, cancelled, defers=defers) if operations else []
         results: list[Results] = []
         plain, written, is_any_change = list[Entry](), set[int](), False
-        builder, batch = ResultBuilder(map(_SENDER, reads)), self._open_batch(defers=defers)
+        builder = ResultBuilder(map(_SENDER, reads))
+        batch = None if defers else ProgramBatch(self._workers, self._run_cycles, bool)
         for entry in operations:
             if not isinstance(entry, (Operation, Operations)):
                 plain.append(entry)
@@ -401,10 +403,8 @@ class ScanEngine(OldEngineMethods):
         results += self._execute_plain(plain, cancelled, defers=defers) if plain else ()
         self._executed = max(self._executed, last_position(reads[-1]))
         self._counters["cycles"] += 1
-        if not defers:
+        if batch is not None:
             results += batch.run(cancelled, self._executed)
-        elif batch.n_reads and batch not in self._generations.pending:
-            self._generations.pending.append(batch)
         return results + builder.take(self._executed)
 
     def _program_shapes(self, reads: Sequence[DataEntry], *, defers: bool) -> set[int]:
@@ -424,7 +424,7 @@ class ScanEngine(OldEngineMethods):
                 continue
             if shape.table not in n_reads:
                 n_reads[shape.table] = _n_operations(
-                    [each for each in reads if each.shape.table == shape.table]
+                    [each for each in reads if each.shape.table == shape.table and not is_join(each)]
                 )
                 n_reads[shape.table] += sum(
                     [each.n_reads_of(shape.table) for each in self._generations.pending]
@@ -441,15 +441,20 @@ class ScanEngine(OldEngineMethods):
         prepared = self._programs.prepared(plan)
         return prepared.is_supported and all(x.step < 0 and prepared.is_valid(x.parameters) for x in reads)
 
-    def _open_batch(self, *, defers: bool) -> ProgramBatch:
-        """Return a batch that accepts reads: the one that is waiting, if these are deferred too."""
-        for each in self._generations.pending if defers else ():
-            if isinstance(each, ProgramBatch) and not each.is_started and each.n_reads < BATCH_READS_MAX:
+    def _waiting_batch(self, prepared: Prepared) -> ProgramBatch:
+        """Return the deferred batch that accepts a read."""
+        shape = prepared if prepared.sharing is not None and prepared.work > LONG_WORK else None
+        for each in self._generations.pending:
+            if not isinstance(each, ProgramBatch) or each.is_started:
+                continue
+            if each.shape is shape and each.n_reads < BATCH_READS_MAX:
                 return each
-        return ProgramBatch(self._workers, self._run_cycles, self._generations.remove if defers else bool)
+        batch = ProgramBatch(self._workers, self._run_cycles, self._generations.remove, shape)
+        self._generations.pending.append(batch)
+        return batch
 
-    def _begin_program(self, read: Operation, batch: ProgramBatch, builder: ResultBuilder) -> None:
-        """Add a read to a batch, unless it is a refused join or reads a stamp."""
+    def _begin_program(self, read: Operation, batch: ProgramBatch | None, builder: ResultBuilder) -> None:
+        """Add a read to a batch, by default a deferred one, unless it is a refused join or reads a stamp."""
         shape = read.shape
         plan: ShapePlan | JoinPlan | Exception
         copies: TableStates
@@ -473,7 +478,9 @@ class ScanEngine(OldEngineMethods):
         assert not isinstance(plan, Exception)
         for table in {*tables} & self._tables.keys() - self._programs.states.current.keys():
             self._tables[table].compact()
-        batch.add(read, self._programs.begin(self._programs.prepared(plan, copies), read, copies))
+        prepared = self._programs.prepared(plan, copies)
+        execution = self._programs.begin(prepared, read, copies)
+        (self._waiting_batch(prepared) if batch is None else batch).add(read, execution)
 
     def _is_overloaded(self) -> bool:
         states = self._programs.states

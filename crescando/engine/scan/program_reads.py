@@ -20,6 +20,7 @@ from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.states import Lease, TableState
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import by_shape
@@ -34,7 +35,8 @@ ROUND_WORK, READ_WORK_MIN, READ_WORK_MAX = 6_000_000, 300_000, 3_000_000
 SHARED_BYTES_MAX = 256 << 20
 """If the reads of a batch hold more memory, only the largest continue."""
 
-LANE = Lane(None, has_programs=True)
+LONG_WORK = 4_000_000
+"""Joins of a shape that last took this much work wait in a batch of their own, where they can form a team."""
 
 _N_BYTES = attrgetter("binding.n_bytes")
 
@@ -51,12 +53,18 @@ class _Read:
 class ProgramBatch:
     """Reads that are advanced together; see `engine.base.DeferredScan`.
 
-    `run` executes a cycle, and `on_release` is called with the batch once it is no longer used.
+    `run` executes a cycle, and `on_release` is called with the batch once it is no longer used. A
+    batch of long joins has only one `shape`.
     """
 
-    lane = LANE
-
-    def __init__(self, workers: Workers, run: Runner, on_release: Callable[[ProgramBatch], object]) -> None:
+    def __init__(
+        self,
+        workers: Workers,
+        run: Runner,
+        on_release: Callable[[ProgramBatch], object],
+        shape: Prepared | None = None,
+    ) -> None:
+        self.shape, self.lane = shape, Lane(None, has_programs=True, are_long=shape is not None)
         self._workers, self._run, self._on_release = workers, run, on_release
         self._jobs: dict[Execution, list[_Read]] = {}
         """The executions that have not ended, each with its read or the members of its team."""
@@ -74,8 +82,9 @@ class ProgramBatch:
         return len(self._unanswered)
 
     def n_reads_of(self, table: int) -> int:
-        """Return those of them that scan a table."""
-        return [each.operation.shape.table for each in self._unanswered.copy().values()].count(table)
+        """Return those of them that read only a given table."""
+        reads = [each for each in self._unanswered.copy().values() if not each.execution.prepared.is_join]
+        return [each.operation.shape.table for each in reads].count(table)
 
     def add(self, operation: Operation, execution: Execution) -> None:
         """Add a read that has begun."""

@@ -32,7 +32,7 @@ SLICE_S = 0.25
 """The longest slice."""
 
 CYCLE_ALLOWANCE_S, PROGRAM_ALLOWANCE_S = 0.5, 0.01
-"""The allowance of a scan in a cycle, whose reads share nearly all work, and that of a batch of programs."""
+"""The allowance of a cycle or of long joins, whose reads share most work, and that of other programs."""
 
 LONG_S = 0.1
 """The scans that have had this much time run oldest first, so that few of them hold memory at once."""
@@ -128,7 +128,8 @@ class _Tracked:
     @property
     def is_fresh(self) -> bool:
         """Whether it is within its allowance."""
-        return self.served_s < (PROGRAM_ALLOWANCE_S if self.lane.has_programs else CYCLE_ALLOWANCE_S)
+        is_short = self.lane.has_programs and not self.lane.are_long
+        return self.served_s < (PROGRAM_ALLOWANCE_S if is_short else CYCLE_ALLOWANCE_S)
 
 
 class DeferredScans:
