@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.engine.scan import ScanEngine
-from crescando.engine.scan.programs import cache, totals
+from crescando.engine.scan.programs import cache, lookups, totals
 from crescando.engine.scan.programs.calls import Call
 from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
@@ -145,6 +145,19 @@ def test_a_memo_learns_the_scale_of_its_decimals(run):
         run("SELECT sum(d) FROM t")
 
     assert not calls.called
+
+
+def test_a_shape_that_keeps_filling_large_memos_is_left_to_cycles(store, run, monkeypatch):
+    monkeypatch.setattr(lookups, "_LARGE_ENTRIES", 1_000)
+    store.sql("UPDATE t SET s = 'unique ' || id")
+    query = "SELECT count(*) FROM t WHERE s LIKE '%{}%'"
+    for pattern in 1, 1, 1, 1, 2:
+        run(query.format(pattern))
+    run(query.format(3))
+
+    with spy(Execution, "proceed") as proceeded:
+        assert store.sql(query.format(4999)).rows() == [(1,)]
+    assert not proceeded.called
 
 
 def test_a_program_is_not_reused_for_another_route(run, compiled):

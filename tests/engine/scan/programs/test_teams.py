@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.engine.parallel import SERIAL
+from crescando.engine.scan import engine as scan_engine
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.programs import batches, teams
 from crescando.engine.scan.programs.joins import Scanned
@@ -127,6 +128,18 @@ def test_null_is_not_in_an_empty_list(store):
 def test_the_size_of_a_team_is_bounded(store, n, expected):
     recorded = Recorded(store, [QUERIES[1].format(k % 20, k % 13) for k in range(n)])
     assert recorded.in_teams() == (recorded.alone(), expected)
+
+
+@pytest.mark.parametrize(("long_work", "expected"), [(0, [4, 4]), (1 << 60, [8])])
+def test_long_joins_wait_in_a_batch_for_each_shape(store, monkeypatch, long_work, expected):
+    monkeypatch.setattr(scan_engine, "LONG_WORK", long_work)
+    recorded = Recorded(store, statements(8, QUERIES[:2]))
+    recorded.engine.execute_or_defer(recorded.reads)
+    waiting = recorded.engine.deferred()
+    sizes = [each.n_reads for each in waiting]
+    for each in waiting:
+        each.release()
+    assert sizes == expected
 
 
 def test_a_team_that_confuses_its_members_is_found(store, monkeypatch):
