@@ -100,6 +100,10 @@ def _may_contain(ends: I64, low: int, high: int) -> Mask:
     return overlaps
 
 
+def _required(tests: I64) -> list[list[int]]:
+    return [x for x in tests.tolist() if x[ops.COLUMN] != ops.NO_COLUMN and not x[ops.IS_ALTERNATIVE]]
+
+
 class Layout:
     """The stored columns of a table. The `tests` that its methods take have one row for each test."""
 
@@ -127,7 +131,7 @@ class Layout:
     def matching_zones(self, tests: I64, segment: int) -> I64:
         """Return the zones of a segment whose bounds allow rows that pass all tests."""
         matches = np.ones(-(-self.n_rows(segment) // ZONE_ROWS), np.bool_)
-        for test in tests.tolist():
+        for test in _required(tests):
             low, high = test[ops.LOW], test[ops.HIGH]
             if low > high:
                 matches[:] = False
@@ -141,7 +145,7 @@ class Layout:
     def passing_rows(self, tests: I64, segment: int, zone: int, n_rows_max: int = ZONE_ROWS) -> I64:
         """Return the live rows among the first of a zone that pass all tests."""
         rows = np.arange(zone * ZONE_ROWS, min(zone * ZONE_ROWS + n_rows_max, self.n_rows(segment)))
-        for test in tests.tolist():
+        for test in _required(tests):
             column = self._column(segment, test[ops.COLUMN])
             values = _values(column, rows)
             rows = rows.compress((test[ops.LOW] <= values) & (values <= test[ops.HIGH]))

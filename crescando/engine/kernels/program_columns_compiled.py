@@ -30,10 +30,10 @@ from crescando.engine.kernels.jit import OPTIONS, compiled, inlined
 from crescando.engine.kernels.program_format import ROW_BITS, ZONE_ROWS
 from crescando.engine.kernels.program_loops import (
     INT,
+    are_within,
     bit_masks,
     clamped,
     count_from,
-    extremes,
     fill,
     halves,
     is_up_to,
@@ -243,14 +243,20 @@ def _load_in_segment(into: int, n: int, described: int, at: int, is_run: int) ->
             out[i] = out[i] << spare >> spare
 
 
+@inlined
+def _are_in_one_segment(at: Any, n: Any, is_source: Any) -> Any:
+    first, last = words(at)[0], words(at)[n - 1]
+    return first >> ROW_BITS == last >> ROW_BITS and (
+        is_source != 0 or are_within(at, n, first & ~_ROW_MASK, _ROW_MASK)
+    )
+
+
 @compiled(types.void(*[INT] * 6))
 def load(into: int, n: int, layout: int, column: int, at: int, is_source: int) -> None:
     """Execute `LOAD`. The places of the source ascend within each segment, and do not repeat."""
     out, places = words(into), words(at)
     first, last = places[0], places[n - 1]
-    if not is_source:
-        first, last = extremes(at, n)
-    if first >> ROW_BITS == last >> ROW_BITS:
+    if _are_in_one_segment(at, n, is_source):
         is_run = is_source and last - first == n - 1
         _load_in_segment(into, n, _column_of(layout, first >> ROW_BITS, column), at, is_run)
         return
@@ -280,10 +286,8 @@ def load_validity(into: int, n: int, layout: int, column: int, at: int, is_sourc
     """Execute `VALID`."""
     out, places = words(into), words(at)
     first, last = places[0], places[n - 1]
-    if not is_source:
-        first, last = extremes(at, n)
     bits = words(_column_of(layout, first >> ROW_BITS, column))[VALID]
-    if first >> ROW_BITS != last >> ROW_BITS:
+    if not _are_in_one_segment(at, n, is_source):
         for i in range(n):
             bits, row = words(_column_of(layout, places[i] >> ROW_BITS, column))[VALID], places[i] & _ROW_MASK
             out[i] = -(load_u8(bits + (row >> 3)) >> (row & 7) & 1) if bits else -1
@@ -345,10 +349,15 @@ def _relation(test: Any, segment: Any, zone: Any) -> Any:
 @compiled(types.boolean(*[INT] * 4))
 def may_match(tests: int, n_tests: int, segment: int, zone: int) -> bool:
     """Return whether the bounds of a zone allow rows that pass all tests."""
+    n_alternatives = n_excluded = 0
     for number in range(n_tests):
-        if _relation(words(tests + 8 * ops.TEST_WORDS * number), segment, zone) == OUTSIDE:
+        test = words(tests + 8 * ops.TEST_WORDS * number)
+        is_outside = _relation(test, segment, zone) == OUTSIDE
+        if is_outside and not test[ops.IS_ALTERNATIVE]:
             return False
-    return True
+        n_alternatives += test[ops.IS_ALTERNATIVE]
+        n_excluded += is_outside
+    return not n_alternatives or n_excluded < n_alternatives
 
 
 def _tester(within: Any, width: int) -> Any:
@@ -406,12 +415,21 @@ def _apply_test(selected: Any, described: Any, first: Any, n_rows: Any, low: Any
 
 @compiled(INT(*[INT] * 7))
 def select(layout: int, tests: int, n_tests: int, segment: int, zone: int, n_rows: int, into: int) -> int:
-    """Mark the live rows among the first of a zone that pass all tests; return the number of steps taken."""
-    selected, first, n_words, n_steps = words(into), zone * ZONE_ROWS, n_rows + 63 >> 6, 0
+    """Mark the live rows among the first of a zone that pass the tests; return the number of steps taken.
+
+    If there are alternatives, `into` needs room for two further bitmaps.
+    """
+    live, first, n_words, n_steps = words(into), zone * ZONE_ROWS, n_rows + 63 >> 6, 0
+    own, accepted, has_alternatives = words(into + ZONE_ROWS // 8), words(into + ZONE_ROWS // 4), False
     for i in range(n_words):
-        selected[i] = shift_right(-1, max(64 * i + 64 - n_rows, 0))
+        live[i] = shift_right(-1, max(64 * i + 64 - n_rows, 0))
     for number in range(n_tests):
         test = words(tests + 8 * ops.TEST_WORDS * number)
+        if test[ops.COLUMN] == ops.NO_COLUMN:
+            continue
+        selected = own if test[ops.IS_ALTERNATIVE] else live
+        for i in range(n_words if test[ops.IS_ALTERNATIVE] else 0):
+            own[i], accepted[i] = live[i], accepted[i] if has_alternatives else 0
         described, relation = _column_of(layout, segment, test[ops.COLUMN]), _relation(test, segment, zone)
         if relation == OUTSIDE:
             for i in range(n_words):
@@ -427,12 +445,17 @@ def select(layout: int, tests: int, n_tests: int, segment: int, zone: int, n_row
                 if not load_u8(bits + (first + row >> 3)) >> (row & 7) & 1:
                     selected[row >> 6] &= ~(1 << (row & 63))
             n_steps += 1
+        for i in range(n_words if test[ops.IS_ALTERNATIVE] else 0):
+            accepted[i] |= own[i]
+            has_alternatives = True
+    for i in range(n_words if has_alternatives else 0):
+        live[i] &= accepted[i]
     alive = words(segment_of(layout, segment))[ALIVE]
     if alive:
-        _test_8(selected, n_rows >> 6, alive + first, 1, 0)
+        _test_8(live, n_rows >> 6, alive + first, 1, 0)
         for row in range(n_rows & ~63, n_rows):
             if not load_u8(alive + first + row):
-                selected[row >> 6] &= ~(1 << (row & 63))
+                live[row >> 6] &= ~(1 << (row & 63))
         n_steps += 1
     return n_steps
 

@@ -27,7 +27,11 @@ N_SEGMENTS, SEGMENT_WORDS, LAYOUT_WORDS = range(3)
 # for each segment: the address of its `storage.zones` ends, their number of zones, and their depth.
 # `MEMBERS` is 0, or the address of a bitmap of the wanted keys from `LOW` on, with a spare bit at the end.
 # The instructions must reject the other keys too, so the kernel uses it only while its counts show a gain.
-COLUMN, LOW, HIGH, ZONES, MEMBERS, N_TESTED, N_PASSED, TEST_WORDS = range(8)
+# A row need pass only one of the tests that have `IS_ALTERNATIVE` set. Instructions must repeat those too.
+COLUMN, LOW, HIGH, ZONES, MEMBERS, N_TESTED, N_PASSED, IS_ALTERNATIVE, TEST_WORDS = range(9)
+
+NO_COLUMN = -1
+"""The `COLUMN` of a test that an execution does not use. Any other test rejects NULL."""
 
 # An instruction, which its input registers follow.
 OPERATION, LENGTH, TARGET, X, Y, Z, INPUTS = range(7)
@@ -62,13 +66,19 @@ CHOOSE = 12
 FLOAT_KEY = 13
 """The order key of the float whose bits are a."""
 GUARD = 14
-"""a. It suspends the scan unless a lies between x and y wherever the optional mask b is set."""
+"""a. It suspends the scan unless a lies between x and y wherever the optional mask b is set.
+
+Without a mask, its target may be a.
+"""
 KEPT = 15
 """The live place of key a in a kept index, or -1. The slots from x on describe it; slot y has the layout."""
 FIND = 16
 """The number of the group with the inputs as its keys, or -1, in the frame at the address in slot x."""
 TAKE = 17
-"""Register a at the positions b, which are the result of a `KEEP` or `EXPAND`."""
+"""Register a at the positions b, which are the result of a `KEEP` or `EXPAND`.
+
+If x is set, the positions ascend strictly, and its target may be a. It is then free if no row was dropped.
+"""
 STEPS = 18
 """A step function of a. Slot x has the address of its values, and the next that of the first key of each step
 but the first; the fourth has their number. If the second is 0, there is a value for each key from the third
@@ -77,7 +87,10 @@ slot to the fourth instead, and the outer two extend to all other keys.
 
 # The following have effects.
 KEEP = 19
-"""Drops the rows on which a is 0. The result has the former position of each other row."""
+"""Keeps the rows on which a lies in the closed interval in the slots from x on, or if y is set, the others.
+
+The result has the former position of each.
+"""
 EXPAND = 20
 """Repeats each row for the numbers from a up to b, which it writes to its fourth input; like `KEEP`.
 
@@ -163,4 +176,4 @@ READY, DONE, SUSPENDED, FULL = range(4)
 BETWEEN_TILES = -1
 """The value of `PC` while no tile is in progress."""
 
-SCRATCH_WORDS = ZONE_ROWS // 64 + 2 * KEYS_MAX + PADDING
+SCRATCH_WORDS = 3 * ZONE_ROWS // 64 + 2 * KEYS_MAX + PADDING

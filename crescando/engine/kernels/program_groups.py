@@ -290,3 +290,13 @@ def count_distinct(at: int, region: int) -> I64:
         bitmaps = frame.contents(region + 1).reshape(extent, -1)[:n_groups]
         counts[: len(bitmaps)] += np.bitwise_count(bitmaps.view(np.uint64)).sum(axis=1, dtype=np.int64)
     return counts
+
+
+@kernel
+def distribute(rows: I64, width: int, cursors: I64, into: I64) -> None:
+    """Copy each row, without its first word, to the position that the cursor of that word has reached."""
+    matrix = rows.reshape(-1, width)
+    order, counts = np.argsort(matrix[:, 0], kind="stable"), np.bincount(matrix[:, 0], minlength=len(cursors))
+    positions = np.arange(len(matrix)) + (cursors - (counts.cumsum() - counts)).repeat(counts)
+    into.reshape(-1, width - 1)[positions] = matrix[order, 1:]
+    cursors += counts

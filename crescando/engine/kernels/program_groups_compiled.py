@@ -12,12 +12,13 @@ import numpy as np
 from numba import types
 
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.addresses import add, count_bits, multiply, shift_right, subtract
+from crescando.engine.kernels.addresses import add, address_of, count_bits, multiply, shift_right, subtract
 from crescando.engine.kernels.base import I64
 from crescando.engine.kernels.jit import compiled, inlined
 from crescando.engine.kernels.program_format import ADDRESS, EXTENT, GROUPS, MAP, USED
 from crescando.engine.kernels.program_loops import (
     INT,
+    are_within,
     clamped,
     contents,
     extremes,
@@ -191,11 +192,14 @@ def number(at: int, instruction: int, n: int) -> None:
     n_keys, width, into = frame[ops.N_KEYS], frame[ops.GROUP_WORDS], register(frame, code[ops.TARGET])
     out, is_uniform = words(into), True
     for k in range(n_keys):
-        key, (least, greatest) = _key_of(at, k), extremes(input_of(frame, code, k), n)
-        is_uniform = is_uniform and least == greatest
-        if frame[ops.N_GROUPS]:
-            least, greatest = min(least, key[ops.LEAST_KEY]), max(greatest, key[ops.GREATEST_KEY])
-        key[ops.LEAST_KEY], key[ops.GREATEST_KEY] = least, greatest
+        key, keys = _key_of(at, k), input_of(frame, code, k)
+        is_uniform = is_uniform and are_within(keys, n, words(keys)[0], 0)
+        least, greatest = key[ops.LEAST_KEY], key[ops.GREATEST_KEY]
+        if not frame[ops.N_GROUPS]:
+            key[ops.LEAST_KEY], key[ops.GREATEST_KEY] = extremes(keys, n)
+        elif not are_within(keys, n, least, subtract(greatest, least)):
+            low, high = extremes(keys, n)
+            key[ops.LEAST_KEY], key[ops.GREATEST_KEY] = min(low, least), max(high, greatest)
     n_distinct = 1 if is_uniform else n
     if not _prepare_map(at, n_distinct):
         return
@@ -393,6 +397,17 @@ def count_distinct(at: int, region: int) -> I64:
                 counts[group] += 1
         start = ends[group]
     return counts
+
+
+@compiled(types.void(INT[::1], INT, INT[::1], INT[::1]))
+def distribute(rows: I64, width: int, cursors: I64, into: I64) -> None:
+    """Copy each row, without its first word, to the position that the cursor of that word has reached."""
+    source, target = words(address_of(rows)), words(address_of(into))
+    for first in range(0, len(rows), width):
+        position = cursors[source[first]]
+        cursors[source[first]] = position + 1
+        for word in range(1, width):
+            target[position * (width - 1) + word - 1] = source[first + word]
 
 
 @compiled(types.void(INT, INT, INT))

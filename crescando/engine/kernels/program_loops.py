@@ -10,7 +10,7 @@ from llvmlite import ir
 from numba import types
 from numba.extending import intrinsic
 
-from crescando.engine.kernels.addresses import count_bits, lowest_bit, subtract
+from crescando.engine.kernels.addresses import count_bits, lowest_bit, shift_right, subtract
 from crescando.engine.kernels.jit import inlined
 from crescando.engine.kernels.program_format import (
     ADDRESS,
@@ -200,6 +200,15 @@ def extremes(address: Any, n: Any) -> Any:
     for i in range(n):
         least, greatest = min(least, numbers[i]), max(greatest, numbers[i])
     return least, greatest
+
+
+@inlined
+def are_within(address: Any, n: Any, low: Any, span: Any) -> Any:
+    """Return whether ``word - low <= span`` holds for `n` words, without signs. It may read 63 more."""
+    for i in range(0, n, 64):
+        if ~within_64(address + 8 * i, low, span) & shift_right(-1, max(i + 64 - n, 0)):
+            return False
+    return True
 
 
 @inlined

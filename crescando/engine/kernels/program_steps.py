@@ -125,6 +125,11 @@ def _within(frame: Frame, code: Instruction, a: I64) -> I64:
     return mask_of((frame.slots[code.x] <= a) & (a <= frame.slots[code.x + 1]))
 
 
+def _keep(frame: Frame, code: Instruction, a: I64) -> I64:
+    is_within = (frame.slots[code.x] <= a) & (a <= frame.slots[code.x + 1])
+    return np.flatnonzero(~is_within if code.y else is_within)
+
+
 def _member(frame: Frame, code: Instruction, a: I64) -> I64:
     listed = view(frame.slots[code.x], frame.slots[code.x + 1])
     return mask_of(listed.searchsorted(a, "left") < listed.searchsorted(a, "right"))
@@ -275,7 +280,7 @@ ROW_STEPS: dict[int, Step] = {
     ops.KEPT: _kept,
     ops.STEPS: _steps,
     ops.TAKE: _take,
-    ops.KEEP: lambda frame, code, a: np.flatnonzero(a != 0),
+    ops.KEEP: _keep,
     ops.EXPAND: _expand,
     ops.COLLECT: _collect,
     ops.CALL: _call,

@@ -1,8 +1,8 @@
 """NumPy version of the kernel that runs the scans of prepared programs; see `program_format`.
 
 Both versions keep the same state in a frame, so either may continue a scan that the other has begun. They
-give the same results, but not the same `WORK`. This one ignores the members of tests, and runs one scan after
-the other.
+give the same results, but not the same `WORK`. This one ignores alternatives and the members of tests, and
+runs one scan after the other.
 """
 
 from __future__ import annotations

@@ -43,13 +43,13 @@ from crescando.engine.kernels.program_groups_compiled import (
 )
 from crescando.engine.kernels.program_loops import (
     INT,
+    are_within,
     both,
     choose,
     clamped,
     contents,
     count_from,
     either,
-    extremes,
     fill,
     halves,
     has_room,
@@ -135,9 +135,9 @@ def _steps(n: Any, out: Any, keys: Any, arguments: Any) -> None:
 
 
 @inlined
-def _kept(n: Any, out: Any, keys: Any, index: Any, layout: Any) -> None:
+def _kept(n: Any, into: Any, keys: Any, index: Any, layout: Any) -> None:
     """Look up a `joins.entries`, and translate the index's numbers of segments into the layout's."""
-    address, size, low, is_hashed = index[0], index[1], index[2], index[3]
+    out, address, size, low, is_hashed = words(into), index[0], index[1], index[2], index[3]
     if is_hashed:
         table, n_spare_bits = words(address), 64 - count_bits(size - 1)
         for i in range(n):
@@ -149,6 +149,12 @@ def _kept(n: Any, out: Any, keys: Any, index: Any, layout: Any) -> None:
         for i in range(n):
             out[i] = halves(address)[clamped(subtract(keys[i], low), size - 1)] - 1
     segments, last_number = words(index[4]), index[5]
+    number = clamped(out[0] >> ROW_BITS, last_number)
+    only, first = segments[number], number << ROW_BITS
+    is_dense = only >= 0 and rows_of(layout, only) > 0 and not has_tombstones(layout, only)
+    if is_dense and are_within(into, n, first, rows_of(layout, only) - 1):  # All are in one segment.
+        shift(into, n if only != number else 0, into, 0, 0, 0, 0, (only << ROW_BITS) - first)
+        return
     if last_number == 1 and segments[0] == 0 and not has_tombstones(layout, 0):  # One segment.
         n_rows = rows_of(layout, 0)
         for i in range(n):
@@ -177,8 +183,11 @@ def _compute(at: int, instruction: int, n: int) -> None:
     if operation == ops.LOAD:
         load(into, n, arguments[x], y, at_a, z)
     elif operation == ops.TAKE:
-        for i in range(n):
-            out[i] = a[b[i]]
+        if not x or b[n - 1] != n - 1:
+            for i in range(n):
+                out[i] = a[b[i]]
+        elif into != at_a:
+            copy_bytes(into, at_a, 8 * n)
     elif operation == ops.LINEAR:
         if n_inputs == 0:
             fill(into, n, 0, 0, 0, x, y, z)
@@ -209,10 +218,9 @@ def _compute(at: int, instruction: int, n: int) -> None:
         if n_inputs > 1:  # The number of a NULL is arbitrary, so it becomes the lower bound.
             fill(into, n, 0, 0, 0, 0, 0, x)
             choose(into, n, at_b, at_a, into, x, y, z)
-        else:
+        elif into != at_a:
             copy_bytes(into, at_a, 8 * n)
-        least, greatest = extremes(into, n)
-        if least < x or greatest > y:
+        if not are_within(into, n, x, subtract(y, x)):
             frame[STATUS] = ops.SUSPENDED
     elif operation == ops.VALID:
         load_validity(into, n, arguments[x], y, at_a, z)
@@ -223,7 +231,7 @@ def _compute(at: int, instruction: int, n: int) -> None:
                 out[i] = halves(address)[clamped(a[i], last) * y + z]
         elif y == 1:
             for i in range(n):
-                out[i] = words(address)[clamped(a[i], last)]
+                out[i] = words(address + 8 * z)[clamped(a[i], last)]
         else:
             for i in range(n):
                 out[i] = words(address)[clamped(a[i], last) * y + z]
@@ -248,16 +256,23 @@ def _compute(at: int, instruction: int, n: int) -> None:
     elif operation == ops.STEPS:
         _steps(n, out, a, words(slots + 8 * x))
     elif operation == ops.KEPT:
-        _kept(n, out, a, words(slots + 8 * x), arguments[y])
+        _kept(n, into, a, words(slots + 8 * x), arguments[y])
     else:
         find(at, instruction, n)
 
 
 @inlined
-def _keep(into: Any, mask: Any, n: Any) -> Any:
-    n_kept = 0
+def _keep(frame: Any, code: Any, n: Any) -> Any:
+    into, numbers = register(frame, code[ops.TARGET]), input_of(frame, code, 0)
+    low, high = words(frame[ops.ARGUMENTS])[code[X]], words(frame[ops.ARGUMENTS])[code[X] + 1]
+    span, flipped, n_kept = subtract(high, low), -code[Y], 0
+    if low > high:  # No number lies in it, and all lie in the whole range.
+        span, flipped = -1, ~flipped
+    if not flipped and are_within(numbers, n, low, span):
+        count_from(into, n, 0, 0, 0, 0, 0, 0)
+        return n
     for i in range(0, n, 64):
-        word = ~within_64(mask + 8 * i, 0, 0) & shift_right(-1, max(i + 64 - n, 0))
+        word = (within_64(numbers + 8 * i, low, span) ^ flipped) & shift_right(-1, max(i + 64 - n, 0))
         n_kept = list_bits(into, n_kept, word, i)
     return n_kept
 
@@ -369,7 +384,7 @@ def _run_tile(at: int) -> None:
         if operation < ops.KEEP:
             _compute(at, instruction, n)
         elif operation == ops.KEEP:
-            n = _keep(register(frame, code[ops.TARGET]), input_of(frame, code, 0), n)
+            n = _keep(frame, code, n)
         elif operation == ops.NUMBER:
             number(at, instruction, n)
         elif operation in (ops.ADD, ops.LEAST):

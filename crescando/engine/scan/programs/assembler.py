@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import NamedTuple
 
 import numpy as np
@@ -69,6 +70,11 @@ def constant(number: int) -> Linear:
 TRUE, FALSE, PLACES = constant(-1), constant(0), Linear(ops.PLACES)
 
 
+@lru_cache(maxsize=64)
+def _interval(low: int, high: int) -> Slots:
+    return Slots(2, lambda _: (low, high))
+
+
 @dataclass(slots=True)
 class _Node:
     operation: int
@@ -76,6 +82,13 @@ class _Node:
     inputs: tuple[int, ...] = ()
     immediates: tuple[int | Slots, ...] = (0, 0, 0)
     handler: Handler | None = None
+
+    @property
+    def can_overwrite_input(self) -> bool:
+        """Whether its target may be the register of its first input, which saves a copy."""
+        if self.operation == ops.TAKE:
+            return bool(self.immediates[0])
+        return self.operation == ops.GUARD and len(self.inputs) == 1
 
 
 class Assembler:
@@ -88,6 +101,8 @@ class Assembler:
         self._known: dict[Hashable, int] = {}
         self._positions = [ops.PLACES]
         """By level, the node that has each row's position in the level before."""
+        self._ascending: set[int] = set()
+        """The nodes with positions that ascend strictly, since no row was repeated."""
         self._loops: dict[int, int] = {}
         """The `MATCH` of each `SEARCH`."""
 
@@ -156,12 +171,21 @@ class Assembler:
 
     def within(self, a: Linear, low: int, high: int) -> Linear:
         """Return the mask of the rows on which a number lies in a closed interval."""
-        return self.emit(ops.WITHIN, a, x=Slots(2, lambda _: (low, high)))
+        return self.emit(ops.WITHIN, a, x=_interval(low, high))
 
     def keep(self, mask: Linear) -> None:
         """Drop the rows outside a mask."""
-        if mask != TRUE:
-            self._begin_level(self.emit(ops.KEEP, mask))
+        if mask == TRUE:
+            return
+        node, plain = self._nodes[mask.node], Linear(mask.node)
+        if not mask.is_constant and node.operation == ops.WITHIN and mask in (plain, ~plain):
+            positions = self.emit(ops.KEEP, Linear(node.inputs[0]), x=node.immediates[0], y=mask != plain)
+        elif mask.factor == -1 and mask.offset == 0:
+            positions = self.emit(ops.KEEP, plain, x=_interval(0, 0), y=True)
+        else:
+            positions = self.emit(ops.KEEP, mask, x=_interval(0, 0), y=True)
+        self._ascending.add(positions.node)
+        self._begin_level(positions)
 
     def expand(self, first: Linear, end: Linear | None) -> Linear:
         """Repeat each row for the numbers of its range, or else for those of its bits; return the numbers."""
@@ -222,7 +246,9 @@ class Assembler:
                 node = self._add(ops.LINEAR, (plain,), (number.factor, 0, number.offset))
             elif (level := self._nodes[number.node].level) + 1 < len(self._positions):
                 positions = self._register(Linear(self._positions[level + 1]))
-                node = self._add(ops.TAKE, (number.node, positions))
+                node = self._add(ops.TAKE, (number.node, positions), (positions in self._ascending, 0, 0))
+                if {number.node, positions} <= self._ascending:
+                    self._ascending.add(node)
             else:
                 node = number.node
             self._known[key] = node
@@ -252,7 +278,12 @@ class Assembler:
         slots, n_arguments, starts = {head: 0}, ops.FIXED_SLOTS, dict[int, int]()
         for index in sorted(last_uses):
             node = self._nodes[index]
-            registers[index] = free.pop() if free else n_registers
+            ending = {each for each in node.inputs if last_uses[each] == index}
+            if node.can_overwrite_input and node.inputs[0] in ending:
+                ending.remove(node.inputs[0])
+                registers[index] = registers[node.inputs[0]]
+            else:
+                registers[index] = free.pop() if free else n_registers
             n_registers = max(n_registers, registers[index] + 1)
             if node.operation == _SCRATCH:
                 continue
@@ -265,7 +296,7 @@ class Assembler:
                     slots[each], n_arguments = n_arguments, n_arguments + each.n_words
                 words.append(slots[each] if isinstance(each, Slots) else each)
             words += [registers[each] for each in node.inputs]
-            free += [registers[each] for each in {index, *node.inputs} if last_uses[each] == index]
+            free += [registers[each] for each in (index, *ending) if last_uses[each] == index]
         for search, match in self._loops.items():
             words[starts[search] + ops.X] = starts[match] + words[starts[match] + ops.LENGTH] - starts[search]
         has_calls = any(each.operation == ops.CALL for each in self._nodes)

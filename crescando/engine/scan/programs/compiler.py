@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 
 from crescando.engine import kernels
+from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions import grouping
 from crescando.engine.expressions.aggregate import Accumulator, count_states
 from crescando.engine.expressions.values import Value, new_dictionary
@@ -29,7 +30,7 @@ from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Code, Scan
 from crescando.engine.scan.programs.teams import variants_of
-from crescando.engine.scan.programs.totals import Totals
+from crescando.engine.scan.programs.totals import Total, Totals
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Term
 from crescando.schema import DataType
@@ -130,6 +131,9 @@ class Compiler:
             if restriction is not None:
                 self._look_up(*restriction, rows, is_required=True)
             rows.keep([*filter(rows.translator.differs, own.tested), *own.residual])
+            for term in own.residual:
+                if (found := rows.translator.string_test(term)) is not None:
+                    rows.tests.append(own.key_test(*found))
         self._join_all(rows, relation)
         return rows
 
@@ -138,7 +142,7 @@ class Compiler:
         rows.translator.parts[relation.number] = rows.translator.parts[-1] = Part(source, lambda: PLACES)
         if isinstance(source, StoredTable):
             own = self._filters[relation.number]
-            rows.tests += own.slots, *(() if self._sample.members else own.list_tests)
+            rows.tests += own.slots, *(() if self._sample.members else own.further_tests)
         return rows
 
     def _translator(self) -> Translator:
@@ -183,7 +187,10 @@ class Compiler:
         restriction = self._pause(rows, join) if join.relation.number in self._route.restricted else None
         inner = self._scan(join.relation, restriction)
         scanned = Scanned(join, inner.translator)
-        self._add_producer(inner, scanned.finish)
+        finish: Callable[[Scan], None] = scanned.finish
+        if isinstance(inner.source, HeldGroups) and not (join.relation.joins or self._sample.members):
+            finish = partial(_note_share, join.relation.number, inner.source, finish)
+        self._add_producer(inner, finish)
         return scanned
 
     def _pause(self, rows: _Input, join: Join) -> _Restriction:
@@ -268,16 +275,30 @@ def _firsts(parameters: Sequence[int], binding: Binding) -> tuple[int]:
 
 
 def _hold(totals: Totals, held: HeldGroups, parameters: Sequence[int], scan: Scan) -> None:
-    n_groups, values, found, offsets = totals.finish(scan, are_final=True)
+    n_groups, values, found, offsets = totals.finish(scan, are_final=True, are_held=True)
     if offsets is not None:
         sets = dict(variants_of(scan.binding, parameters))
         own = np.array([sets.get(each, 0) for each in scan.binding.members], np.int64)
         scan.binding.products[held.sets_key] = np.append(own.repeat(np.diff(offsets)), 0)
-    values += [x.result(n_groups) if isinstance(x, Accumulator) else Value(DataType.INT64, x) for x in found]
+    values += [_value_of(each, n_groups) for each in found]
     scan.binding.charge(8 * n_groups * len(values))
     if not n_groups:  # An outer join reads the first row where it finds none.
         values = [_null_row(each.type) for each in values]
     scan.binding.products[held], scan.binding.products[held.n_rows_key] = values, n_groups
+
+
+def _value_of(total: Total, n_groups: int) -> Value:
+    if isinstance(total, Accumulator):
+        return total.result(n_groups)
+    return total if isinstance(total, Value) else Value(DataType.INT64, total)
+
+
+def _note_share(number: int, held: HeldGroups, finish: Callable[[Scan], None], scan: Scan) -> None:
+    """Record how many groups a relation has kept, since no sample can estimate that."""
+    binding = scan.binding
+    n_kept, n_groups = scan.frame.item(ops.N_NUMBERED), binding.products[held.n_rows_key]
+    binding.facts.shares[number] = (n_kept + 0.5) / (n_groups + 0.5)
+    finish(scan)
 
 
 def _null_row(kind: DataType) -> Value:
@@ -296,7 +317,7 @@ def _group_pages(totals: Totals, counted: Sequence[DataType], scan: Scan) -> lis
     _check_groups(scan)
     n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.is_final)
     states = [
-        total.states() if isinstance(total, Accumulator) else count_states(total, kind)
+        total.states() if isinstance(total, Accumulator) else count_states(cast(I64, total), kind)
         for total, kind in zip(found, counted, strict=True)
     ]
     if offsets is None:

@@ -47,7 +47,8 @@ class Facts:
     irregular, split : set of Term
         The summands that the kernel cannot add, and those whose sums may not fit one word.
     shares : dict
-        By relation, the share of its rows that pass the conjuncts other than its tests, in a sample.
+        By relation, the share of its rows that pass the conjuncts other than its tests, in a sample; for
+        groups, in the latest execution.
     duplicated, unindexed, inexact : set of int
         The joined relations whose keys repeat, those without a kept index, and those whose index may lead to
         a row with another key.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 import numpy as np
@@ -11,13 +11,20 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import Frame
+from crescando.engine.fallible import fallible_parts
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.engine.kernels.program_columns import estimate
 from crescando.engine.plan import ComputedPath, ShapePlan
 from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.intervals import Interval, Strings, interval_of, listed_keys
+from crescando.engine.scan.programs.intervals import (
+    Interval,
+    Strings,
+    are_comparable,
+    interval_of,
+    listed_keys,
+)
 from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import ScanTable
@@ -31,6 +38,8 @@ KEY_TESTED_ROWS_MIN = 1 << 14
 
 _DENSITY_MAX, _SPAN_PER_ROW, _SPAN_MIN, _SPAN_MAX = 0.75, 64, 1 << 20, 1 << 29
 """Keys get a bitmap unless they fill most of their range, or that is far larger than the scan."""
+
+_ALTERNATIVES_MAX = 16
 
 _SAMPLED_ROWS_MIN, _GUESSED_SHARE = 1 << 12, 0.3
 """The conjuncts of a smaller table are not evaluated on its sample."""
@@ -54,8 +63,8 @@ class Filter:
         self.tested: list[Term] = []
         """The conjuncts that the tests replace."""
         self.parameters = [each.index for each in plan.parameters] if plan else []
-        self.list_tests: list[Slots] = []
-        """Further tests, which `slots` does not include."""
+        self.further_tests: list[Slots] = []
+        """Those that `slots` does not include, and that a team cannot use."""
         for path in plan.comparisons if plan else ():
             kind = table.types[path.column]
             terms = [
@@ -81,36 +90,38 @@ class Filter:
                     strings=self._strings(path.column, kind),
                     allows_null=True,
                 )
-                self.list_tests.append(self.key_test(path.column, listed))
+                self.further_tests.append(self.key_test(path.column, listed))
         for computed in plan.computed if plan else ():
             if (growing := monotonic.growing(computed.term)) is not None:
                 self._tests.append(
                     self.test(growing.column.column, partial(self._implied, computed, growing))
                 )
         self.residual += plan.residual if plan else ()
+        self.further_tests += next(filter(None, map(self._alternatives, self.residual)), [])
         self.slots = Slots(ops.TEST_WORDS * len(self._tests), self._words)
         """The arguments of all tests."""
 
-    def test(self, column: int, interval: Interval) -> Slots:
+    def test(self, column: int, interval: Interval, *, is_alternative: bool = False) -> Slots:
         """Return the slots of a test."""
         key, index = self.key, self._columns.index(column)
 
         def bind(binding: Binding) -> tuple[int, ...]:
             low, high = interval(binding)
-            return index, low, high, binding.states[key].zones(column), 0, 0, 0
+            return index, low, high, binding.states[key].zones(column), 0, 0, 0, is_alternative
 
         return Slots(ops.TEST_WORDS, bind)
 
-    def key_test(self, column: int, keys_of: Callable[[Binding], I64]) -> Slots:
+    def key_test(self, column: int, keys_of: Callable[[Binding], I64 | None]) -> Slots:
         """Return the slots of a test that drops the rows without one of some keys, if that seems to pay."""
         key, index = self.key, self._columns.index(column)
 
         def bind(binding: Binding) -> tuple[int, ...]:
             n_passing = self.estimate(binding)[1]
-            if n_passing < KEY_TESTED_ROWS_MIN or len(keys := keys_of(binding)) > n_passing:
-                return index, KEY_MIN, KEY_MAX, 0, 0, 0, 0
+            keys = keys_of(binding) if n_passing >= KEY_TESTED_ROWS_MIN else None
+            if keys is None or len(keys) > n_passing:
+                return ops.NO_COLUMN, KEY_MIN, KEY_MAX, 0, 0, 0, 0, 0
             if not len(keys):
-                return index, 1, 0, 0, 0, 0, 0
+                return index, 1, 0, 0, 0, 0, 0, 0
             low, high, members = int(keys.min()), int(keys.max()), 0
             if len(keys) < _DENSITY_MAX * (high - low) and high - low < min(
                 _SPAN_PER_ROW * n_passing + _SPAN_MIN, _SPAN_MAX
@@ -118,9 +129,25 @@ class Filter:
                 bitmap, offsets = np.zeros((high - low + 1) // 64 + 1, np.int64), keys - low
                 kernels.selected(merge_at)(bitmap, offsets >> 6, 1 << (offsets & 63), ALL_ROWS, OR)
                 members = binding.address(bitmap)
-            return index, low, high, binding.states[key].zones(column), members, 0, 0
+            return index, low, high, binding.states[key].zones(column), members, 0, 0, 0
 
         return Slots(ops.TEST_WORDS, bind)
+
+    def _alternatives(self, conjunct: Term) -> list[Slots]:
+        """Return a test for each argument of an OR, if all of them have one."""
+        if not (isinstance(conjunct, Apply) and conjunct.op == "or"):
+            return []
+        arguments, tests = flattened([conjunct], "or"), list[Slots]()
+        if len(arguments) > _ALTERNATIVES_MAX or any(fallible_parts(conjunct)):
+            return []
+        for argument in arguments:
+            if (found := next(filter(None, map(_comparison, flattened([argument], "and"))), None)) is None:
+                return []
+            column, op, constant = found
+            strings = self._strings(column.column, column.type)
+            interval = interval_of([(op, constant)], column.type.scale, strings, allows_null=True)
+            tests.append(self.test(column.column, interval, is_alternative=True))
+        return tests
 
     def _strings(self, column: int, kind: DataType) -> Strings | None:
         key = self.key
@@ -175,6 +202,27 @@ class Filter:
             keys = sample.column(self._columns[words[first + ops.COLUMN]]).data
             is_tested &= (keys >= words[first + ops.LOW]) & (keys <= words[first + ops.HIGH])
         return (int(np.count_nonzero(passes & is_tested)) + 0.5) / (int(np.count_nonzero(is_tested)) + 0.5)
+
+
+def flattened(terms: Iterable[Term], op: str) -> list[Term]:
+    """Replace each application of AND or OR by its arguments, at any depth."""
+    found, pending = list[Term](), list(terms)[::-1]
+    while pending:
+        if isinstance(term := pending.pop(), Apply) and term.op == op:
+            pending += term.args[::-1]
+        else:
+            found.append(term)
+    return found
+
+
+def _comparison(term: Term) -> tuple[ColumnRef, str, Parameter] | None:
+    """Recognize a comparison that holds for an interval of a column's stored numbers."""
+    match term:
+        case Apply("=" | "<" | "<=" | ">" | ">=" as op, (ColumnRef() as column, Parameter() as constant)):
+            is_exact = not column.type.is_float and are_comparable(column.type, constant.type)
+            if is_exact and column.column >= 0 and (op == "=" or not column.type.is_textual):
+                return column, op, constant
+    return None
 
 
 def _hull(parameter: Parameter, strings: Strings | None, binding: Binding) -> tuple[int, int]:

@@ -14,9 +14,9 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
+from crescando.engine.kernels.program_groups import distribute
 from crescando.engine.scan.joins.entries import HashedEntries
 from crescando.engine.scan.joins.kept import KEY_FACTOR, KeptIndex
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear
@@ -107,11 +107,11 @@ def _described(index: KeptIndex, positions: I64) -> tuple[KeptIndex, tuple[int, 
 
 
 class _Found(NamedTuple):
-    """The product of a `Scanned`: its rows, and for each group its range of those and its set of members."""
+    """The product of a `Scanned`: its rows, and for each group its first row and its set of members."""
 
     scan: Scan
     rows: I64 = _NO_WORDS
-    ranges: I64 = _NO_WORDS
+    starts: I64 = _NO_WORDS
     sets: I64 = _NO_WORDS
     sets_by_key: tuple[int, ...] = ()
     """The slots of `STEPS`, if keys address the sets."""
@@ -138,45 +138,58 @@ class Scanned:
         self._pads_groups = self._has_sets and join.kind == "left"
         """Whether each group ends with a row without a partner, for the members that accept no other."""
         self._has_duplicates = self._pads_groups or (needs_rows and self._number in inner.facts.duplicated)
-        self._needs_rows, self._width = needs_rows, 1 + len(self._parts) + self._has_sets
+        self._needs_rows, self._width = needs_rows, len(self._parts) + self._has_sets
         self._rows = array_slots(lambda binding: binding.products[self].rows, self._width)
         differs = self._has_sets or inner.differs(join.condition)
         if differs and (join.kind == "not in" or (join.kind == "left" and join.condition is not None)):
             raise UnsupportedError
         is_dense = len(words) == 1 and self._number not in inner.facts.sparse
         self._has_sets_by_key = is_dense and self.only_intersects(join)
-        if needs_rows or self._has_sets:
+        if self._width:
             assembler.collect(
                 [groups, *(each.places for each in self._parts.values()), *[inner.sets] * self._has_sets]
             )
             output.rows_have_groups = True
 
     def finish(self, scan: Scan) -> None:
-        """Order the collected rows by their groups. A last row and a last range stand for no partner."""
-        binding, n_groups = scan.binding, int(scan.frame[ops.N_GROUPS])
-        rows, ranges, sets = scan.region(ops.ROWS).reshape(-1, self._width), _NO_WORDS, _NO_WORDS
+        """Keep what the lookups need. A last row and a last group stand for no partner."""
+        n_groups, collected = int(scan.frame[ops.N_GROUPS]), scan.region(ops.ROWS)
+        rows, starts, sets = _NO_WORDS, _NO_WORDS, _NO_WORDS
         if self._has_sets:
-            sets = np.zeros(n_groups + 1, np.int64)
-            kernels.selected(merge_at)(sets, rows[:, 0].copy(), rows[:, -1].copy(), ALL_ROWS, OR)
-            rows = rows if self._needs_rows else rows[:0]
-        if self._pads_groups:
-            padding = np.full((n_groups, self._width), -1)
-            padding[:, 0], padding[:, -1] = np.arange(n_groups), ~sets[:-1]
-            rows = np.concatenate((rows, padding))
-        if self._has_duplicates:
-            counts = scan.region(ops.GROUPS).reshape(-1, len(self.keys) + 1)[:, -1] + self._pads_groups
-            ends = np.append(counts, 1).cumsum()
-            ranges = np.stack((np.append(0, ends[:-1]), ends), axis=1)
-            if (rows[1:, 0] < rows[:-1, 0]).any():
-                rows = rows.take(stable_order(rows[:, 0], n_groups), axis=0)
-        elif len(rows) > n_groups:
-            binding.facts.duplicated.add(self._number)
-            raise OutdatedError
-        padded = binding.resources.buffers.take(rows.size + self._width)[: rows.size + self._width]
-        padded[: rows.size], padded[rows.size :] = rows.reshape(-1), -1
+            sets, words = np.zeros(n_groups + 1, np.int64), collected.reshape(-1, 1 + self._width)
+            kernels.selected(merge_at)(sets, words[:, 0].copy(), words[:, -1].copy(), ALL_ROWS, OR)
+        if self._needs_rows or self._pads_groups:
+            rows, starts = self._by_group(scan, collected, sets)
         scan.set_region(ops.ROWS, _NO_WORDS, 0)
         by_key = self._sets_by_key(scan, sets[:-1]) if self._has_sets_by_key else ()
-        binding.products[self] = _Found(scan, padded, ranges, sets, by_key)
+        scan.binding.products[self] = _Found(scan, rows, starts, sets, by_key)
+
+    def _by_group(self, scan: Scan, collected: I64, sets: I64) -> tuple[I64, I64]:
+        """Return the rows in the order of their groups and, if keys repeat, where each group begins."""
+        n_groups, width = int(scan.frame[ops.N_GROUPS]), self._width
+        n_rows, buffers = len(collected) // (1 + width), scan.binding.resources.buffers
+        if n_rows > n_groups and not self._has_duplicates:
+            scan.binding.facts.duplicated.add(self._number)
+            raise OutdatedError
+        n_rows += n_groups * self._pads_groups
+        rows, starts = buffers.take((n_rows + 1) * width)[: (n_rows + 1) * width], _NO_WORDS
+        rows[n_rows * width :] = -1
+        if not self._has_duplicates:
+            rows[: n_rows * width].reshape(-1, width)[:] = collected.reshape(-1, 1 + width)[:, 1:]
+            return rows, starts
+        counts = scan.region(ops.GROUPS)[len(self.keys) :: len(self.keys) + 1]
+        starts = buffers.take(n_groups + 2)[: n_groups + 2]
+        starts[:2] = 0
+        np.cumsum(counts + 1 if self._pads_groups else counts, out=starts[2:])
+        # Each cursor ends at the start of the next group.
+        cursors = starts[1 : n_groups + 1]
+        kernels.selected(distribute)(collected, 1 + width, cursors, rows)
+        if self._pads_groups:
+            padding = np.full((n_groups, 1 + width), -1)
+            padding[:, 0], padding[:, -1] = np.arange(n_groups), ~sets[:-1]
+            kernels.selected(distribute)(padding.reshape(-1), 1 + width, cursors, rows)
+        starts[n_groups + 1] = n_rows + 1
+        return rows, starts[: n_groups + 1]
 
     def _sets_by_key(self, scan: Scan, sets: I64) -> tuple[int, ...]:
         """Return the slots of `STEPS` for an array with an empty set before and after those of the keys."""
@@ -265,8 +278,9 @@ class Scanned:
         """Return the first and the end of the rows of some groups."""
         if not self._has_duplicates:
             return found, found.plus(1)
-        ranges = array_slots(lambda binding: binding.products[self].ranges, 2)
-        first, end = (assembler.emit(ops.ELEMENT, found, x=ranges, y=2, z=word) for word in (0, 1))
+        # The end of the last group follows the array in its memory.
+        starts = array_slots(lambda binding: binding.products[self].starts)
+        first, end = (assembler.emit(ops.ELEMENT, found, x=starts, y=1, z=word) for word in (0, 1))
         return first, end
 
     def _has_partner(self, translator: Translator, found: Linear, condition: Term) -> Linear:
@@ -283,7 +297,7 @@ class Scanned:
         self._locate_parts(translator, is_outer, lambda: rows)
 
     def _locate_parts(self, translator: Translator, is_outer: bool, rows: Callable[[], Linear]) -> None:
-        for word, (number, part) in enumerate(self._parts.items(), 1):
+        for word, (number, part) in enumerate(self._parts.items()):
             locate = partial(self._word, translator.assembler, rows, word)
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or is_outer)
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from math import prod
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -39,6 +40,9 @@ _AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 16, 1 << 10
 
 _DENSE_MIN = 1 << 7
 """So many missing entries in a run show that the scan needs most of the following ones too."""
+
+_TESTED_STRINGS_MAX = 1 << 13
+"""A predicate is evaluated on a whole dictionary of up to this size, to select rows by their codes."""
 
 _LARGE_ENTRIES, _LARGE_MEMOS_MAX = 1 << 16, 2
 """If more memos of one expression have had so many entries in such runs, its constants keep changing. A cycle
@@ -135,6 +139,33 @@ class Lookup:
         if self._scale is not None:
             return Operand(numbers, valid, kind, scale=self._scale)
         return plain_operand(numbers, valid, kind)
+
+    @property
+    def string_column(self) -> int | None:
+        """The stored string column that is its only input, if there is one."""
+        operand = self._digits[0].operand
+        return operand.origin[1] if len(self._digits) == 1 and operand.strings and operand.origin else None
+
+    def accepted_codes(self, binding: Binding) -> I64 | None:
+        """Return the codes of `string_column` on which a predicate is true or fails, if few enough are.
+
+        The result is None if it accepts NULL, or if another thread is filling its memo.
+        """
+        memo: Memo = binding.products[self]
+        digit, n_strings = self._digits[0], len(self._strings[0](binding))
+        # A dictionary that has outgrown the memo fails a guard once a row has one of its new strings.
+        if n_strings > _TESTED_STRINGS_MAX or digit.operand.low > 0 or n_strings > digit.operand.high + 1:
+            return None
+        entries: NDArray[Any] = memo.entries[: n_strings - digit.first]
+        if len(missing := (entries == ops.UNFILLED).nonzero()[0]):
+            if memo.writer.setdefault(None, binding) is not binding:
+                return None
+            try:
+                self._store(binding, memo, missing, 0)
+            finally:
+                del memo.writer[None]
+        codes = ((entries == ops.UNFILLED) | (entries > ops.ENTRY_OFFSET)).nonzero()[0] + digit.first
+        return None if 2 * len(codes) > n_strings or (len(codes) and codes[0] < 0) else codes
 
     def _dictionary(self, binding: Binding) -> Dictionary:
         memo: Memo = binding.products[self]

@@ -12,7 +12,7 @@ from typing import Any
 
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.join_plan import indexes_in
@@ -24,6 +24,7 @@ from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Lin
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.calls import Call, single_units
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, with_room
+from crescando.engine.scan.programs.filters import flattened
 from crescando.engine.scan.programs.grains import Grains
 from crescando.engine.scan.programs.intervals import Strings, are_comparable, interval_of, listed_keys
 from crescando.engine.scan.programs.lookups import Digit, Lookup, can_be_memoized
@@ -70,6 +71,7 @@ class Translator:
         self._sample, self._pinned = sample, pinned
         self._has_rejected = False
         self._memoized: dict[tuple[Term, bool, bool], Operand | None] = {}
+        self._lookups: dict[Term, Lookup] = {}
         self._called: dict[tuple[Term, int | None], Operand] = {}
         self._bounded: dict[tuple[Linear, Linear], tuple[Linear, int, int]] = {}
 
@@ -151,7 +153,7 @@ class Translator:
     def keep(self, conjuncts: Iterable[Term]) -> None:
         """Drop the rows on which a conjunct is not true. Those that need the evaluator come last."""
         left, own = list[Term](), list[Term]()
-        for term in _flattened(conjuncts):
+        for term in flattened(conjuncts, "and"):
             if self.differs(term):
                 own.append(term)
             elif n_nodes(term) <= NODES_MAX and (truth := self._truth(term)):
@@ -162,6 +164,12 @@ class Translator:
             self.assembler.keep(self._truth_of(self._call(rest, None)).true)
         if own:
             self.keep_sets(self._members_accepting("and", own).true)
+
+    def string_test(self, conjunct: Term) -> tuple[int, Callable[[Binding], I64 | None]] | None:
+        """If a kept conjunct is a memo of one stored string, return that column and the codes that pass."""
+        lookup = self._lookups.get(conjunct)
+        column = None if lookup is None else lookup.string_column
+        return None if lookup is None or column is None else (column, lookup.accepted_codes)
 
     def differs(self, term: Term | None) -> bool:
         """Return whether an expression is not the same for all members of a team."""
@@ -505,6 +513,7 @@ class Translator:
                 scale = self.facts.scales.get(term, term.type.scale) if as_units else None
                 lookup = Lookup(term, on_digits, list(digits.values()), scale, self.facts, is_key=is_key)
                 found = lookup.emit(self.assembler)
+                self._lookups[term] = lookup
             self._memoized[term, as_units, is_key] = found
         return self._memoized[term, as_units, is_key]
 
@@ -567,13 +576,6 @@ def _widen(facts: Facts, term: Term, low: int, high: int, scan: Scan) -> None:
     low = max(least - room, KEY_MIN) if least < low else low
     facts.bounds[term] = low, min(greatest + room, KEY_MAX) if greatest > high else high
     raise OutdatedError
-
-
-def _flattened(terms: Iterable[Term]) -> list[Term]:
-    found: list[Term] = []
-    for term in terms:
-        found += _flattened(term.args) if isinstance(term, Apply) and term.op == "and" else [term]
-    return found
 
 
 def _references(term: Term) -> list[ColumnRef]:

@@ -20,6 +20,9 @@ from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.states import TableState
 from crescando.schema import DataType
 
+_ALL_KNOWN: I64 = np.full(1, -1, np.int64)
+"""The masks of a column without NULL, since the last element of an array stands for all further ones."""
+
 
 class Form(Enum):
     """What the numbers of an operand are."""
@@ -158,8 +161,11 @@ class HeldGroups:
             found: Value = binding.products[self][column]
             return found
 
-        masks = array_slots(lambda binding: -value(binding).known().astype(np.int64))
-        valid = assembler.emit(ops.ELEMENT, places, x=masks, y=1)
+        def masks(binding: Binding) -> I64:
+            known = value(binding).valid
+            return _ALL_KNOWN if known is None else np.negative(known, dtype=np.int32)
+
+        valid = assembler.emit(ops.ELEMENT, places, x=array_slots(masks), y=1)
         if kind.is_wide_decimal:  # Most are sums, whose stored form is expensive and rarely needed.
             return Operand(places, valid, kind, form=Form.ROW, rows=value)
         array = array_slots(lambda binding: plain_numbers(value(binding)))

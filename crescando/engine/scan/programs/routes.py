@@ -21,7 +21,7 @@ _TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
 """The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
 
 _GUESSED_SHARE = 0.3
-"""That of the groups which satisfy a predicate."""
+"""That of the groups which satisfy a predicate, until an execution has counted them."""
 
 
 class Route(NamedTuple):
@@ -103,7 +103,7 @@ class Router:
         """By table, how often a team may have to evaluate its filter."""
         self._in_place: set[int] = set()
         self._restricted: set[int] = set()
-        known = binding.facts.shares
+        known = self._known = binding.facts.shares
         for number, each in filters.items():
             first = binding.members[0] if binding.members else binding
             if number not in known:
@@ -127,9 +127,7 @@ class Router:
     def _share(self, relation: Relation) -> float:
         """Return the share of the rows or groups of its source that a relation keeps, and note its joins'."""
         if isinstance(relation.source, Grouped):
-            share = self._share(relation.source.relation) * (
-                1.0 if relation.where is None else _GUESSED_SHARE
-            )
+            share = self._share(relation.source.relation) * self._kept_groups(relation)
         else:
             n_rows, _, n_passing = self._sizes[relation.number]
             share = n_passing / n_rows if n_rows else 0.0
@@ -142,12 +140,15 @@ class Router:
                 self._shares[join.relation.number] = 2.0
         return share
 
+    def _kept_groups(self, relation: Relation) -> float:
+        return 1.0 if relation.where is None else self._known.get(relation.number, _GUESSED_SHARE)
+
     def _scan(self, relation: Relation, share: float) -> float:
         """Route a relation of which a share is wanted, and return its number of rows."""
         n_stored, _, n_passing = self._sizes[relation.driving.number]
         if isinstance(relation.source, Grouped):
             n_rows = self._scan(relation.source.relation, share)
-            n_rows *= 1.0 if relation.where is None else _GUESSED_SHARE
+            n_rows *= self._kept_groups(relation)
         else:
             n_rows = n_passing * share
         return self._join_all(relation, n_rows, n_rows / max(n_stored, 1))

@@ -30,8 +30,8 @@ from crescando.engine.statement.relations import Grouped
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import terms_of
 
-MEMBERS_MIN, MEMBERS_MAX = 4, 64
-"""Fewer reads are faster one by one, and a set has no more bits."""
+MEMBERS_MIN, LONG_MEMBERS_MIN, MEMBERS_MAX = 4, 2, 64
+"""Fewer reads, or fewer long ones, are faster one by one. A set has no more bits."""
 
 _TABULATED_MAX = 1 << 16
 """The steps of a comparison are listed by key if they span no more keys, and are otherwise searched."""

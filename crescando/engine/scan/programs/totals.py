@@ -18,8 +18,9 @@ from crescando.engine import kernels
 from crescando.engine.columns import limbs
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, key_floats
-from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
+from crescando.engine.expressions.aggregate import Accumulator, accumulator_of, wide_result
 from crescando.engine.expressions.distinct import stable_order
+from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.kernels import program_format as ops
@@ -32,7 +33,7 @@ from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedE
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, Scan
-from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS
+from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.errors import ReadFailedError
 
@@ -52,13 +53,15 @@ _TOO_MANY_ROWS = f"a join can aggregate at most {ROWS_MAX} rows on one storage p
 class Groups(NamedTuple):
     """The result of a scan. `words` has a row for each word of a group.
 
-    If they `are_final`, they will not be merged with those of other storage processes.
+    If they `are_final`, they will not be merged with those of other storage processes. If they `are_held`,
+    the program itself needs their values.
     """
 
     scan: Scan
     words: I64
     n_groups: int
     are_final: bool
+    are_held: bool
     positions: I64 | None
     """The position of each of the scan's groups, if they have been reordered."""
 
@@ -67,8 +70,8 @@ class Groups(NamedTuple):
         return numbers.copy() if self.positions is None else self.positions[numbers]
 
 
-Total = I64 | Accumulator
-"""The counts of the groups, or the states of another aggregate."""
+Total = I64 | Accumulator | Value
+"""The counts of the groups, the states of another aggregate, or its values for groups that are held."""
 
 
 def order_key(translator: Translator, operand: Operand) -> Linear:
@@ -79,9 +82,9 @@ def order_key(translator: Translator, operand: Operand) -> Linear:
 
 
 def _value_of_keys(operand: Operand, binding: Binding, keys: I64, valid: Mask | None) -> Value:
-    return operand.value(
-        binding, key_floats(keys).view(np.int64) if operand.form is Form.FLOAT else keys, valid
-    )
+    if operand.form is Form.FLOAT:
+        keys = key_floats(np.ascontiguousarray(keys)).view(np.int64)
+    return operand.value(binding, keys, valid)
 
 
 class GroupKeys:
@@ -144,16 +147,16 @@ class Totals:
             emitter.begin(group_keys.number())
         self._initial = np.array(translator.assembler.output.initial_group, np.int64)[:, None]
 
-    def finish(self, scan: Scan, *, are_final: bool) -> Found:
+    def finish(self, scan: Scan, *, are_final: bool, are_held: bool = False) -> Found:
         """Return the groups."""
         words, positions, offsets = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T, None, None
         if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
             raise DeclinedError(_TOO_MANY_ROWS)
         if self._member_word is not None:
             words, positions, offsets = self._by_member(words, self._member_word, len(scan.binding.members))
-        else:
-            words = words.copy() if words.size or self._keys else self._initial.copy()
-        groups, keys = Groups(scan, words, words.shape[1], are_final, positions), list[Value]()
+        elif not (words.size or self._keys):
+            words = self._initial.copy()
+        groups, keys = Groups(scan, words, words.shape[1], are_final, are_held, positions), list[Value]()
         for operand, word in self._keys:
             valid = None
             if operand.is_nullable:
@@ -171,7 +174,7 @@ class Totals:
         order, positions = stable_order(members, n_members), np.empty_like(members)
         positions[order] = np.arange(len(order))
         return (
-            words.T.take(order, axis=0).T.copy(),
+            words.T.take(order, axis=0).T,
             positions,
             members[order].searchsorted(np.arange(n_members + 1)),
         )
@@ -213,7 +216,7 @@ class _Emitter:
         translator, function, term = self._translator, aggregate.function, aggregate.term
         if term is None or function == "count":
             word = self._count(TRUE if term is None else translator.operand(term).valid)
-            return lambda groups: groups.words[word]
+            return lambda groups: groups.words[word].copy()
         if function == "count_distinct":
             return self._distinct_count(aggregate, term, translator.key(term))
         if aggregate in self._evaluated:
@@ -273,6 +276,12 @@ class _Emitter:
             elif int(groups.scan.frame[ops.N_NUMBERED]) * operand.magnitude > UNITS_MAX:
                 groups.scan.binding.facts.split.add(term)
                 raise OutdatedError
+            elif groups.are_held and scale is None:
+                found = _sum_of_words(
+                    aggregate, term, words[whole].copy(), operand.scale, words[count].copy()
+                )
+                if found is not None:
+                    return found
             if kind is VARDECIMAL:
                 scales = np.where(words[count] > 0, operand.scale if scale is None else ~words[scale], 0)
             accumulator.add_totals(words[count], sums, scales)
@@ -347,6 +356,16 @@ class _Emitter:
             return placed
 
         return total
+
+
+def _sum_of_words(aggregate: Aggregate, term: Term, sums: I64, scale: int, counts: I64) -> Value | None:
+    """Return the values of sums with at most 18 digits, or None if they need the general states."""
+    kind = aggregate_type(aggregate.function, term.type)
+    if not len(sums) or (scale != term.type.scale and term.type is not VARDECIMAL):
+        return None
+    if kind.is_wide_decimal:
+        return wide_result(aggregate.function, Unpacked(kind, [sums], scale), counts)
+    return Value(kind, sums, None if counts.all() else counts > 0) if aggregate.function == "sum" else None
 
 
 def _accumulated(aggregate: Aggregate, operand: Operand, region: int, groups: Groups) -> Total:

@@ -9,7 +9,6 @@ from itertools import count, filterfalse, islice
 from random import Random
 from unittest.mock import patch
 
-import numpy as np
 import pytest
 
 import crescando
@@ -77,6 +76,13 @@ JOINS = (
         "a.w",
     ),
     (
+        "JOIN (SELECT line, sum(price) AS total, sum(nullif(id % 4, line)) AS n FROM goods GROUP BY 1 "
+        "HAVING sum(id) > {n} * 3800) b ON b.line = s.units",
+        "b.n > 300",
+        "b.total",
+        "b.n",
+    ),
+    (
         "LEFT JOIN (SELECT line, avg(price) AS price FROM goods WHERE id < {n} GROUP BY 1) p "
         "ON p.line = s.units",
         "s.total > p.price",
@@ -89,6 +95,11 @@ PREDICATES = (
     "s.sold BETWEEN '2024-03-01' AND '2024-04-{day} 10:00'",
     "s.shop = 's{day}'",
     "s.shop LIKE 's{day}%'",
+    "upper(s.shop) = 'S{day}'",
+    "coalesce(s.shop, 's1{day}') LIKE 's1%'",
+    "(s.shop = 's{day}' OR s.good < {n} OR s.total > 80 AND s.units = 3)",
+    "(s.id < {n} * 50 OR s.id > 69000 OR s.good = {n})",
+    "(s.id <= {n}00 OR s.sold >= '2024-11-{day}')",
     "s.good IN ({n}, 17, 2000, 3050)",
     "s.id < {n} * 700",
     "s.total > {n}.555",
@@ -242,7 +253,7 @@ def test_the_results_of_programs_and_cycles_merge(monkeypatch):
 
 
 def test_a_planted_bug_is_found(store, monkeypatch):
-    monkeypatch.setattr(joins, "stable_order", lambda numbers, _: np.arange(len(numbers)))
+    monkeypatch.setattr(joins, "_is_found", lambda assembler, numbers: assembler.within(numbers, 1, 1 << 62))
 
     with pytest.raises(AssertionError):
         play(partial(outcome, store.sql), partial(reference, store), monkeypatch, range(100))
