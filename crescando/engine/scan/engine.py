@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from math import inf
 from operator import attrgetter, itemgetter
@@ -209,8 +210,7 @@ class ScanEngine(OldEngineMethods):
         if other._tables.keys() != self._tables.keys():
             raise InvariantError("the shadow engine has not caught up: its tables differ")
         ranges = checked_ranges(sorted((*self._ranges, *other._ranges)))
-        self._generations.close_all()
-        self._programs.forget()
+        self._settle_reads()
         self._versions.adopt(other._versions)
         self._loads.merge(other._loads)
         for table_id, table in self._tables.items():
@@ -254,9 +254,16 @@ class ScanEngine(OldEngineMethods):
 
     def _before_change(self, tables: Iterable[int] | None = None) -> None:
         """Prepare deferred reads and pins for a change that is not an ordinary write."""
+        self._settle_reads()
+        self._versions.before_change(tables)
+
+    def _settle_reads(self) -> None:
+        """Give every deferred read its state, and drop the programs."""
+        for each in self._generations.pending:
+            if isinstance(each, ProgramBatch):
+                each.anchor()
         self._generations.close_all()
         self._programs.forget()
-        self._versions.before_change(tables)
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
@@ -459,6 +466,7 @@ class ScanEngine(OldEngineMethods):
         plan: ShapePlan | JoinPlan | Exception
         copies: TableStates
         tables: Sequence[int]
+        floats = False
         if not isinstance(shape, JoinShape):
             plan, copies, tables = self._plan(shape, self._tables[shape.table]), {}, (shape.table,)
         else:
@@ -472,15 +480,26 @@ class ScanEngine(OldEngineMethods):
             except (StaleShape, StatementError, JoinRefusedError) as error:
                 builder.fail_all(by_shape([read])[0][1], refusal_kind(error), str(error))
                 return
-            if self._is_overloaded():
+            floats = (
+                shape.floats and batch is None and not copies and coverage(read.scope, FULL_RING) == WHOLE
+            )
+            if not floats and self._is_overloaded():
                 builder.fail_all(by_shape([read])[0][1], "read", JOINS_OVERLOADED)
                 return
         assert not isinstance(plan, Exception)
         for table in {*tables} & self._tables.keys() - self._programs.states.current.keys():
             self._tables[table].compact()
         prepared = self._programs.prepared(plan, copies)
-        execution = self._programs.begin(prepared, read, copies)
-        (self._waiting_batch(prepared) if batch is None else batch).add(read, execution)
+        batch = batch or self._waiting_batch(prepared)
+        if floats:
+            batch.add_floating(read, partial(self._begin_floating, prepared, read))
+        else:
+            batch.add(read, self._programs.begin(prepared, read, copies))
+
+    def _begin_floating(self, prepared: Prepared, read: Operation) -> tuple[Operation, Execution]:
+        """Begin a join on the current state, whose position its result reports."""
+        read = replace(read, position=max(read.position, self._executed))
+        return read, self._programs.begin(prepared, read, {})
 
     def _is_overloaded(self) -> bool:
         states = self._programs.states

@@ -1,7 +1,9 @@
 """Execute reads from the log as `programs`, at once or as a deferred scan.
 
 Each read begins at its log position on states of its own, so the reads of a *batch* need not see the same
-writes, and nothing is replayed. A read of one table that is declined runs in a cycle on its state.
+writes, and nothing is replayed. A join that *floats* begins only when its batch starts: it retains nothing
+while it waits, and writes do not separate it from its team.
+A read of one table that is declined runs in a cycle on its state.
 """
 
 from __future__ import annotations
@@ -65,10 +67,13 @@ class ProgramBatch:
         shape: Prepared | None = None,
     ) -> None:
         self.shape, self.lane = shape, Lane(None, has_programs=True, are_long=shape is not None)
+        self._members_min = teams.MEMBERS_MIN if shape is None else teams.LONG_MEMBERS_MIN
         self._workers, self._run, self._on_release = workers, run, on_release
         self._jobs: dict[Execution, list[_Read]] = {}
         """The executions that have not ended, each with its read or the members of its team."""
         self._unanswered: dict[tuple[ProcessId, int], _Read] = {}
+        self._floating: dict[tuple[ProcessId, int], Callable[[], tuple[Operation, Execution]]] = {}
+        """The joins that have not begun, each with the function that begins it on the current state."""
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         self._cycles: deque[tuple[list[_Read], Iterator[bool]]] = deque()
         self._builder = ResultBuilder(())
@@ -79,7 +84,7 @@ class ProgramBatch:
     @property
     def n_reads(self) -> int:
         """The reads that are neither answered nor cancelled."""
-        return len(self._unanswered)
+        return len(self._unanswered) + len(self._floating)
 
     def n_reads_of(self, table: int) -> int:
         """Return those of them that read only a given table."""
@@ -94,12 +99,23 @@ class ProgramBatch:
         self._jobs[execution] = [read]
         self._position = max(self._position, operation.position)
 
+    def add_floating(self, operation: Operation, begin: Callable[[], tuple[Operation, Execution]]) -> None:
+        """Add a join that `anchor` will begin."""
+        self._floating[operation.sender, operation.number] = begin
+
+    def anchor(self) -> None:
+        """Let the floating joins read the current state. This needs exclusive access to the engine."""
+        floating, self._floating = self._floating, {}
+        for begin in floating.values():
+            self.add(*begin())
+
     def start(self) -> None:
         """Accept no further reads, and form the teams."""
+        self.anchor()
         self.is_started = True
         self._builder = ResultBuilder(sender for sender, _ in self._unanswered)
         alike: dict[Hashable, list[_Read]] = {}
-        for read in self._unanswered.values() if len(self._unanswered) >= teams.MEMBERS_MIN else ():
+        for read in self._unanswered.values() if len(self._unanswered) >= self._members_min else ():
             prepared, request = read.execution.prepared, read.execution.binding.request
             if prepared.sharing is not None:
                 name = (
@@ -118,7 +134,7 @@ class ProgramBatch:
         """Let one execution answer some reads, unless the last such team did more work than they would."""
         members = [each.execution for each in reads]
         prepared = members[0].prepared
-        if len(reads) < teams.MEMBERS_MIN or 0 < prepared.work * len(reads) < prepared.team_work:
+        if len(reads) < self._members_min or 0 < prepared.work * len(reads) < prepared.team_work:
             return
         if prepared.sharing is not None:
             differing = prepared.sharing.differing([each.binding.parameters for each in members])
@@ -221,6 +237,8 @@ class ProgramBatch:
 
     def cancel(self, reads: ReadIds) -> None:
         """Cancel reads by (sender, number), ignoring those of other scans."""
+        if self._floating:
+            self._floating = {name: begin for name, begin in self._floating.items() if name not in reads}
         for name in [each for each in self._unanswered.copy() if each in reads]:
             self._cancelled |= {name}
             if (read := self._unanswered.pop(name, None)) is not None:
@@ -231,7 +249,7 @@ class ProgramBatch:
 
     def abort(self) -> None:
         """End without answering the remaining reads; it may be called during `resume`."""
-        self.cancel(self._unanswered.copy())
+        self.cancel({*self._unanswered.copy(), *self._floating})
 
     def release(self) -> None:
         """Free the states; see `engine.base.DeferredScan.release`."""

@@ -227,11 +227,15 @@ class JoinShape(Shape, frozen=True, array_like=True):
     copies : tuple of int
         The tables that the client supplies. The parameters end with two for each: a token that names the
         copy, and its `relations.encode_copy`, or None if that has been sent before.
+    floats : bool
+        Whether it may read any later state until it is answered, since no other request depends on its
+        position. Its result reports the position that it has read.
     """
 
     relation: bytes = b""
     tables: tuple[int, ...] = ()
     copies: tuple[int, ...] = ()
+    floats: bool = False
 
 
 if TYPE_CHECKING:

@@ -5,6 +5,8 @@ from msgspec.structs import replace
 
 from crescando.engine.scan import executors
 from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.programs import teams
+from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import (
     Aggregate,
@@ -18,6 +20,7 @@ from crescando.engine.statement.shape import (
 )
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.compiled import using
+from tests.engine.scan.programs.harness import spy
 from tests.engine.scan.test_joins import (
     BOOL,
     INT,
@@ -84,6 +87,54 @@ def test_a_join_keeps_its_state_when_its_table_is_dropped():
     assert log.finish() == [(2, 3)]
 
 
+def test_floating_joins_read_the_state_at_which_their_batch_starts():
+    log = Log()
+    log.send(shape_of(floats=True))
+    log.upsert([4])
+    log.send(shape_of(replace(JOIN, kind="semi"), floats=True))
+    log.upsert([5])
+
+    assert not log.engine._programs.states.retained()
+    assert log.finish() == [(5, 5), (5, 5)]
+
+
+def test_writes_do_not_separate_floating_joins_from_their_team():
+    log = Log()
+    for key in range(4, 4 + teams.MEMBERS_MIN):
+        log.send(shape_of(floats=True))
+        log.upsert([key])
+
+    with spy(Execution, "for_team") as formed:
+        assert len(set(log.finish())) == 1
+    assert [len(each.args[1]) for each in formed.call_args_list] == [teams.MEMBERS_MIN]
+
+
+def test_a_floating_join_reads_the_last_state_before_its_table_is_dropped():
+    log = Log()
+    log.send(shape_of(floats=True))
+    log.upsert([4])
+    log.engine.drop_table(1)
+
+    assert log.finish() == [(3, 4)]
+
+
+def test_a_floating_join_can_be_cancelled_before_it_begins():
+    log = Log()
+    log.send(shape_of(floats=True))
+    log.send(shape_of(floats=True))
+    log.engine.deferred()[0].cancel({(SENDER, 2)})
+
+    assert log.finish() == [(3, 3)]
+
+
+def test_a_join_of_part_of_the_ring_does_not_float():
+    log = Log()
+    log.send(shape_of(floats=True), scope=KeyRange(0, FULL_RING.high - 1))
+    log.upsert([4])
+
+    assert log.finish() == [(2, 3)]
+
+
 def test_joins_of_parts_of_the_ring_divide_the_rows_between_them():
     log, middle = Log(), FULL_RING.high // 3
     log.upsert(range(1_000))
@@ -118,6 +169,7 @@ def test_joins_are_refused_while_their_snapshots_exceed_the_memory_limit():
         failures += [failed.text for each in log.send(shape_of()) for failed in each.failed]
 
     assert failures == [JOINS_OVERLOADED] * 3
+    assert log.send(shape_of(floats=True)) == []
     log.finish()
     assert log.send(shape_of()) == []
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.engine.base import Rows
 from crescando.engine.columns.sort_keys import I64
@@ -95,7 +96,7 @@ class JoinReads:
 
     def plan(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> JoinPlan:
         """Return the plan that equal shapes share, or raise `StaleShape` or `StatementError`."""
-        key = shape.encode(), *(each.version for each in schemas.values())
+        key = replace(shape, floats=False).encode(), *(each.version for each in schemas.values())
         if (plan := self._plans.get(key)) is None:
             if len(self._plans) >= _PLANS_MAX:
                 self._plans.clear()

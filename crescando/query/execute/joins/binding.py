@@ -110,6 +110,11 @@ class BoundJoin:
         """Its analysis, which raises `StatementError` if storage would refuse it."""
         return JoinPlan(self.shape, self.schemas)
 
+    @cached_property
+    def floating(self) -> JoinShape:
+        """The shape that may read a later state."""
+        return replace(self.shape, floats=True)
+
     def validate(self) -> None:
         """Raise the error of `plan`. A join that has a fallback can leave that to storage."""
         _ = self.plan

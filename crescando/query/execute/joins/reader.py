@@ -14,9 +14,15 @@ from crescando.query.execute.joins.query import UnshareableError
 
 
 class Reader:
-    """Reads through a dispatcher's backend, from `snapshot` if it has one. `close` must follow `pin`."""
+    """Reads through a dispatcher's backend, from `snapshot` if it has one. `close` must follow `pin`.
 
-    def __init__(self, dispatcher: Dispatcher, snapshot: Snapshot | None = None) -> None:
+    If it `floats`, each join may read any state until it is answered; see `JoinShape.floats`.
+    """
+
+    def __init__(
+        self, dispatcher: Dispatcher, snapshot: Snapshot | None = None, *, floats: bool = False
+    ) -> None:
+        self.floats = floats
         self._dispatcher, self.backend, self._snapshot = dispatcher, dispatcher.backend, snapshot
         self._owns_snapshot = False
         self._sent: Sequence[Pending] = ()

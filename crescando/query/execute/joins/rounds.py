@@ -212,7 +212,7 @@ class JoinRound:
         for each in reads:
             schemas, sent = each.bound.schemas, list[Any]()
             if each.bound not in shapes:
-                shapes[each.bound] = each.bound.shape, ()
+                shapes[each.bound] = each.bound.floating if self._reader.floats else each.bound.shape, ()
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._begin_copying()
                     wanted = {table: sizes[table] for table in remote}

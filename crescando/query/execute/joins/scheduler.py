@@ -263,7 +263,7 @@ class JoinScheduler:
         if lane.collecting is None:
             # A round must outlive the subsession of its first statement.
             root = dispatcher.root.unordered
-            reader = Reader(root if root.backend is dispatcher.backend else dispatcher)
+            reader = Reader(root if root.backend is dispatcher.backend else dispatcher, floats=True)
             lane.collecting = JoinRound(reader, self._statistics, partial(self._end, lane))
             if not lane.n_expected:
                 self._start_later(
