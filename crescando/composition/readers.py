@@ -35,11 +35,17 @@ from crescando.types import FULL_RING, Position
 INLINE_WORK = 1_000_000
 """What a scan may use in the caller's thread, which can be a server's event loop."""
 
+INLINE_SCANS = 8
+"""Of the scans that a cycle has held up, so many have their first slice in the store's loop."""
+
 FIRST_WORK, SLICE_WORK, BATCH_WORK = 1_000_000, 4_000_000, 8_000_000
 """The least and the most that a slice gives one scan, and the most that it gives all."""
 
 LONG_WORK = 16_000_000
 """The scans that have used this much run oldest first, so that few of them hold memory at once."""
+
+YOUNG_WORK = 4_000_000
+"""A spare thread runs the scans that have used less, since one step of a long scan can take a while."""
 
 FAIR_TURN = 4
 """One in this many slices goes to the scans that have waited longest, so that none starves."""
@@ -81,11 +87,16 @@ class Scan(DirectScan, gc=False, eq=False, kw_only=True):
         """Return whether its next slice takes no longer than its budget."""
         return self.work > 0 or all(map(_IS_PREPARED, self.executions))
 
+    def is_young(self) -> bool:
+        """Return whether the spare thread may run it."""
+        return self.work < YOUNG_WORK and self.is_prepared()
+
     def settle(self) -> bool:
         """After a slice, store the result if there is one, without notifying the waiter."""
         work, is_done = 0, True
         for each in self.executions:
             if each.is_done and each.results is None:
+                self.failure = each.failure
                 self.decline()
                 return True
             work, is_done = work + each.work, is_done and each.is_done
@@ -119,7 +130,7 @@ def _outcome(results: Any, position: Position) -> ReadOutcome:
 
 
 class Readers:
-    """Up to `n_threads` threads, which start on demand. It is thread-safe.
+    """Up to `n_threads` threads and a spare one, which start on demand. It is thread-safe.
 
     While some are idle, `workers` divides the scans of the others. `on_fault` receives an unexpected
     exception of a slice, whose scans then take the log.
@@ -131,7 +142,9 @@ class Readers:
         self._lock = threading.Lock()
         self._has_work = threading.Condition(self._lock)
         self._waiting: list[Scan] = []
-        self._n_running = self._n_idle = self._turn = 0
+        self._running: set[int] = set()
+        """The threads that have a slice, apart from the spare one."""
+        self._n_idle = self._turn = 0
         self._is_stopped = False
 
     def is_crowded(self, shape: object) -> bool:
@@ -148,21 +161,26 @@ class Readers:
         """
         if scan.executions[0].prepared.work > SHARED_WORK and self._n_alike(scan.reads[0][0]) >= LONG_CROWD:
             scan.decline()
-            return
-        if scan.is_prepared():
-            try:
-                advance(
-                    scan.executions,
-                    INLINE_WORK,
-                    SERIAL if self._waiting or self._n_running else self._workers,
-                )
-                if scan.settle():
-                    return
-            except Exception as error:  # noqa: BLE001  # The log's path can still answer.
-                scan.decline()
-                self._on_fault(error)
-                return
-        self.submit([scan])
+        elif not self._ends_inline(scan):
+            self.submit([scan])
+
+    def resume(self, scans: Sequence[Scan]) -> None:
+        """Like `run`, for scans that have waited for their snapshot. It notifies their waiters."""
+        ended = [each for each in scans[:INLINE_SCANS] if not each._is_done and self._ends_inline(each)]
+        if rest := [each for each in scans if each.executions]:
+            self.submit(rest)
+        Pending.notify_all(ended)
+
+    def _ends_inline(self, scan: Scan) -> bool:
+        if not scan.is_prepared():
+            return False
+        try:
+            advance(scan.executions, INLINE_WORK, SERIAL if self._waiting or self._running else self._workers)
+            return scan.settle()
+        except Exception as error:  # noqa: BLE001  # The log's path can still answer.
+            scan.decline()
+            self._on_fault(error)
+            return True
 
     def submit(self, scans: Sequence[Scan]) -> None:
         """Pass scans to the threads."""
@@ -179,7 +197,7 @@ class Readers:
         if self._n_idle:
             self._n_idle -= 1
             self._has_work.notify()
-        elif len(self._threads) < self._n_threads:
+        elif len(self._threads) <= self._n_threads:
             name = f"crescando-scan-reader-{len(self._threads)}"
             thread = threading.Thread(target=self._work, name=name, daemon=True)
             try:
@@ -216,26 +234,29 @@ class Readers:
 
     def _next_slice(self, unfinished: list[Scan]) -> tuple[list[Scan], int, int] | None:
         """Queue what the last slice has left, and wait for the next; return None at the end."""
+        me = threading.get_ident()
         with self._lock:
+            self._running.discard(me)
             if not self._is_stopped:
                 self._waiting += unfinished
                 unfinished.clear()
             while not self._is_stopped:
-                if self._waiting:
-                    return self._take()
+                is_spare = len(self._running) >= self._n_threads
+                if eligible := list(filter(Scan.is_young, self._waiting)) if is_spare else self._waiting:
+                    self._running.update(() if is_spare else (me,))
+                    return self._take(eligible)
                 self._n_idle += 1
-                self._n_running = len(self._threads) - self._n_idle
                 self._has_work.wait()
         decline_all(unfinished)
         return None
 
-    def _take(self) -> tuple[list[Scan], int, int]:
+    def _take(self, eligible: list[Scan]) -> tuple[list[Scan], int, int]:
         """Take the scans of the next slice; return them, the budget of each, and the number of threads."""
         self._turn += 1
-        self._n_running = len(self._threads) - self._n_idle
-        waiting = sorted(self._waiting, key=_RANK if self._turn % FAIR_TURN else _TURN)
+        n_free = self._n_threads - len(self._running)
+        waiting = sorted(eligible, key=_RANK if self._turn % FAIR_TURN else _TURN)
         budget = min(max(waiting[0].work, FIRST_WORK), SLICE_WORK)
-        share = -(-len(waiting) // (self._n_threads - self._n_running + 1))
+        share = -(-len(waiting) // (n_free + 1))
         batch = waiting[:1]
         # A preparation can take long, so nothing else waits for it.
         for each in waiting[1 : min(BATCH_WORK // budget, share)] if batch[0].is_prepared() else ():
@@ -244,10 +265,10 @@ class Readers:
             batch.append(each)
         for each in batch:
             each.turn = self._turn
-        self._waiting = waiting[len(batch) :]
-        if self._waiting:
+        self._waiting = [each for each in self._waiting if each.turn != self._turn]
+        if self._waiting and n_free:
             self._wake()
-        return batch, budget, 1 if self._waiting else self._n_threads - self._n_running + 1
+        return batch, budget, 1 if self._waiting else n_free + 1
 
     def _run_slice(self, batch: list[Scan], budget: int, n_threads: int) -> list[Scan]:
         """Advance scans and deliver the results; return the unfinished scans."""

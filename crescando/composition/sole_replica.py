@@ -87,6 +87,7 @@ class SoleReplica:
         shape, parameters = scan.reads[0]
         is_plain = type(shape) is Shape and not scan.reads[1:]
         if is_plain and (rows := self._search(engine, shape, parameters)) is not None:
+            scan.is_lookup = True
             scan.fulfil([outcome_of(shape, rows, scan.position)])
         elif (executions := engine.begin_reads(scan.reads)) is not None:
             scan.executions = executions
@@ -190,5 +191,5 @@ class SoleReplica:
     def _submit(self, begun: list[Scan]) -> None:
         answered = [each for each in begun if not each.executions]
         if len(answered) < len(begun):
-            self._readers.submit([each for each in begun if each.executions])
+            self._readers.resume([each for each in begun if each.executions])
         Scan.notify_all(answered)

@@ -224,7 +224,7 @@ def test_a_timeout_ends_a_scan(store, observer, pool):
     with pytest.raises(DeadlineError, match="had no effect"):
         future.result()
     threads = store.cluster._readers
-    until(lambda: not (threads._waiting or threads._n_running), "the scan ends")
+    until(lambda: not (threads._waiting or threads._running), "the scan ends")
 
 
 def test_scans_report_an_outage_once_the_storage_process_is_killed(store, observer, pool):
@@ -263,7 +263,7 @@ def test_transactions_and_duckdb_sessions_keep_their_paths(store, observer):
 class Work:
     """An execution that needs `total` units."""
 
-    is_prepared, is_done, work, results = True, False, 0, None
+    is_prepared, is_done, work, results, failure = True, False, 0, None, None
 
     def __init__(self, total):
         self.total = total
@@ -300,6 +300,17 @@ def test_cheap_scans_go_first_and_long_ones_still_end(monkeypatch):
     assert None not in long
     monkeypatch.setattr(readers, "FAIR_TURN", 1000)
     assert None in slices_until_done(monkeypatch, costs, readers.FIRST_WORK)
+
+
+def test_the_spare_thread_takes_only_young_scans(monkeypatch):
+    threads = readers.Readers(1, SERIAL, pytest.fail)
+    monkeypatch.setattr(threads, "_wake", lambda: True)
+    old, young = (readers.Scan(executions=[Work(1)], work=x, rank=-x) for x in (readers.YOUNG_WORK, 0))
+    threads.submit([old, young])
+    threads._running.add(0)
+
+    assert threads._next_slice([])[0] == [young]
+    assert (threads._waiting, threads._running) == ([old], {0})
 
 
 def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):

@@ -13,9 +13,19 @@ Reads = Sequence[tuple[Shape, tuple[Any, ...]]]
 
 
 class DirectScan(Pending, gc=False, eq=False, kw_only=True):
-    """Yields the `ReadOutcome` of each read, or None if they must all take the log. It never fails."""
+    """Yields the `ReadOutcome` of each read, or None if they must all take the log. It never fails.
+
+    Attributes
+    ----------
+    is_lookup : bool
+        Whether keys have found the rows, so that no program has run.
+    failure : str or None
+        Why a program has declined a read that it had begun.
+    """
 
     is_cancelled: bool = False
+    is_lookup: bool = False
+    failure: str | None = None
 
     def cancel(self) -> None:
         """Yield None at once, unless the scan is done. Any thread may call this."""

@@ -41,7 +41,15 @@ class Translator:
         `parameter_oids` are the types that the client declared, where 0 means none. The result holds
         for the zone and the search path of the current `Clock`.
         """
-        oids, (_, zone, _, path) = tuple(parameter_oids), CLOCK.get()
+        oids = tuple(parameter_oids)
+        found = self.recall(text, schemas, oids)
+        return found if isinstance(found, Translated) else self._translate(text, schemas, oids, found)
+
+    def recall(
+        self, text: str, schemas: Mapping[str, TableSchema], oids: tuple[int, ...]
+    ) -> Translated | list[Split]:
+        """Like `translate` for a statement of a known shape. For any other, return only its splits."""
+        _, zone, _, path = CLOCK.get()
         context = oids, zone, path
         if len(text) <= CACHED_LENGTH_MAX:
             found = self._exact.get((text, context))
@@ -55,6 +63,13 @@ class Translator:
                     return _sharing(
                         variant, text, values, partial(CLOCK.get().run, _parsed, text, schemas, oids)
                     )
+        return splits
+
+    def _translate(
+        self, text: str, schemas: Mapping[str, TableSchema], oids: tuple[int, ...], splits: list[Split]
+    ) -> Translated:
+        _, zone, _, path = CLOCK.get()
+        context = oids, zone, path
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         statement = Statement(text)

@@ -22,7 +22,6 @@ from crescando_postgres.errors import PgError
 from crescando_postgres.limits import Limits
 from crescando_postgres.session import Shared
 from crescando_postgres.session.settings import SLOW_LOG, duration
-from crescando_postgres.turns import Turns
 
 if TYPE_CHECKING:
     import crescando
@@ -84,7 +83,7 @@ class Server:
         self.on_store_stopped: Callable[[], object] | None = None
         self.buffered_bytes = 0
         # The loop fills and empties this within one callback, so all connections can share it.
-        self.turns = Turns()
+        self.turns = self.shared.turns
         self.read_buffer = memoryview(bytearray(READ_AHEAD_BYTES))
         self._pending: dict[Connection, None] = {}
         self._admitted: dict[int, Connection] = {}

@@ -2,6 +2,9 @@
 
 Alternating between system calls and the interpreter for each short statement slows both, and wakes a client
 with many connections once per reply. A client that is alone is served at once.
+
+A statement of a new shape takes milliseconds to plan. Such statements start one at a time, and the others are
+served in between.
 """
 
 from __future__ import annotations
@@ -23,12 +26,15 @@ class Turns:
         self._readers: list[EagerReader] = []
         self._outputs: dict[Output, None] = {}
         self._latest: EagerReader | None = None
-        self._is_shared = self._is_scheduled = False
+        self._is_scheduled = False
+        self._newcomer = asyncio.Lock()
+        self.is_shared = False
+        """Whether the two latest inputs came from different connections."""
 
     def received(self, reader: EagerReader) -> None:
         """Resume a reader that waits for input."""
-        self._is_shared, self._latest = reader is not self._latest, reader
-        if self._is_shared:
+        self.is_shared, self._latest = reader is not self._latest, reader
+        if self.is_shared:
             self._readers.append(reader)
             self._schedule()
         else:
@@ -36,11 +42,16 @@ class Turns:
 
     def reply(self, output: Output) -> None:
         """Flush a complete response."""
-        if self._is_shared:
+        if self.is_shared:
             self._outputs[output] = None
             self._schedule()
         else:
             output.flush()
+
+    async def after_others(self) -> None:
+        """Wait for the earlier callers, and until the input that has arrived meanwhile has been served."""
+        async with self._newcomer:
+            await asyncio.sleep(0)
 
     def _schedule(self) -> None:
         if not self._is_scheduled:

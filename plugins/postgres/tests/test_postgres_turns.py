@@ -37,3 +37,18 @@ def test_replies_wait_for_the_turn_within_a_limit(monkeypatch, held_s, expected)
 
     monkeypatch.setattr(turns, "HELD_S", held_s)
     asyncio.run(serve())
+
+
+def test_input_is_served_between_statements_of_new_shapes():
+    async def serve():
+        shared, events = turns.Turns(), []
+
+        async def plan(name):
+            await shared.after_others()
+            events.append(f"plan {name}")
+            shared.received(Client(f"after {name}", shared, events))
+
+        await asyncio.gather(plan("a"), plan("b"))
+        assert events[:4] == ["plan a", "run after a", "write after a", "plan b"]
+
+    asyncio.run(serve())

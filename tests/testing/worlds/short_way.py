@@ -55,9 +55,9 @@ class SimulatedReaders:
         return self._rng.random() < 0.02
 
     def run(self, scan: Scan) -> None:
-        self.submit([scan])
+        self.resume([scan])
 
-    def submit(self, scans: Sequence[Scan]) -> None:
+    def resume(self, scans: Sequence[Scan]) -> None:
         if not self._waiting:
             self._schedule()
         self._waiting += scans

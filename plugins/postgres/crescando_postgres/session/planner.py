@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import zip_longest
 from typing import Any
@@ -14,6 +15,7 @@ import crescando
 from crescando.errors import CrescandoError
 from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.resolver import NoTemporarySchemaError
+from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import Translator
 from crescando.sql.recent import RecentCache
 from crescando.sql.scripts import Piece
@@ -28,6 +30,7 @@ from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.scripts import check_script
 from crescando_postgres.session.settings import Settings
 from crescando_postgres.session.statements import Plan, Schemas
+from crescando_postgres.turns import Turns
 from crescando_postgres.types import oids
 
 CACHED_PLANS = 2048
@@ -43,12 +46,18 @@ _SCHEMA_DEPENDENT = ("0A", "21", "22", "23", "2B", "3F", "42", "55")
 _cached_command = lru_cache(maxsize=256)(parse_command)
 
 
+def _plan_of(text: str, schemas: Schemas, translated: Translated) -> Plan:
+    if translated.kind != "other":
+        return Plan(text, schemas, translated, None)
+    return Plan(text, schemas, translated, (_cached_command if len(text) <= 100 else parse_command)(text))
+
+
 class Shared:
     """The state that the sessions of one server share."""
 
     def __init__(self, store: crescando.Session) -> None:
         self.databases, self.backends = Databases(store), Backends(store)
-        self.lease = Lease(store)
+        self.lease, self.turns = Lease(store), Turns()
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
         self.prepared = RecentCache[Plan](CACHED_PLANS)
         self.exports: WeakValueDictionary[str, Any] = WeakValueDictionary()
@@ -65,15 +74,24 @@ class Planner:
         self._settings = settings
 
     def translate_now(self, text: str) -> Plan | None:
-        """Like `translate` without parameters; return None if the statement is long or has an error."""
+        """Like `translate` without parameters; return None if the statement must wait or has an error."""
+        if len(text) > SHORT_LENGTH:
+            return None
+        plan_of = self._recall if self._shared.turns.is_shared else self._plan
         try:
-            plan = self._translate(text, (), self._store.schemas()) if len(text) <= SHORT_LENGTH else None
+            plan = self._settings.clock.run(plan_of, text, (), self._store.schemas())
         except PgError:
             return None
         return None if plan is None or plan.parameter_oids else plan
 
     async def translate(self, text: str, declared: tuple[int, ...] = ()) -> Plan:
         """Return a plan for immediate execution."""
+        if len(text) <= SHORT_LENGTH and self._shared.turns.is_shared:
+            with suppress(PgError):
+                if plan := self._settings.clock.run(self._recall, text, declared, self._store.schemas()):
+                    return plan
+            await self._shared.turns.after_others()
+            self._interrupts.check()
         schemas = self._store.schemas()
         try:
             if len(text) <= SHORT_LENGTH:
@@ -103,10 +121,12 @@ class Planner:
         return self._settings.clock.run(self._plan, text, declared, schemas)
 
     def _plan(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan:
-        translated = self._shared.translator.translate(text, schemas, declared)
-        if translated.kind != "other":
-            return Plan(text, schemas, translated, None)
-        return Plan(text, schemas, translated, (_cached_command if len(text) <= 100 else parse_command)(text))
+        return _plan_of(text, schemas, self._shared.translator.translate(text, schemas, declared))
+
+    def _recall(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan | None:
+        """Like `_plan` for a statement of a known shape; return None for any other."""
+        found = self._shared.translator.recall(text, schemas, declared)
+        return _plan_of(text, schemas, found) if isinstance(found, Translated) else None
 
     def is_current(self, plan: Plan) -> bool:
         """Return whether a plan was made for the known schemas and the session's zone and path."""
