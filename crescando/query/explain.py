@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from html import escape
+from typing import cast
 
 from crescando.client.data.answer import Answer
 from crescando.expressions.binder.template import Params
@@ -12,9 +14,13 @@ from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.query.cut import CutPlan
 from crescando.query.declines import declined_paths
+from crescando.query.execute.direct import wait_for
 from crescando.query.execute.joins import JoinScheduler, SharedJoin
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.rounds import JoinStatement
 from crescando.query.execute.plans import PlanContext, SqlPlan, measured
 from crescando.query.execute.running import StatementRun
+from crescando.query.execute.select import AnalyticPlan, TableQuery
 from crescando.schema import DataType
 from crescando.sql.tree import WRITES
 from crescando.types import Position
@@ -44,7 +50,7 @@ class Explain(SqlPlan):
     def run(self, run: StatementRun, params: Params) -> Answer:
         plan = self._planner(PlanContext(run.dispatcher.home, self._parsed, run.catalog()))
         lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
-        figures = [each for each in lines if each.startswith(("Remainder: ", "Total: "))]
+        figures = [each for each in lines if each.startswith(("Remainder: ", "Ran: ", "Total: "))]
         lines = [*lines[: len(lines) - len(figures)], *declined_paths(plan, run, params), *figures]
         page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
         return _PlanLines(Position(0), Position(0), page)
@@ -54,8 +60,29 @@ def _analyzed(plan: SqlPlan, run: StatementRun, params: Params) -> list[str]:
     if isinstance(plan, CutPlan):
         return plan.analyze(run, params)
     lines, began = plan.explain(run, params), time.perf_counter()
+    answer, executor = _executed(plan, run, params)
+    return [*lines, f"Ran: {executor}", f"Total: {measured(answer, time.perf_counter() - began)}"]
+
+
+def _executed(plan: SqlPlan, run: StatementRun, params: Params) -> tuple[Answer, str]:
+    """Run a query as a blocking call does; return its result and a description of its executor."""
+    scan, session = None, run.dispatcher
+    with suppress(*FALLBACK_ERRORS):
+        is_direct = plan.may_scan and session is session.home and session.has_replica
+        direct = plan.direct_reads(session, params) if is_direct else None
+        scan = None if direct is None else session.scan_now(direct.reads)
+        if direct is not None and scan is not None and (outcomes := wait_for(run, scan)) is not None:
+            executor = "a lookup by key" if scan.is_lookup else "a prepared program, without the log"
+            return cast(Answer, direct.answer(outcomes, run)), executor
+    reason = f", since its program has declined it: {scan.failure}" if scan and scan.failure else ""
     if isinstance(plan, SharedJoin):
-        answer = JoinScheduler.of(run.dispatcher).run(plan, run, params)
+        with suppress(*FALLBACK_ERRORS):
+            statement = JoinStatement(plan.template, plan.values(params))
+            if (answer := JoinScheduler.of(session).answer(session, run, statement)) is not None:
+                return answer, "a prepared program, from the log"
+        executor = f"the fallback{reason}"
+    elif isinstance(plan, TableQuery):
+        executor = f"a read from the log{reason}" if plan.may_scan else "a lookup by key"
     else:
-        answer = plan.run(run, params)
-    return [*lines, f"Total: {measured(answer, time.perf_counter() - began)}"]
+        executor = "DuckDB" if isinstance(plan, AnalyticPlan) else "the client"
+    return plan.run(run, params), executor

@@ -1,8 +1,16 @@
 import pytest
 
+from crescando.engine.scan.programs.facts import DeclinedError
+from crescando.engine.scan.programs.prepared import Prepared
+from tests.engine.compiled import using
+
 WINDOW = "it has the window function rank()"
 UNCONNECTED = "no equality of matching types, other than floats, connects a table to the others"
 UNREDUCED = "storage can run no part that reduces the rows"
+
+
+def is_alone(store):
+    return sum(each.startswith("storage") for each in store.cluster.statistics()) == 1
 
 
 @pytest.mark.parametrize(
@@ -59,3 +67,43 @@ def test_a_line_names_the_interpreter_if_it_computes_the_remainder(store, window
 
         assert plan[0] == "DuckDB over 1 fragment at one log position"
         assert ("  executor: the interpreter, with DuckDB as its fallback" in plan) == is_interpreted
+
+
+@pytest.mark.parametrize(
+    ("query", "executor"),
+    [
+        ("SELECT sum(price) FROM sales", "a prepared program, without the log"),
+        ("SELECT count(*) FROM sales JOIN shops s ON s.id = shop", "a prepared program, without the log"),
+        ("SELECT price FROM sales WHERE id = 1", "a lookup by key"),
+        ("SELECT * FROM sales FULL JOIN shops s ON s.id = shop", "DuckDB"),
+    ],
+)
+def test_explain_analyze_names_the_executor_that_ran(store, query, executor):
+    if not is_alone(store) and executor.endswith("without the log"):
+        executor = "a prepared program, from the log" if "JOIN" in query else "a read from the log"
+    with using("numba"):
+        store.sql(query)
+
+        assert store.sql(f"EXPLAIN ANALYZE {query}").column("QUERY PLAN")[-2] == f"Ran: {executor}"
+
+
+def test_explain_analyze_says_why_a_program_has_declined(store, monkeypatch):
+    def decline(*_):
+        raise DeclinedError("it is too large")
+
+    read, join = "SELECT sum(price) FROM sales", "SELECT count(*) FROM sales JOIN shops s ON s.id = shop"
+    store.sql(join)
+    monkeypatch.setattr(Prepared, "program", decline)
+    with using("numba"):
+        found = [store.sql(f"EXPLAIN ANALYZE {each}").column("QUERY PLAN")[-2] for each in (read, join)]
+
+    reason = ", since its program has declined it: it is too large" * is_alone(store)
+    assert found == [f"Ran: a read from the log{reason}", f"Ran: the fallback{reason}"]
+
+
+def test_explain_names_the_executor_of_a_join(store):
+    plan = store.sql("EXPLAIN SELECT count(*) FROM sales JOIN shops s ON s.id = shop").column("QUERY PLAN")
+
+    (line,) = [each for each in plan if each.startswith("executor: ")]
+    assert line.startswith("executor: a prepared program")
+    assert line.endswith("; after a row error or a refusal, DuckDB")

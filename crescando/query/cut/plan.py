@@ -264,7 +264,8 @@ class CutPlan(SqlPlan):
                 f"Total: {measured(answer, ended - began)}",
             ]
         answer = self.uncut.run(run, params)
-        return [*self.uncut.explain(run, params), f"Total: {measured(answer, time.perf_counter() - began)}"]
+        total = measured(answer, time.perf_counter() - began)
+        return [*self.uncut.explain(run, params), "Ran: DuckDB", f"Total: {total}"]
 
 
 def _read(run: StatementRun, execution: _Execution, *, is_timed: bool) -> Reading:

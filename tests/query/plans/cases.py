@@ -71,7 +71,7 @@ def _without_details(lines):
             continue
         is_read = re.search(r"(Read|Aggregate) \w+ \(native", line)
         omitted_below = depth if is_read or line == "Fallback:" else None
-        if line != "Fallback:":
+        if line != "Fallback:" and not line.startswith("executor: a prepared program;"):
             yield line
 
 

@@ -104,8 +104,14 @@ class SharedJoin(SqlPlan):
         """Describe the tree that the current table sizes select."""
         lines = self._as_written().explain(run, params)
         with suppress(*FALLBACK_ERRORS):
-            return [*join_lines(run, self.template, self.values(params)), "Fallback:", *indented(lines)]
+            own = join_lines(run, self.template, self.values(params))
+            return [*own, "Fallback:", *indented(lines), f"executor: {self._executor()}"]
         return lines
+
+    def _executor(self) -> str:
+        copies = ", with copies of tables" if self._statistics.expects_copies else ""
+        fallback = "DuckDB" if has_duckdb() else "the client"
+        return f"a prepared program{copies}; after a row error or a refusal, {fallback}"
 
 
 def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:
