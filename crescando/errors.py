@@ -726,6 +726,12 @@ class ReadFailedError(OperationError):
         self.cause = cause or super().__str__()
 
 
+class QueryMemoryError(ReadFailedError):
+    """A query does not fit into the memory of a process, even alone. Other operations are unaffected."""
+
+    sqlstate = "53200"
+
+
 class ConversionError(ReadFailedError):
     """A column cannot change its type, because a value cannot be converted. Nothing has changed.
 

@@ -24,6 +24,7 @@ from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.plugin import refusal
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DiskError
+from crescando.memory.pool import POOL
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import NO_LEADER
 from crescando.roles.storage.core import Storage
@@ -33,7 +34,6 @@ from crescando.roles.storage.scheduler.backpressure import MEASURE_S, MemoryGaug
 from crescando.roles.storage.scheduler.deferred import Slice, SliceResult
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
-from crescando.runtime.heap import HeapTrimmer
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.metering import Meter
 from crescando.runtime.pump import Pump
@@ -91,7 +91,6 @@ class Processes:
         self._loop = loop
         self._transport = transport
         self._scanner = scanner
-        self._heap = HeapTrimmer()
         self._meter = meter
         self.sole_replica: SoleReplica | None = None
         """If set, the first storage process keeps it up to date."""
@@ -177,6 +176,7 @@ class Processes:
                     "memory_bytes": core.memory.n_bytes,
                     "memory_limit": core.memory.limit_bytes,
                     "is_full": int(core.memory.is_full),
+                    **POOL.counters(),
                 }
             elif isinstance(core, Router):
                 counters[me] = {
@@ -207,12 +207,8 @@ class Processes:
 
         `n_local` is the number of storage nodes that share this host's memory.
         """
-        if isinstance(core, Storage) and not core.memory.is_limited:
-            BUDGET.join(core.memory, default_bytes(n_local))
-            self._track_budget(core.memory)
-        if isinstance(core, Storage) and (limit_memory := getattr(type(engine), "limit_memory", None)):
-            limit_memory(engine, core.memory.limit_bytes // 2)
         if isinstance(core, Storage):
+            self._share_memory(core.memory, engine, n_local)
             core.deferred.n_threads = self._scanner.n_background
         meter = self._meter
         if meter is not None:
@@ -292,9 +288,21 @@ class Processes:
         hosted = self._hosted[core.me] = HostedProcess(core, pump, engine)
         pump.start()
 
+    def _share_memory(self, memory: MemoryGauge, engine: Engine | None, n_local: int) -> None:
+        """Give a storage process its default limit if it has none, and its engine the pool."""
+        is_explicit = memory.is_limited
+        if not is_explicit:
+            BUDGET.join(memory, default_bytes(n_local))
+            self._track_budget(memory)
+        if limit_memory := getattr(type(engine), "limit_memory", None):
+            limit_memory(engine, memory.limit_bytes // 2)
+        if use_pool := getattr(type(engine), "use_pool", None):
+            use_pool(engine, POOL, keeps_join_limit=is_explicit)
+
     def _run_slice(self, work: Slice) -> SliceResult:
         """Run a slice of a deferred scan, in its thread."""
-        self._heap.make_room_for(getattr(work.scan, "working_bytes", 0))
+        if getattr(work.scan, "is_waiting", False):
+            POOL.pause()
         return work.run(clock=perf_counter, on_fault=log_scan_fault if SURVIVES_SCAN_FAULTS else None)
 
     def on_direct_fault(self, error: Exception) -> None:

@@ -6,8 +6,9 @@ fraction of the limit, the *watermark*, writes that add data are refused. `hosti
 
 from __future__ import annotations
 
+from crescando.memory import host_memory
+from crescando.memory.pool import POOL
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge
-from crescando.runtime import host_memory
 
 RESERVED_BYTES = 96 << 20
 """Address space kept free for writes in flight, threads and libraries that load late."""
@@ -15,6 +16,8 @@ RESERVED_BYTES = 96 << 20
 
 def default_bytes(n_local: int = 1) -> int:
     """Return the budget of this OS process, which is one of `n_local` storage nodes on its host."""
+    if (own := host_memory.size_in(host_memory.VARIABLE)) is not None:
+        return own // 2
     return min([host_memory.physical_bytes(), *host_memory.cgroup_limits()]) // (2 * n_local)
 
 
@@ -38,7 +41,11 @@ class MemoryBudget:
         if memory not in self._members:
             return False
         # Read each time, because the application uses the same address space.
-        mappable = ((n_bytes - RESERVED_BYTES) * 3 // 5 for n_bytes in host_memory.unused_rlimits())
+        # Writes come before queries, so what those have reserved counts as free.
+        mappable = (
+            (n_bytes + POOL.reserved_bytes - RESERVED_BYTES) * 3 // 5
+            for n_bytes in host_memory.unused_rlimits()
+        )
         # Copied, because other stores join and leave in their own threads.
         used = sum(each.n_bytes / each.watermark for each in self._members.copy() if each is not memory)
         memory.limit_bytes = max(1, min([self._members[memory], *mappable]) - int(used))

@@ -20,6 +20,7 @@ from crescando.engine.base import Partials, Rows
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
+from crescando.memory.pool import RETRY_S
 from crescando.protocol.requests import (
     GroupBlock,
     GroupsPage,
@@ -87,24 +88,36 @@ class Scan(DirectScan, gc=False, eq=False, kw_only=True):
         """Return whether its next slice takes no longer than its budget."""
         return self.work > 0 or all(map(_IS_PREPARED, self.executions))
 
+    def can_proceed(self) -> bool:
+        """Return whether a slice would do more than wait for memory."""
+        return self._is_done or any(not (each.is_done or each.is_waiting) for each in self.executions)
+
     def is_young(self) -> bool:
         """Return whether the spare thread may run it."""
-        return self.work < YOUNG_WORK and self.is_prepared()
+        return self.work < YOUNG_WORK and all(map(_IS_PREPARED, self.executions))
 
     def settle(self) -> bool:
         """After a slice, store the result if there is one, without notifying the waiter."""
-        work, is_done = 0, True
+        work, n_bytes, is_done = 0, 0, True
         for each in self.executions:
             if each.is_done and each.results is None:
                 self.failure = each.failure
                 self.decline()
                 return True
             work, is_done = work + each.work, is_done and each.is_done
+            n_bytes += each.binding.peak_bytes
+        self.n_bytes = n_bytes
         self.work, self.rank = work, work if work < LONG_WORK else LONG_WORK + self.arrival
         if is_done:
             self.fulfil([_outcome(each.results, self.position) for each in self.executions])
             self.executions = ()
         return is_done
+
+    def cancel(self) -> None:
+        """See `DirectScan.cancel`. A slice that is running ends too."""
+        super().cancel()
+        for each in self.executions:
+            each.cancel()
 
     def decline(self) -> None:
         """Abandon the executions and leave the reads to the log, without notifying the waiter."""
@@ -195,7 +208,6 @@ class Readers:
     def _wake(self) -> bool:
         """Have one more thread look for work; return False if there is none at all."""
         if self._n_idle:
-            self._n_idle -= 1
             self._has_work.notify()
         elif len(self._threads) <= self._n_threads:
             name = f"crescando-scan-reader-{len(self._threads)}"
@@ -242,11 +254,14 @@ class Readers:
                 unfinished.clear()
             while not self._is_stopped:
                 is_spare = len(self._running) >= self._n_threads
-                if eligible := list(filter(Scan.is_young, self._waiting)) if is_spare else self._waiting:
+                ready = list(filter(Scan.can_proceed, self._waiting))
+                if eligible := list(filter(Scan.is_young, ready)) if is_spare else ready:
                     self._running.update(() if is_spare else (me,))
                     return self._take(eligible)
                 self._n_idle += 1
-                self._has_work.wait()
+                # Nothing reports free memory, so a scan that waits for it is polled.
+                self._has_work.wait(RETRY_S if len(ready) < len(self._waiting) else None)
+                self._n_idle -= 1
         decline_all(unfinished)
         return None
 
@@ -266,9 +281,10 @@ class Readers:
         for each in batch:
             each.turn = self._turn
         self._waiting = [each for each in self._waiting if each.turn != self._turn]
-        if self._waiting and n_free:
+        is_any_left = len(eligible) > len(batch)
+        if is_any_left and n_free:
             self._wake()
-        return batch, budget, 1 if self._waiting else n_free + 1
+        return batch, budget, 1 if is_any_left else n_free + 1
 
     def _run_slice(self, batch: list[Scan], budget: int, n_threads: int) -> list[Scan]:
         """Advance scans and deliver the results; return the unfinished scans."""

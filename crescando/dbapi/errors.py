@@ -99,6 +99,8 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
             return IntegrityError
         case errors.RowsRejectedError() | errors.TypeMismatchError():
             return IntegrityError if error.sqlstate.startswith("23") else DataError
+        case errors.QueryMemoryError():
+            return OperationalError
         case errors.ReadFailedError():
             return DataError
         case errors.NotSupportedError() | errors.KeyUpdateError():

@@ -537,7 +537,7 @@ class DeferredScan(Protocol):
 
     An exception of `resume` stops the process, unless the scan has a method ``recover()``. That returns the
     results so far, and must make the scan end eventually, by failing the reads at fault. The optional
-    attribute ``working_bytes`` is the memory that it holds; scans with much of it run one at a time.
+    attribute ``is_waiting`` is true while it can only wait for memory; it then runs only if no other does.
     """
 
     @property

@@ -16,6 +16,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import count
+from threading import get_ident
 from typing import Any, NoReturn
 
 import msgspec
@@ -29,12 +30,14 @@ from crescando.client.execution.params import detached
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
+from crescando.engine.expressions.work import CHECK, interruptible
 from crescando.errors import (
     ClosedError,
     DeadlineError,
     NotSupportedError,
     OperationError,
     PredicateError,
+    QueryMemoryError,
     StatementError,
     TableChangedError,
 )
@@ -524,6 +527,8 @@ class Executor:
         """After the scan of a query, return its result or a handle, without blocking."""
         try:
             answer = None if outcomes is None else direct.answer(outcomes, None)
+        except QueryMemoryError:
+            raise
         except _DECLINED:
             outcomes = None
         if outcomes is None:
@@ -533,7 +538,7 @@ class Executor:
 
         def finish(run: StatementRun) -> Any:
             run.duckdb_workers = self._workers.readers
-            with suppress(*_DECLINED):
+            with suppress(*_DECLINED), interruptible(partial(run.check_in, get_ident())):
                 return direct.answer(outcomes, run)
             return self._retrying(text, run, lambda plan: plan.run(run, params))
 
@@ -755,10 +760,21 @@ class Executor:
             del self._reading[scan]
         try:
             return None if outcomes is None else direct.answer(outcomes, run)
+        except QueryMemoryError:
+            raise
         except _DECLINED:
             return None
 
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+        if plan.is_write:
+            return self._run_plan(run, params, plan)
+        token = CHECK.set(partial(run.check_in, get_ident()))  # Cheaper than `interruptible`.
+        try:
+            return self._run_plan(run, params, plan)
+        finally:
+            CHECK.reset(token)
+
+    def _run_plan(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         if plan.may_scan and run.dispatcher is self._home and run.dispatcher.has_replica:
             if plan.has_run and (answer := self._run_directly(run, params, plan)) is not None:
                 return answer
@@ -809,7 +825,8 @@ class Executor:
         def read(run: StatementRun) -> Any:
             if pool is workers.waiters:
                 run.duckdb_workers = workers.readers
-            return self._retrying(text, run, lambda current: current.run(run, params), plan)
+            with interruptible(partial(run.check_in, get_ident())):
+                return self._retrying(text, run, lambda current: current.run(run, params), plan)
 
         return self._defer(dispatcher, pool, self._reading, read, planned_for)
 

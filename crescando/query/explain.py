@@ -73,7 +73,8 @@ def _executed(plan: SqlPlan, run: StatementRun, params: Params) -> tuple[Answer,
         scan = None if direct is None else session.scan_now(direct.reads)
         if direct is not None and scan is not None and (outcomes := wait_for(run, scan)) is not None:
             executor = "a lookup by key" if scan.is_lookup else "a prepared program, without the log"
-            return cast(Answer, direct.answer(outcomes, run)), executor
+            reserved = f"; {scan.n_bytes / (1 << 20):,.1f} MiB reserved" if scan.n_bytes else ""
+            return cast(Answer, direct.answer(outcomes, run)), executor + reserved
     reason = f", since its program has declined it: {scan.failure}" if scan and scan.failure else ""
     if isinstance(plan, SharedJoin):
         with suppress(*FALLBACK_ERRORS):

@@ -12,7 +12,6 @@ from contextlib import ExitStack
 from unittest.mock import Mock, patch
 
 import crescando
-from crescando.engine.scan import program_reads
 from crescando.engine.scan.joins import kept
 from crescando.engine.scan.match import sampling
 from crescando.engine.scan.programs import (
@@ -24,6 +23,7 @@ from crescando.engine.scan.programs import (
     routes,
     rows,
     teams,
+    totals,
 )
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
@@ -198,7 +198,7 @@ SMALL_LIMITS = [
     (rows, "_RANKED_ROWS_MIN", 0),
     (lookups, "ENTRIES_MAX", 1),
     (operands, "NODES_MAX", 1),
-    (program_reads, "SHARED_BYTES_MAX", 0),
+    (totals, "PRUNED_GROUPS_MIN", 0),
     (kept, "SPAN_MIN", -(10**9)),
     (sampling, "ZONED_ROWS_MIN", 0),
     (sampling, "CLUSTERING_MIN", 0),

@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.client.futures.pending import Pending
-from crescando.engine.statement.shape import Shape
+from crescando.engine.statement.row_errors import NO_MEMORY
+from crescando.engine.statement.shape import FirstGroups, Shape
+from crescando.errors import QueryMemoryError
 
-Reads = Sequence[tuple[Shape, tuple[Any, ...]]]
-"""The shape and parameters of each read."""
+Reads = Sequence[tuple[Shape, tuple[Any, ...], FirstGroups | None]]
+"""The shape and parameters of each read, and which of its groups are wanted."""
 
 
 class DirectScan(Pending, gc=False, eq=False, kw_only=True):
@@ -21,11 +23,19 @@ class DirectScan(Pending, gc=False, eq=False, kw_only=True):
         Whether keys have found the rows, so that no program has run.
     failure : str or None
         Why a program has declined a read that it had begun.
+    n_bytes : int
+        The most memory that its programs have reserved.
     """
 
     is_cancelled: bool = False
     is_lookup: bool = False
     failure: str | None = None
+    n_bytes: int = 0
+
+    def check_memory(self) -> None:
+        """Raise if it was refused for a lack of memory, which the log's path would have too."""
+        if self.failure is not None and self.failure.startswith(NO_MEMORY):
+            raise QueryMemoryError(self.failure)
 
     def cancel(self) -> None:
         """Yield None at once, unless the scan is done. Any thread may call this."""

@@ -18,6 +18,7 @@ from crescando.engine.columns import limbs
 from crescando.engine.columns.limbs import Limbs
 from crescando.engine.columns.scaled import I64, POWERS, Mask, product_error, to_floats
 from crescando.engine.columns.string_heap import StringArray, offsets_of
+from crescando.engine.expressions import wide_logarithms
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
 from crescando.engine.expressions.values import Value, errors_where, interned, merge_errors
@@ -37,6 +38,8 @@ _ZERO: Limbs = [np.zeros(1, np.int64)]
 
 _FEW_VARIANCES = 32
 """Up to this many are computed one by one, since the vectorised form takes hundreds of NumPy calls."""
+
+_BUCKETS_MAX = (1 << 31) - 1
 
 _EXACT_POWER_MAX = 22
 _FLOAT_POWERS = np.array([float(f"1e{n}") for n in range(-_EXACT_POWER_MAX, _EXACT_POWER_MAX + 1)])
@@ -208,6 +211,26 @@ def _power(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
     return Unpacked(kind, limbs.shifted(units, QUOTIENT_DIGITS - x.scale * exponent), QUOTIENT_DIGITS)
 
 
+def _bucket(kind: DataType, x: Unpacked, first: Unpacked, last: Unpacked, count: Unpacked) -> Value | None:
+    """Compute ``width_bucket``, if its bounds and count are valid constants and nothing can overflow."""
+    scale = max(x.scale, first.scale, last.scale)
+    units = [each.at_scale(scale) for each in (x, first, last)]
+    if any(len(each) > 1 for each in (*units, count.units)):
+        return None
+    low, high = (_constant(Unpacked(VARDECIMAL, each, scale)) for each in units[1:])
+    if (
+        low is None
+        or high is None
+        or low == high
+        or not 0 < (n_buckets := _constant(count) or 0) < _BUCKETS_MAX
+    ):
+        return None
+    if (width := abs(high - low)) * n_buckets >= 1 << 62:
+        return None
+    offsets = np.clip(units[0][0] - low if low < high else low - units[0][0], -1, width)
+    return Value(kind, np.where(offsets < 0, 0, offsets * n_buckets // width + 1))
+
+
 def rounded_quotient(op: str, values: list[Value]) -> Value | None:
     """Apply one of `ROUNDINGS` to a quotient by integer division, given dividend, divisor and any places.
 
@@ -330,6 +353,9 @@ OPERATORS: dict[str, Callable[..., Value | None]] = {
     **{op: partial(_round, rounding) for op, rounding in ROUNDINGS.items()},
     "numeric_sqrt": _sqrt,
     "numeric_power": _power,
+    "numeric_ln": wide_logarithms.natural,
+    "numeric_log": wide_logarithms.common,
+    "numeric_bucket": _bucket,
     "numeric_variance": _variance,
     "numeric_compare": lambda kind, x, y: Value(kind, limbs.sign(limbs.add(*_aligned(x, y), np.subtract))),
     "numeric_fit": _fit,

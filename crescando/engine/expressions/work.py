@@ -1,6 +1,13 @@
-"""Counts the expensive work of functions, by which `scan.pacing` sizes blocks without reading a clock."""
+"""Counts the expensive work of functions, by which scans size their steps, and lets a query interrupt it."""
 
 from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+CALLS_PER_CHECK = 256
+"""The calls of a Python function between two checks for cancellation."""
 
 BYTES_PER_CALL = 256
 """A string argument of this size counts as a further call."""
@@ -18,3 +25,16 @@ class _Work:
 
 
 WORK = _Work()
+
+CHECK: ContextVar[Callable[[], object] | None] = ContextVar("CHECK", default=None)
+"""Raises if the read that is being evaluated has been cancelled. The engine's writes have none."""
+
+
+@contextmanager
+def interruptible(check: Callable[[], object]) -> Iterator[None]:
+    """Let slow functions call `check` in this thread."""
+    token = CHECK.set(check)
+    try:
+        yield
+    finally:
+        CHECK.reset(token)

@@ -149,6 +149,10 @@ class ResultCache:
         self._changes.submit(partial(self._account, dictionary.lineage, key))
         return found
 
+    def clear(self) -> None:
+        """Free all results."""
+        self._changes.submit(partial(self._evict, 0))
+
     def _account(self, owner: Lineage, key: Hashable) -> None:
         if (entry := owner.results.get(key)) is None:
             return
@@ -163,7 +167,10 @@ class ResultCache:
         self.n_bytes -= sum(map(self._sizes.pop, [each for each in self._sizes if each[0]() is None]))
         self._n_swept = len(self._sizes)
         # Evicting more than necessary makes sweeps rare.
-        while self.n_bytes > self._bytes_max * 7 // 8:
+        self._evict(self._bytes_max * 7 // 8)
+
+    def _evict(self, bytes_max: int) -> None:
+        while self.n_bytes > bytes_max:
             (reference, key), size = self._sizes.popitem(last=False)
             self.n_bytes -= size
             if lineage := reference():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
+from itertools import islice
 from types import NoneType
 from typing import Any
 
@@ -23,7 +24,7 @@ from crescando.engine.expressions.values import (
     distinct_codes,
     new_dictionary,
 )
-from crescando.engine.expressions.work import BYTES_PER_CALL, WORK
+from crescando.engine.expressions.work import BYTES_PER_CALL, CALLS_PER_CHECK, CHECK, WORK
 from crescando.engine.functions import cache
 from crescando.engine.functions.registry import FUNCTIONS, Function
 from crescando.engine.statement.functions import Cause
@@ -156,10 +157,20 @@ def map_distinct(
     rows = np.zeros(n_distinct, np.int64)
     rows[index] = np.arange(n_rows)
     columns = [_arguments(value, is_known, rows) for value, is_known in zip(values, known, strict=True)]
-    if accepts_null or not any(None in each for each in columns):
-        return from_results(list(map(function, *columns)), kind).take(index)
-    results = [None if None in each else function(*each) for each in zip(*columns, strict=True)]
+    if not accepts_null and any(None in each for each in columns):
+        function = partial(_unless_null, function)
+    calls = map(function, *columns)
+    if n_distinct <= CALLS_PER_CHECK or (check := CHECK.get()) is None:
+        return from_results(list(calls), kind).take(index)
+    results: list[Any] = []
+    while len(results) < n_distinct:
+        check()
+        results += islice(calls, CALLS_PER_CHECK)
     return from_results(results, kind).take(index)
+
+
+def _unless_null(function: Callable[..., Any], *arguments: Any) -> Any:
+    return None if None in arguments else function(*arguments)
 
 
 def from_results(results: list[Any], kind: DataType) -> Value:

@@ -20,6 +20,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import Frame, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
+from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.match import extents
 from crescando.engine.scan.match.batch import BatchMatcher
@@ -33,7 +34,7 @@ from crescando.engine.scan.read.cutoffs import with_cutoffs
 from crescando.engine.scan.read.families import Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
-from crescando.engine.scan.working_memory import MemoryGuard
+from crescando.engine.scan.working_memory import MemoryGuard, held_bytes
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.inserts import KeySlots, prepare_inserts
 from crescando.engine.scan.write.matches import DirtyMatches
@@ -83,6 +84,8 @@ class Cycle:
         if may_repeat:
             groups = list(with_cutoffs(groups, zone_map, evaluator))
         self._cut_short: list[ShapeGroup] = []
+        self.reservation: Reservation | None = None
+        """The memory for its results, which ends with it."""
         self.n_scanned = 0
         """The stored rows in the zones that the scan visits."""
         self._groups = groups
@@ -118,6 +121,11 @@ class Cycle:
         """The number of stored rows that the batch may have changed."""
         return self._dirty_rows.n_rows
 
+    @property
+    def held_bytes(self) -> int:
+        """After the scan, the estimated memory of what the reads have collected."""
+        return sum(map(held_bytes, self._collectors.all()))
+
     def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
         """Match all rows, in parallel tasks if there is enough work."""
         divided = self._divide(block_rows or self._block_rows(), workers)
@@ -128,16 +136,14 @@ class Cycle:
         self._merge(tasks)
 
     def scan_in_steps(
-        self, block_rows: int | None, workers: Workers, cancelled: Cancelled, should_pause: Callable[[], bool]
+        self,
+        block_rows: int | None,
+        workers: Workers,
+        cancelled: Cancelled,
+        should_pause: Callable[[], bool],
+        guard: MemoryGuard,
     ) -> Iterator[None]:
-        """Like `scan`, but yield after a block when `should_pause`.
-
-        Raises
-        ------
-        MemoryExceeded
-            If several reads together hold too much memory.
-        """
-        guard = MemoryGuard(self._table, self._groups)
+        """Like `scan`, but yield after a block when `should_pause`, and raise what `guard` raises."""
         block_rows = block_rows or guard.block_rows(self._block_rows())
         n_first = first_block_rows(self._groups, self._table)
         queues = [BlockQueue(guard.ramped(blocks), n_first) for blocks in self._divide(block_rows, workers)]

@@ -27,7 +27,9 @@ from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.functions.cache import RESULTS
 from crescando.engine.join_plan import JoinPlan
+from crescando.engine.memory import UNRESERVED_BYTES, Pool
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scan import executors
@@ -46,7 +48,7 @@ from crescando.engine.scan.joins.reads import (
 )
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
 from crescando.engine.scan.program_reads import LONG_WORK, ProgramBatch
 from crescando.engine.scan.programs.binding import Resources
@@ -57,8 +59,8 @@ from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.scan.read.collector import Collector
+from crescando.engine.scan.reading_cycles import ReadingCycles
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.scan.working_memory import MemoryExceeded, halve
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
@@ -83,14 +85,14 @@ from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersions
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_results import Written
-from crescando.errors import InvariantError, StatementError
+from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
 
 _PLANS_MAX = 4_096
 
 READ_BYTES_MAX = 4 << 30
-"""The memory that one program can hold in rows and groups, unless the process has a lower limit."""
+"""The memory that one program can hold in rows and groups, however much the pool has."""
 
 _BUFFERS_SHARE = 8
 """The unused buffers of programs can have that memory divided by this."""
@@ -166,7 +168,9 @@ class ScanEngine(OldEngineMethods):
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables, long_rows)
-        resources = Resources(self._evaluator, self._joins.indexes, Memos(), Buffers(), READ_BYTES_MAX)
+        resources = Resources(
+            self._evaluator, self._joins.indexes, Memos(), Buffers(), READ_BYTES_MAX, READ_BYTES_MAX
+        )
         self._programs = Programs(self._tables, resources, self._counters)
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
@@ -245,6 +249,7 @@ class ScanEngine(OldEngineMethods):
         reader._plans, reader._plans_by_id, reader._counters = self._plans, self._plans_by_id, self._counters
         reader._evaluator, reader._key_executor = self._evaluator, self._key_executor
         reader._joins, reader._programs = self._joins, self._programs.on(reader._tables)
+        reader._generations.pool = self._generations.pool
         return reader
 
     def _attach(self, version: ScanVersion) -> None:
@@ -534,8 +539,18 @@ class ScanEngine(OldEngineMethods):
         """Lower the memory that one program can hold; 0 changes nothing."""
         resources = self._programs.resources
         bytes_max = min(resources.bytes_max, n_bytes or resources.bytes_max)
-        self._programs.resources = resources._replace(bytes_max=bytes_max)
+        self._programs.resources = resources._replace(bytes_max=bytes_max, read_bytes_max=bytes_max)
         resources.buffers.bytes_max = min(resources.buffers.bytes_max, bytes_max // _BUFFERS_SHARE)
+
+    def use_pool(self, pool: Pool, *, keeps_join_limit: bool) -> None:
+        """Reserve the memory of reads from a pool. It can replace the limit that `limit_memory` has set."""
+        resources = self._programs.resources
+        read_bytes_max = resources.read_bytes_max if keeps_join_limit else READ_BYTES_MAX
+        self._programs.resources = resources._replace(pool=pool, read_bytes_max=read_bytes_max)
+        self._generations.pool = pool
+        pool.add_cache(resources.buffers, is_cheap=True)
+        pool.add_cache(resources.memos)
+        pool.add_cache(RESULTS)
 
     def _execute_logged(
         self,
@@ -561,8 +576,8 @@ class ScanEngine(OldEngineMethods):
 
     def _run_cycles(self, run: CycleRun, builder: ResultBuilder) -> Iterator[bool]:
         """Execute reads on a snapshot; see `generations.Runner`."""
-        (table, sample), entries, n_reads, cancelled, must_pause = run
-        self._count(n_reads)
+        (table, sample), entries = run.source, run.entries
+        self._count(run.n_reads)
         if len(entries) == 1 and isinstance(only := entries[0], Operation):
             plan = self._plan(only.shape, table)
             assert isinstance(plan, ShapePlan)
@@ -577,25 +592,10 @@ class ScanEngine(OldEngineMethods):
         # The live table has reported the failures of the writes.
         unreported = ResultBuilder(each.sender for each in entries)
         groups += self._group(table, [each for each in shapes if each[0].kind is not Kind.READ], unreported)
-        batches = [groups] if any(group.plan.is_read for group in groups) else []
-        while batches:
-            yield False
-            groups = batches.pop()
-            cycle = Cycle(table, groups, table.ranges, n_operations, self._evaluator, sample, may_repeat=True)
-            try:
-                for _ in cycle.scan_in_steps(self._block_rows, self._workers, cancelled, must_pause):
-                    yield False
-            except MemoryExceeded:
-                batches += reversed(halve(groups))
-                continue
-            for _ in cycle.report_in_steps(builder, self._workers, cancelled):
-                yield False
-            self._counters["rows_scanned"] += cycle.n_scanned
-            if cycle.unanswered:
-                batches.append(cycle.unanswered)
-            del cycle
-            if batches:
-                yield True
+        yield from self._reading_cycles().run(run, groups, n_operations, builder, may_wait=True)
+
+    def _reading_cycles(self) -> ReadingCycles:
+        return ReadingCycles(self._evaluator, self._workers, self._block_rows, self._counters)
 
     def capture(self, tables: Collection[int]) -> None:
         """Record the changes of these tables; see `ChangeCapture`."""
@@ -876,14 +876,13 @@ class ScanEngine(OldEngineMethods):
                     builder.add_writes(group, empty_tally)
             return
         table.compact()
-        is_read_only = all(group.plan.is_read for group in groups)
         # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings.
         with np.errstate(all="ignore"):
             sample = self._sample(table)
-            cycle = Cycle(
-                table, groups, self._ranges, n_operations, self._evaluator, sample, may_repeat=is_read_only
-            )
-            cycle.scan(self._block_rows, self._workers, cancelled)
+            cycle = self._scanned(table, groups, n_operations, cancelled)
+            if cycle is None:
+                self._execute_apart(table, groups, n_operations, builder, cancelled)
+                return
             recorder = ChangeRecorder(table) if table.schema.id in self._captured else None
             cycle.finish(builder, self._workers, recorder)
         if recorder is not None:
@@ -896,6 +895,42 @@ class ScanEngine(OldEngineMethods):
         self._counters["rows_scanned"] += cycle.n_scanned
         if cycle.unanswered:
             self._execute_on(table, cycle.unanswered, n_operations, builder, cancelled)
+
+    def _scanned(
+        self, table: ScanTable, groups: list[ShapeGroup], n_operations: int, cancelled: Cancelled | None
+    ) -> Cycle | None:
+        """Return a cycle whose scan is complete, or None if its reads lack memory. No row has changed yet."""
+        n_reading, sample = sum([group.plan.is_read for group in groups]), self._sample(table)
+        try:
+            may_repeat = n_reading == len(groups)
+            cycle = Cycle(
+                table, groups, self._ranges, n_operations, self._evaluator, sample, may_repeat=may_repeat
+            )
+            cycle.scan(self._block_rows, self._workers, cancelled)
+            if n_reading and (n_bytes := cycle.held_bytes) > UNRESERVED_BYTES:
+                cycle.reservation = self._generations.pool.reservation()
+                cycle.reservation.grow(n_bytes, may_wait=False)
+        except (MemoryError, QueryMemoryError):
+            if not n_reading:
+                raise
+            return None
+        return cycle
+
+    def _execute_apart(
+        self,
+        table: ScanTable,
+        groups: list[ShapeGroup],
+        n_operations: int,
+        builder: ResultBuilder,
+        cancelled: Cancelled | None,
+    ) -> None:
+        """Answer the reads of a batch in as many cycles as their memory needs, and then apply its writes."""
+        source, reservation = SampledTable(table, self._sample(table)), self._generations.pool.reservation()
+        run = CycleRun(source, (), 0, cancelled or tuple, bool, reservation)
+        for _ in self._reading_cycles().run(run, groups, n_operations, builder, may_wait=False):
+            pass
+        if writes := [group for group in groups if not group.plan.is_read]:
+            self._execute_on(table, writes, n_operations, builder, cancelled)
 
     def _sample(self, table: ScanTable) -> TableSample:
         """Return the table's cached sample, or a new one if that is stale."""

@@ -24,6 +24,7 @@ import numpy as np
 
 from crescando.engine.base import Cancelled, DeferredScan, Lane, Results
 from crescando.engine.expressions import string_cost
+from crescando.engine.memory import UNLIMITED, Pool, Reservation
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import pacing
 from crescando.engine.scan.cycle import LONG_STRING
@@ -75,6 +76,7 @@ class CycleRun(NamedTuple):
     n_reads: int
     cancelled: Cancelled
     must_pause: Callable[[], bool]
+    reservation: Reservation
 
 
 Runner = Callable[[CycleRun, ResultBuilder], Iterator[bool]]
@@ -118,7 +120,7 @@ class Generation:
         self._is_complete = False
         self._should_pause: Callable[[], bool]
         self._run: Runner
-        self._owner = owner
+        self._owner, self._reservation = owner, owner.pool.reservation()
         self._steps: Iterator[bool] | None = None
         self._builder = ResultBuilder(())
 
@@ -126,6 +128,11 @@ class Generation:
     def n_reads(self) -> int:
         """The number of reads, or 0 once all are answered or cancelled."""
         return 0 if self._is_complete else self._n_uncancelled
+
+    @property
+    def is_waiting(self) -> bool:
+        """See `engine.base.DeferredScan`."""
+        return not self._reservation.is_due
 
     def n_reads_of(self, table: int) -> int:
         """Return the number of its reads that scan a table."""
@@ -155,7 +162,14 @@ class Generation:
     def _run_attempts(self) -> Iterator[bool]:
         while self._attempts:
             self.attempt = self._attempts.pop()
-            run = CycleRun(self._source, self.attempt, self.n_reads, lambda: self.cancelled, self.must_pause)
+            run = CycleRun(
+                self._source,
+                self.attempt,
+                self.n_reads,
+                lambda: self.cancelled,
+                self.must_pause,
+                self._reservation,
+            )
             yield from self._run(run, self._builder)
 
     def must_pause(self) -> bool:
@@ -218,6 +232,7 @@ class Generation:
         """Free the snapshot; see `engine.base.DeferredScan.release`."""
         # Both refer back to this generation, which would retain the snapshot until garbage collection.
         self._steps, self._should_pause = None, bool
+        self._reservation.release()
         self._owner.close(self)
         self.cached.is_used = False
         if not self.cached.is_current:
@@ -240,6 +255,7 @@ class Generations:
 
     def __init__(self, tables: Mapping[int, ScanTable], long_rows: int) -> None:
         self._tables, self._long_rows = tables, long_rows
+        self.pool: Pool = UNLIMITED
         self.pending: list[Scan] = []
         self.on_removed: Callable[[], None] | None = None
         self.statistics: dict[int, Statistics] = {}

@@ -12,10 +12,12 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
+from typing import NamedTuple
 
 import numpy as np
 
 from crescando.engine.base import Cancelled, Lane, Results
+from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.generations import CycleRun, ReadIds, Runner
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
@@ -34,13 +36,8 @@ from crescando.types import ProcessId
 ROUND_WORK, READ_WORK_MIN, READ_WORK_MAX = 6_000_000, 300_000, 3_000_000
 """The work of each thread between two chances to pause, and the least and the most for one read."""
 
-SHARED_BYTES_MAX = 256 << 20
-"""If the reads of a batch hold more memory, only the largest continue."""
-
 LONG_WORK = 4_000_000
 """Joins of a shape that last took this much work wait in a batch of their own, where they can form a team."""
-
-_N_BYTES = attrgetter("binding.n_bytes")
 
 
 @dataclass(slots=True, eq=False)
@@ -50,6 +47,14 @@ class _Read:
     lease: Lease | None
     """Outlasts the execution, since a cycle may need the state."""
     is_cancelled: bool = False
+
+
+class _Fallback(NamedTuple):
+    """The cycles of some declined reads."""
+
+    reads: list[_Read]
+    steps: Iterator[bool]
+    reservation: Reservation
 
 
 class ProgramBatch:
@@ -75,16 +80,23 @@ class ProgramBatch:
         self._floating: dict[tuple[ProcessId, int], Callable[[], tuple[Operation, Execution]]] = {}
         """The joins that have not begun, each with the function that begins it on the current state."""
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
-        self._cycles: deque[tuple[list[_Read], Iterator[bool]]] = deque()
+        self._cycles: deque[_Fallback] = deque()
         self._builder = ResultBuilder(())
         self._should_pause: Callable[[], bool] = bool
-        self._position = self.working_bytes = 0
+        self._position = 0
         self._is_in_cycle = self.is_started = False
 
     @property
     def n_reads(self) -> int:
         """The reads that are neither answered nor cancelled."""
         return len(self._unanswered) + len(self._floating)
+
+    @property
+    def is_waiting(self) -> bool:
+        """See `engine.base.DeferredScan`."""
+        cycles = list(self._cycles)
+        is_blocked = all(each.is_waiting for each in self._jobs.copy()) and bool(self._jobs or cycles)
+        return is_blocked and not (cycles and cycles[0].reservation.is_due)
 
     def n_reads_of(self, table: int) -> int:
         """Return those of them that read only a given table."""
@@ -149,6 +161,8 @@ class ProgramBatch:
         while self._unanswered:
             if cancelled is not None:
                 self.cancel(cancelled())
+            if self.is_waiting:
+                next(iter(self._unanswered.values())).execution.binding.resources.pool.pause()
             results += self.resume(lambda: True)
         self.release()
         return results
@@ -161,18 +175,14 @@ class ProgramBatch:
                 self._advance()
             if self._cycles:
                 self._continue_cycle()
-            if len(self._unanswered) < n_unanswered or should_pause():
+            if len(self._unanswered) < n_unanswered or should_pause() or self.is_waiting:
                 break
         return self._builder.take(self._position)
 
     def _advance(self) -> None:
-        executions, n_threads = list(self._jobs), self._workers.width
-        self.working_bytes, held = sum(map(_N_BYTES, executions)), set[Execution]()
-        if self.working_bytes > SHARED_BYTES_MAX:
-            scanning = [each for each in executions if each.scans]
-            held.update(sorted(scanning, key=_N_BYTES, reverse=True)[n_threads:])
-        budget = ROUND_WORK * n_threads // (len(executions) - len(held))
-        advance(executions, min(max(budget, READ_WORK_MIN), READ_WORK_MAX), self._workers, held)
+        executions = list(self._jobs)
+        budget = ROUND_WORK * self._workers.width // len(executions)
+        advance(executions, min(max(budget, READ_WORK_MIN), READ_WORK_MAX), self._workers)
         self._report_ended()
 
     def _report_ended(self) -> None:
@@ -188,21 +198,24 @@ class ProgramBatch:
                     self._forget(read)
                 elif execution is not read.execution:  # Only the members that fail alone may fail.
                     self._jobs[read.execution] = [read]
-                elif execution.prepared.is_join:
+                elif execution.prepared.is_join or execution.is_out_of_memory:
                     self._fail(read, execution.failure or SCAN_FAULT)
                 else:
                     declined.setdefault(execution.binding.states[read.operation.shape.table], []).append(read)
         for state, reads in declined.items():
             operations = sorted((each.operation for each in reads), key=attrgetter("position"))
             source = SampledTable(state.table, TableSample(state.table))
-            run = CycleRun(source, operations, len(reads), lambda: self._cancelled, self._must_pause)
-            self._cycles.append((reads, self._run(run, self._builder)))
+            reservation = reads[0].execution.binding.resources.pool.reservation()
+            run = CycleRun(
+                source, operations, len(reads), lambda: self._cancelled, self._must_pause, reservation
+            )
+            self._cycles.append(_Fallback(reads, self._run(run, self._builder), reservation))
 
     def _must_pause(self) -> bool:
         return not self._unanswered or self._should_pause()
 
     def _continue_cycle(self) -> None:
-        reads, steps = self._cycles[0]
+        reads, steps, _ = self._cycles[0]
         self._is_in_cycle = True
         with np.errstate(all="ignore"):
             has_ended = next(steps, None) is None
@@ -223,7 +236,7 @@ class ProgramBatch:
     def recover(self) -> list[Results]:
         """After `resume` has raised, fail the reads that may be at fault."""
         if self._is_in_cycle:
-            self._is_in_cycle, at_fault = False, self._cycles.popleft()[0]
+            self._is_in_cycle, at_fault = False, self._cycles.popleft().reads
         elif any(each.failure == SCAN_FAULT for each in self._jobs):
             at_fault = []
         else:

@@ -19,6 +19,7 @@ from crescando.engine.scan.read.paging import PAGE_BYTES
 from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.operations import OperationArrays
+from crescando.engine.statement.row_errors import MEMORY_DENIED
 from crescando.engine.statement.shape import Operation, column_of
 from crescando.engine.write_batches import WriteBatchFailures
 from crescando.engine.write_results import Rejection, Remark, Written, join_written, split_written
@@ -61,7 +62,12 @@ class ResultBuilder:
 
     def add_reads(self, collector: Collector, workers: Workers) -> None:
         """Report the rows, partial aggregates and failures of a collector's reads."""
-        pages, failures = collector.results(workers)
+        try:
+            pages, failures = collector.results(workers)
+        except MemoryError:
+            members, cancelled = collector.members, collector.cancelled
+            self.fail_all(members if cancelled is None else members.keep(~cancelled), "read", MEMORY_DENIED)
+            return
         for sender, page in pages:
             self._n_pages += 1
             self._parts[sender][isinstance(page, Partials)].append(page)

@@ -1,8 +1,8 @@
 """Bound the memory that long reads collect in a deferred scan of a table snapshot (`generations`).
 
 Selectivity is not known in advance. Blocks therefore start small and double, and a cycle whose reads hold too
-much is abandoned; `ScanEngine` repeats it for each half of them. A single read is exempt, and fails only at
-the collector's size limits.
+much is abandoned; `reading_cycles` repeats it for each half of them. Every cycle also reserves what it holds,
+which covers laying out its results.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import numpy as np
 
 from crescando.engine.expressions.constants import Constants
+from crescando.engine.memory import Reservation
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.statement.shape import Shape
@@ -37,7 +38,10 @@ class MemoryExceeded(Exception):  # noqa: N818  # A signal to halve a batch, not
 class MemoryGuard:
     """The allowance of one cycle: half the size of its table, since laying out the results needs as much."""
 
-    def __init__(self, table: ScanTable, groups: Sequence[ShapeGroup]) -> None:
+    def __init__(
+        self, table: ScanTable, groups: Sequence[ShapeGroup], reservation: Reservation, *, may_wait: bool
+    ) -> None:
+        self._reservation, self._may_wait = reservation, may_wait
         reads = [group for group in groups if group.plan.is_read]
         n_reads = sum(len(group.members) for group in reads)
         self._n_growing = sum(len(group.members) for group in reads if _grows(group.plan.shape))
@@ -64,9 +68,11 @@ class MemoryGuard:
                 start, n_rows = stop, n_rows + stop - start
 
     def check(self, collectors: Iterable[Collector], n_tasks: int) -> None:
-        """Raise `MemoryExceeded` if one of `n_tasks` scan tasks exceeds its share."""
-        if self._is_active and n_tasks * sum(map(held_bytes, collectors)) > self._bytes_max:
+        """Raise `MemoryExceeded` if one of `n_tasks` scan tasks exceeds its share, or reserve for all."""
+        n_bytes = n_tasks * sum(map(held_bytes, collectors))
+        if self._is_active and n_bytes > self._bytes_max:
             raise MemoryExceeded
+        self._reservation.grow(n_bytes, may_wait=self._may_wait)
 
 
 def _grows(shape: Shape) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from crescando.engine.statement.functions import BY_MESSAGE, Cause
 from crescando.engine.statement.shape import Apply, Shape
-from crescando.errors import ReadFailedError, RowsRejectedError, ValueTooLongError
+from crescando.errors import QueryMemoryError, ReadFailedError, RowsRejectedError, ValueTooLongError
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 
 JOIN_TOO_LARGE = "the join needs more than"
@@ -14,6 +14,14 @@ JOINS_OVERLOADED = (
     "the snapshots of waiting joins exceed their memory limit; run fewer queries at once, or retry later"
 )
 """How the message of a join that exceeds its memory limit begins."""
+
+NO_MEMORY = "out of memory"
+"""How the message of a `QueryMemoryError` begins."""
+
+MEMORY_DENIED = (
+    f"{NO_MEMORY}: the operating system has denied the query memory; select fewer rows, columns or groups, "
+    "or set CRESCANDO_MEMORY below the system's limit, so that large queries wait for each other"
+)
 
 SCAN_FAULT = "internal error in a scan; report it with the log of the storage process"
 
@@ -30,7 +38,9 @@ def sqlstate_of(cause: str) -> str:
 
 
 def read_failed(cause: str, location: str) -> ReadFailedError:
-    """Return the error of a read; `location` follows the cause in the message."""
+    """Return the error of a read; `location` follows the cause in the message, unless no row is at fault."""
+    if cause.startswith(NO_MEMORY):
+        return QueryMemoryError(cause)
     return ReadFailedError(cause + location, sqlstate=sqlstate_of(cause), cause=cause)
 
 

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from enum import Enum
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -236,6 +236,17 @@ class JoinShape(Shape, frozen=True, array_like=True):
     tables: tuple[int, ...] = ()
     copies: tuple[int, ...] = ()
     floats: bool = False
+
+
+class FirstGroups(NamedTuple):
+    """A hint that only the first `n_groups` are wanted, in the order of one key or aggregate.
+
+    `source` is an index into the keys followed by the aggregates.
+    """
+
+    source: int
+    is_descending: bool
+    n_groups: int
 
 
 if TYPE_CHECKING:

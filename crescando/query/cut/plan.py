@@ -13,7 +13,7 @@ from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
-from crescando.errors import ReadFailedError, StatementError, counted
+from crescando.errors import QueryMemoryError, ReadFailedError, StatementError, counted
 from crescando.expressions.binder.template import PLANS_MAX, Params
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import CLOCKS
@@ -177,10 +177,10 @@ class CutPlan(SqlPlan):
         for fragment in cut.fragments.values():
             if not isinstance(read := fragment.read, JoinTemplate):
                 request, finish = read.bind(ParamValues(values))
-                reads.append((request.shape, request.parameters))
+                reads.append((request.shape, request.parameters, read.first_groups(values)))
             elif (sizes := self._statistics.known_sizes(read.schemas)) is not None:
                 bound, parameters, finish = read.bind(ParamValues(values), sizes)
-                reads.append((bound.shape, parameters))
+                reads.append((bound.shape, parameters, read.first_groups(values)))
             else:
                 return None
             finishers.append(finish)
@@ -198,6 +198,8 @@ class CutPlan(SqlPlan):
             with nullcontext() if is_checked else self._on_current_catalog(run):
                 reading = _read(run, execution, is_timed=False)
             return _remainder(run, execution, reading.answers)[0]
+        except QueryMemoryError:
+            raise
         except (*FALLBACK_ERRORS, RecursionError) as error:
             if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
                 raise  # Whole tables would need more.

@@ -6,6 +6,9 @@ from collections.abc import Hashable, Sequence
 from functools import partial
 
 from crescando.client.data.answer import Answer
+from crescando.engine.expressions.aggregate import column_bytes
+from crescando.engine.expressions.work import interruptible
+from crescando.memory.pool import POOL
 from crescando.query.cut.cutter import Cutter
 from crescando.query.execute.analytic import Cancellation
 from crescando.query.execute.analytic.compiler import Program
@@ -17,6 +20,12 @@ from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.typer import Typing
+
+_RESERVING_ROWS_MIN = 1 << 12
+"""An event loop may interpret fewer rows, and must not wait for memory."""
+
+_INPUT_FACTOR = 4
+"""The interpreter reserves this many times the size of its inputs."""
 
 
 class Remainder:
@@ -63,8 +72,17 @@ class Remainder:
     def interpreted(self, run: StatementRun, typing: Typing, inputs: Sequence[Answer]) -> Answer | None:
         """Like `run`, but return None instead of using DuckDB."""
         given = {query: each._columns for query, each in zip(self._inputs, inputs, strict=True)}
+        interpreter, n_rows = (
+            Interpreter(self._steps, typing, given, partial(_check, run)),
+            sum(map(len, inputs)),
+        )
         try:
-            columns = Interpreter(self._steps, typing, given, partial(_check, run)).run(self._root)
+            if n_rows < _RESERVING_ROWS_MIN:
+                columns = interpreter.run(self._root)
+            else:
+                n_bytes = _INPUT_FACTOR * sum([column_bytes(x) for each in given.values() for x in each])
+                with POOL.admitted(n_bytes, partial(_check, run)), interruptible(partial(_check, run)):
+                    columns = interpreter.run(self._root)
         except DeclinedError as error:
             self.may_interpret = not isinstance(error, UnimplementedError)
             return None

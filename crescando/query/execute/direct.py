@@ -2,7 +2,7 @@
 
 The replica can decline the reads even after they have started, and they then take the log. No later write of
 the session may have overtaken them, so this serves only blocking calls and sessions that run one statement at
-a time. The log's path also reports all errors.
+a time. The log's path also reports all errors, except for a lack of memory.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ def wait_for(run: StatementRun, scan: DirectScan) -> Sequence[ReadOutcome] | Non
     if scan.is_cancelled:
         raise ReadCancelledError(_CANCELLED)
     outcomes: Sequence[ReadOutcome] | None = scan._value
+    if outcomes is None:
+        scan.check_memory()
     return outcomes
 
 
@@ -66,6 +68,8 @@ class DirectHandle(_Handle[Answer]):
         if self._next is None:
             if self._is_cancelled and self._scan._value is None:
                 raise ReadCancelledError(_CANCELLED)
+            if self._scan._value is None:
+                self._scan.check_memory()
             self._next = self._resume(self._scan._value)
             if self._is_cancelled:
                 self.cancel()

@@ -13,7 +13,7 @@ from crescando.client.execution.local_rows import LocalGroups, Values, sorted_ro
 from crescando.client.execution.merge import Resent, merged_groups
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
+from crescando.engine.statement.shape import Column, ColumnRef, FirstGroups, Kind, Projection, Shape
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import (
@@ -27,8 +27,10 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import canonical_column
+from crescando.memory.pool import POOL
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultPage
 from crescando.protocol.result_block import TupleBlock
+from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.laziness import may_fail
@@ -82,6 +84,9 @@ class GroupClauses:
         self._evaluates = self.having is not None or None in self._sources
         self._evaluates |= any(each.source is None for each in self._sort_keys)
         self._selection = self._plain_selection()
+        self._ranking = self._find_ranking() if select.has_limit else None
+        self.is_ranked = self._ranking is not None
+        """Whether a limit keeps the first groups in the order of a key or an aggregate."""
         self._shapes: tuple[Shape, Shape] | None = None
 
     def _as_output(self, term: Expr) -> Expr:
@@ -153,6 +158,24 @@ class GroupClauses:
             *(() if self.having is None else (self.having,)),
         ]
 
+    def first_groups(self, bounds: tuple[Expr, Expr], values: ParamValues) -> FirstGroups | None:
+        """Return which groups storage can keep, if `is_ranked`."""
+        offset, limit = row_bounds(bounds, values)
+        key = self._ranking
+        if limit is None or key is None or key.source is None:
+            return None
+        return FirstGroups(key.source, key.is_descending, offset + limit)
+
+    def _find_ranking(self) -> _SortKey | None:
+        """Return the first sort key, if the groups that it puts last cannot affect the result."""
+        if self.having is not None or self.is_distinct or any(map(may_fail, self.terms())):
+            return None
+        keys = self._sort_keys[:2]
+        if keys[1:] and keys[0].is_null_test and keys[0].source == keys[1].source:
+            del keys[0]
+        is_stored = bool(keys) and keys[0].source is not None and keys[0].source < len(self._inputs)
+        return keys[0] if is_stored and not keys[0].is_null_test else None
+
     def finish(self, values: ParamValues, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
         """Build the result of a read."""
         if isinstance(outcome, Resent):
@@ -160,7 +183,11 @@ class GroupClauses:
         block = outcome.block if self._selection and type(outcome) is GroupsPage else None
         if type(block) is LocalGroups and (rows := block.finished()) is not None:
             return Answer(outcome.position, outcome.latest, self._page(block.shape, rows, offset, limit))
-        columns = self.apply(values, offset, limit, merged_groups(outcome))
+        if type(outcome) is GroupsPage:
+            columns = self.apply(values, offset, limit, merged_groups(outcome))
+        else:
+            with POOL.finishing(2 * sum([each.block.partials.n_bytes for each in outcome.groups])):
+                columns = self.apply(values, offset, limit, merged_groups(outcome))
         return Answer.of(outcome.position, self.names, columns, outcome.latest)
 
     def _page(self, shape: Shape, rows: list[Values], offset: int, limit: int | None) -> ResultPage:

@@ -6,6 +6,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from threading import get_ident
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -83,6 +84,16 @@ class StatementRun:
         if is_change and time.monotonic() >= self._end_s:
             raise self.expired()
         self.may_change |= is_change
+
+    def check_in(self, thread: int) -> None:
+        """Raise if a query was cancelled or its deadline has passed, provided that this is its `thread`.
+
+        An event loop inherits such a check with the caller's context, but does the work of other statements.
+        """
+        if get_ident() == thread:
+            self.check(is_change=False)
+            if time.monotonic() >= self._end_s:
+                raise self.expired()
 
     def expired(self) -> DeadlineError:
         """Return the error for a deadline that passed before anything was changed."""

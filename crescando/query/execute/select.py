@@ -22,7 +22,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.merge import Finish, count_row_answer, rows_answer
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.shape import Column, FirstGroups, Kind
 from crescando.errors import TableChangedError
 from crescando.expressions.binder.arguments import with_sort_keys
 from crescando.expressions.binder.template import AggregateCall, Params, Template
@@ -201,7 +201,12 @@ class TableQuery(RequestPlan):
 
     def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads:
         request, finish = self.bind(params)
-        return DirectReads(((request.shape, request.parameters),), (finish,))
+        return DirectReads(((request.shape, request.parameters, self.first_groups(params)),), (finish,))
+
+    def first_groups(self, params: Params | ParamValues) -> FirstGroups | None:
+        """Return which groups are wanted, unless all are."""
+        groups = self._groups
+        return groups.first_groups(self._bounds, self.values(params)) if groups and groups.is_ranked else None
 
     def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
         request, finish = self.bind(params)

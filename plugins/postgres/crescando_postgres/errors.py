@@ -11,6 +11,7 @@ from crescando import errors
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
 from crescando.engine.functions import Cause
+from crescando.engine.statement.row_errors import MEMORY_DENIED
 from crescando.schema import DataType, TableSchema
 from crescando.sql.search_path import SearchPath
 
@@ -53,8 +54,10 @@ def from_exception(error: BaseException, written: TableSchema | None = None) -> 
     """
     if isinstance(error, PgError):
         return error
-    if isinstance(error, MemoryError | RecursionError):
-        return PgError("53200" if isinstance(error, MemoryError) else "54001", str(error) or repr(error))
+    if isinstance(error, MemoryError):
+        return PgError("53200", MEMORY_DENIED)
+    if isinstance(error, RecursionError):
+        return PgError("54001", str(error) or repr(error))
     if not isinstance(error, errors.CrescandoError) or error.sqlstate == "XX000":
         _log.error("internal error", exc_info=error)
         return PgError("XX000", f"internal error: {type(error).__name__}", hint="See the server's log.")
@@ -102,6 +105,8 @@ def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgErro
             return _rejection(error, written)
         case errors.ConversionError():
             return _conversion(error)
+        case errors.QueryMemoryError():
+            return PgError(sqlstate, str(error))
         case errors.ReadFailedError():  # Its key may be a hidden one, and of any table.
             return _row_error(sqlstate, error.cause)
     return PgError(sqlstate, str(error) or type(error).__name__, hint=_RETRY if sqlstate == "40001" else "")

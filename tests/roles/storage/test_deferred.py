@@ -225,11 +225,15 @@ def test_a_scan_waits_only_for_the_allowance_of_an_endless_one_in_its_lane(lane,
     assert turns(scheduler, running, 2, allowance_s * 0.6)[0] == [first, second]
 
 
-def test_scans_with_much_working_memory_run_one_at_a_time():
+def test_a_scan_that_waits_for_memory_runs_only_if_no_other_does():
     scheduler, scans = DeferredScans(), [EndlessScan(table) for table in range(3)]
     scheduler.n_threads = 3
-    scans[0].working_bytes, scans[1].working_bytes = 1 << 30, 2 << 30
-    assert [each.scan for each in begun_slices(scheduler, *scans)] == scans[1:]
+    scans[0].is_waiting = True
+    running = begun_slices(scheduler, *scans)
+    assert [each.scan for each in running] == scans[1:]
 
-    scans[1].working_bytes = 0
+    for each in running:
+        each.scan.is_waiting = True
+        scheduler.on_sliced(SliceResult(each.scan, [], 0.0))
     assert scheduler.next_slice().scan is scans[0]
+    assert scheduler.next_slice() is None

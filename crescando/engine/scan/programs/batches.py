@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 import numpy as np
@@ -10,6 +10,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels import programs
+from crescando.engine.memory import NoRoomError
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.programs.division import PART_WORK_MIN, divide
 from crescando.engine.scan.programs.execution import Execution
@@ -22,12 +23,10 @@ _TRIAL_WORK = 100_000
 """A scan does this much before it is known whether more threads would help."""
 
 
-def advance(
-    executions: Sequence[Execution], budget: int, workers: Workers = SERIAL, held: Collection[Execution] = ()
-) -> None:
-    """Continue some reads until each has ended or has done about `budget` more work in each thread.
+def advance(executions: Sequence[Execution], budget: int, workers: Workers = SERIAL) -> None:
+    """Continue some reads until each has ended, waits for memory, or has done about `budget` more work.
 
-    The scans of those that are `held` do not run. Any thread may call this.
+    The budget is that of each thread. Any thread may call this.
     """
     limits, n_threads = [each.work + budget for each in executions], workers.width
     with np.errstate(all="ignore"):
@@ -38,8 +37,8 @@ def advance(
                     continue
                 execution.proceed()
                 if not execution.is_done and execution.work < limit:
-                    is_any_left = True
-                    if execution.scans and execution not in held:
+                    is_any_left = is_any_left or bool(execution.scans) or not execution.is_waiting
+                    if execution.scans:
                         running += (execution,)
                         scans += execution.scans
                         left = max(left, limit - execution.work)
@@ -84,6 +83,6 @@ def _run(scans: Sequence[Scan], budget: int) -> None:
                 with np.errstate(all="ignore"):
                     each.resume()
             except Exception as error:  # noqa: BLE001  # Its execution raises it.
-                each.error = error
+                each.error = error.with_traceback(None) if isinstance(error, NoRoomError) else error
                 return
         left = budget - max([each.frame.item(ops.WORK) for each in scans])

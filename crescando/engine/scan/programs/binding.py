@@ -14,6 +14,8 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.work import CALLS_PER_CHECK, interruptible
+from crescando.engine.memory import UNLIMITED, UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
@@ -22,7 +24,7 @@ from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
-from crescando.engine.statement.shape import Parameter, Term
+from crescando.engine.statement.shape import FirstGroups, Parameter, Term
 from crescando.types import FULL_RING, Scope
 
 _COSTLY = {*string_cost.GROWING, *string_cost.SEARCHING}
@@ -33,13 +35,19 @@ WHOLE_SCOPE: Scope = (FULL_RING,)
 
 
 class Resources(NamedTuple):
-    """What the executions of an engine share. One of them may use `bytes_max` of memory."""
+    """What the executions of an engine share.
+
+    Outdated snapshots may retain `bytes_max`, and kept indexes a share of it. One execution may use
+    `read_bytes_max`, if `pool` has that much.
+    """
 
     evaluator: Evaluator
     indexes: KeptIndexes
     memos: Memos
     buffers: Buffers
     bytes_max: int
+    read_bytes_max: int
+    pool: Pool = UNLIMITED
 
 
 class Request(NamedTuple):
@@ -54,6 +62,7 @@ class Request(NamedTuple):
     number: int = 0
     position: int = 0
     is_final: bool = True
+    first_groups: FirstGroups | None = None
 
 
 class _Rows(NamedTuple):
@@ -75,12 +84,15 @@ class Binding:
         "differing",
         "facts",
         "held",
+        "is_cancelled",
         "is_join",
         "members",
         "n_bytes",
         "parameters",
+        "peak_bytes",
         "products",
         "request",
+        "reservation",
         "resources",
         "states",
     )
@@ -91,7 +103,9 @@ class Binding:
         self.products: dict[Hashable, Any] = {}
         """By the part of the program that has produced each."""
         self.held: list[NDArray[Any]] = []
-        self.n_bytes = 0
+        self.n_bytes = self.peak_bytes = 0
+        self.reservation: Reservation | None = None
+        self.is_cancelled = False
         self.members: Sequence[Binding] = ()
         self.differing: frozenset[int] = _NONE
         """The parameters in which the members differ."""
@@ -110,13 +124,23 @@ class Binding:
         return array.ctypes.data
 
     def charge(self, n_bytes: int) -> None:
-        """Account for memory, or decline if there is too much."""
-        self.n_bytes += n_bytes
-        if self.n_bytes > self.resources.bytes_max:
+        """Reserve memory before it is allocated, or raise what `Reservation.grow` or a decline raises."""
+        self.n_bytes = n_bytes = self.n_bytes + n_bytes
+        if n_bytes <= UNRESERVED_BYTES:
+            return
+        if n_bytes > self.resources.read_bytes_max:
             raise DeclinedError(
-                f"{JOIN_TOO_LARGE} {self.resources.bytes_max >> 20} MiB of memory on one storage process; "
-                "filter its tables, or select fewer columns or groups"
+                f"{JOIN_TOO_LARGE} {self.resources.read_bytes_max >> 20} MiB of memory on one storage "
+                "process; filter its tables, or select fewer columns or groups"
             )
+        self.reservation = self.reservation or self.resources.pool.reservation()
+        self.reservation.grow(n_bytes)
+        self.peak_bytes = max(self.peak_bytes, n_bytes)
+
+    def check_cancelled(self) -> None:
+        """End the execution if it has been cancelled."""
+        if self.is_cancelled:
+            raise DeclinedError("it was cancelled")
 
     def evaluate(self, term: Term, columns: Mapping[int, Value], n_rows: int) -> Value:
         """Evaluate an expression. If that could take very long, prefer a cycle, which can be cancelled."""
@@ -124,7 +148,10 @@ class Binding:
         is_costly = not self.is_join and any(each.op in _COSTLY for each in calls_in([term]))
         if is_costly and chunks([term], frame) is not None:
             raise DeclinedError("its string functions are slow")
-        return evaluate(term, frame).broadcast(n_rows)
+        if n_rows < CALLS_PER_CHECK:
+            return evaluate(term, frame).broadcast(n_rows)
+        with interruptible(self.check_cancelled):
+            return evaluate(term, frame).broadcast(n_rows)
 
     def scalar(self, term: Term) -> Any:
         """Return the stored form of an expression without columns, or None for NULL."""

@@ -13,7 +13,7 @@ from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Request, Resourc
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.states import Lease, States, TableState, TableStates
-from crescando.engine.statement.shape import Operation, Shape
+from crescando.engine.statement.shape import FirstGroups, Operation, Shape
 from crescando.engine.storage.table import ScanTable
 
 PREPARED_MAX = 1_024
@@ -21,7 +21,7 @@ PREPARED_MAX = 1_024
 
 _N_BYTES = attrgetter("n_bytes")
 
-Read = tuple[Shape, tuple[Any, ...]]
+Read = tuple[Shape, tuple[Any, ...], FirstGroups | None]
 
 
 class Programs:
@@ -78,16 +78,16 @@ class Programs:
         `plan` returns None for a shape that is not a valid read.
         """
         found: list[Prepared] = []
-        for shape, parameters in reads:
+        for shape, parameters, _ in reads:
             known = self._by_shape.get(id(shape))
             prepared = self._prepare(shape, plan) if known is None else known[1]
             if prepared is None or not (prepared.is_supported and prepared.is_valid(parameters)):
                 return None
             found += (prepared,)
         executions: list[Execution] = []
-        for prepared, (_, parameters) in zip(found, reads, strict=True):
+        for prepared, (_, parameters, first_groups) in zip(found, reads, strict=True):
             lease, states = self._open(prepared, {})
-            request = Request(parameters, states)
+            request = Request(parameters, states, first_groups=first_groups)
             executions += (Execution(prepared, request, self.resources, lease, self._counters),)
         return executions
 
@@ -108,7 +108,8 @@ class Programs:
         self.states.before_change()
         self._by_plan.clear()
         self.resources.buffers.clear()
-        self._by_shape, self.resources.memos.known = {}, {}
+        self.resources.memos.clear()
+        self._by_shape = {}
 
     def _prepare(self, shape: Shape, plan: Callable[[Shape], ShapePlan | JoinPlan | None]) -> Prepared | None:
         if (found := plan(shape)) is None:

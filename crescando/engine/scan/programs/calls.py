@@ -13,6 +13,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value, new_dictionary, recode
+from crescando.engine.expressions.work import CALLS_PER_CHECK, WORK
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import Assembler
 from crescando.engine.scan.programs.binding import Binding, check_errors
@@ -76,7 +77,9 @@ class Call:
             self._columns.items(), inputs[::2], inputs[1::2], strict=True
         ):
             columns[column] = operand.value(binding, own, mask != 0 if operand.is_nullable else None)
+        n_calls = WORK.calls
         value = binding.evaluate(self._on_columns, columns, len(numbers))
+        self._facts.has_slow_calls |= WORK.calls - n_calls > CALLS_PER_CHECK
         check_errors(value)
         if self._scale is not None:
             numbers[:], scales[:] = self._summands(value, self._scale)

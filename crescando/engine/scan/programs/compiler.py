@@ -30,7 +30,7 @@ from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Code, Scan
 from crescando.engine.scan.programs.teams import variants_of
-from crescando.engine.scan.programs.totals import Total, Totals
+from crescando.engine.scan.programs.totals import Totals, value_of_total
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Term
 from crescando.schema import DataType
@@ -280,17 +280,10 @@ def _hold(totals: Totals, held: HeldGroups, parameters: Sequence[int], scan: Sca
         sets = dict(variants_of(scan.binding, parameters))
         own = np.array([sets.get(each, 0) for each in scan.binding.members], np.int64)
         scan.binding.products[held.sets_key] = np.append(own.repeat(np.diff(offsets)), 0)
-    values += [_value_of(each, n_groups) for each in found]
-    scan.binding.charge(8 * n_groups * len(values))
+    values += [value_of_total(each, n_groups) for each in found]
     if not n_groups:  # An outer join reads the first row where it finds none.
         values = [_null_row(each.type) for each in values]
     scan.binding.products[held], scan.binding.products[held.n_rows_key] = values, n_groups
-
-
-def _value_of(total: Total, n_groups: int) -> Value:
-    if isinstance(total, Accumulator):
-        return total.result(n_groups)
-    return total if isinstance(total, Value) else Value(DataType.INT64, total)
 
 
 def _note_share(number: int, held: HeldGroups, finish: Callable[[Scan], None], scan: Scan) -> None:

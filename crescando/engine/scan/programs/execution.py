@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.scan.programs.binding import Binding, Request, Resources
+from crescando.engine.memory import NoRoomError
+from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
 from crescando.engine.scan.programs.facts import DeclinedError, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.pages import Page
 from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.scans import Scan, Steps
 from crescando.engine.scan.programs.states import Lease
-from crescando.engine.statement.row_errors import SCAN_FAULT
+from crescando.engine.scan.programs.zone_totals import zone_totals
+from crescando.engine.statement.row_errors import MEMORY_DENIED, NO_MEMORY, SCAN_FAULT
 from crescando.errors import CrescandoError
 
 _ATTEMPTS_MAX = 256
@@ -36,14 +38,13 @@ class Execution:
     work : int
         The work so far, in units of about a nanosecond.
     is_prepared : bool
-        Whether its shape had a program when it began, so that it probably needs no compilation.
+        Whether it probably needs neither a compilation nor slow functions, so that its steps are short.
     lease : Lease or None
         Keeps its states open until it ends.
     """
 
     __slots__ = (
         "_counters",
-        "_is_cancelled",
         "_scan",
         "_steps",
         "binding",
@@ -65,15 +66,26 @@ class Execution:
         lease: Lease | None,
         counters: dict[str, int],
     ) -> None:
-        self.prepared, self.is_prepared = prepared, bool(prepared.programs)
+        self.prepared, self.is_prepared = prepared, prepared.has_short_steps
         self.binding = Binding(request, resources, prepared.facts, is_join=prepared.is_join)
-        self.is_done, self.work, self._counters, self._is_cancelled = False, 0, counters, False
+        self.is_done, self.work, self._counters = False, 0, counters
         self.results: list[list[Page]] | None = None
         self.failure: str | None = None
         self.lease = lease
         self.scans: list[Scan] = []
         self._scan: Scan | None = None
         self._steps: Steps[list[list[Page]]] | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it cannot proceed until other queries have freed memory."""
+        reservation = self.binding.reservation
+        return not (reservation is None or self._scan or self.binding.is_cancelled or reservation.is_due)
+
+    @property
+    def is_out_of_memory(self) -> bool:
+        """Whether it has failed for a lack of memory, which no other executor would have either."""
+        return self.failure is not None and self.failure.startswith(NO_MEMORY)
 
     def for_team(self, members: Sequence[Execution], differing: frozenset[int]) -> Execution:
         """Return an execution for this one and others, all of which keep their states open meanwhile."""
@@ -83,13 +95,13 @@ class Execution:
 
     def cancel(self) -> None:
         """Make it end without a result, within one tile if it is running."""
-        self._is_cancelled = True
+        self.binding.is_cancelled = True
         for each in self.scans:
             each.frame[ops.IS_CANCELLED] = 1
 
     def proceed(self) -> None:
         """Unless its scans are still running, do the work up to the next one."""
-        if self._is_cancelled:
+        if self.binding.is_cancelled:
             self.end()
             return
         try:
@@ -100,11 +112,12 @@ class Execution:
                 self.prepared.team_work = self.work
             else:
                 self.prepared.work = self.work
+            self.prepared.has_short_steps = not self.prepared.facts.has_slow_calls
             self._counters["program_reads"] += len(stop.value)
             self._counters["operations"] += len(stop.value)
             self.end()
         except (DeclinedError, CrescandoError, MemoryError) as error:
-            self.failure = str(error) or "the storage process is out of memory"
+            self.failure = MEMORY_DENIED if isinstance(error, MemoryError) else str(error)
             self._counters["program_declines"] += 1
             self.end()
         except Exception:
@@ -114,16 +127,12 @@ class Execution:
 
     def _step(self) -> None:
         error = None
-        if (scan := self._scan) is not None:
-            self.scans = []
-            for each in scan, *scan.parts:
-                error = error or each.error
-                if each.frame[ops.STATUS] != ops.DONE:
-                    self.scans += (each,)
+        if self._scan is not None:
+            self.scans, error = _unfinished(self._scan)
             if self.scans and error is None:
                 return
-            for each in scan, *scan.parts:
-                self._counters["rows_scanned"] += each.frame.item(ops.N_VISITED) * ops.ZONE_ROWS
+            n_visited = sum([each.frame.item(ops.N_VISITED) for each in (self._scan, *self._scan.parts)])
+            self._counters["rows_scanned"] += n_visited * ops.ZONE_ROWS
         if self._steps is None:
             self._steps = _steps(self.prepared, self.binding)
         self._scan, self.scans = None, []
@@ -138,12 +147,31 @@ class Execution:
             self._steps.close()
         self._scan, self.scans, self._steps = None, [], None
         self.lease, self.is_done = None, True
+        if self.binding.reservation is not None:
+            self.binding.reservation.release()
+
+
+def _unfinished(scan: Scan) -> tuple[list[Scan], Exception | None]:
+    """Return the parts of a scan that are still running, and take the first error of any."""
+    running: list[Scan] = []
+    error = None
+    for each in scan, *scan.parts:
+        error, each.error = error or each.error, None  # Its traceback would keep the part in a cycle.
+        if each.frame[ops.STATUS] != ops.DONE:
+            running += (each,)
+    return running, error
 
 
 def _steps(prepared: Prepared, binding: Binding) -> Steps[list[list[Page]]]:
     for _ in range(_ATTEMPTS_MAX):
         try:
+            while binding.reservation is not None and not binding.reservation.try_again():
+                yield None
+            if prepared.needs_only_zones and binding.request.scope == WHOLE_SCOPE:
+                return [zone_totals(prepared.plan.shape, binding)]
             return (yield from prepared.program(binding).run(binding))
+        except NoRoomError:
+            pass
         except OutdatedError:
             prepared.programs = []
         except UnsupportedError:

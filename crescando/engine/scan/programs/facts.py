@@ -54,6 +54,8 @@ class Facts:
         a row with another key.
     large_memos : Counter
         How many large memos each expression has filled.
+    has_slow_calls : bool
+        Whether the evaluator has called Python for many values of one tile.
     sparse : set of int
         The joined relations whose keys span too many values to address the sets of a team's members.
     """
@@ -71,6 +73,7 @@ class Facts:
     unindexed: set[int] = field(default_factory=set)
     inexact: set[int] = field(default_factory=set)
     large_memos: Counter[Term] = field(default_factory=Counter)
+    has_slow_calls: bool = False
     sparse: set[int] = field(default_factory=set)
 
 

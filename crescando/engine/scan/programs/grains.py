@@ -14,6 +14,7 @@ from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal.to_char import resolution
 from crescando.datatypes.temporal.units import DAY, MICROS, unit_named
 from crescando.datatypes.temporal.zones import zone_of
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_scalars import QUOTIENT_DIGITS
@@ -96,18 +97,35 @@ class Grains:
                 # A quotient is rounded, but never up to an integer while the dividend is this short.
                 if max(map(abs, self._bounds(number))) < 10**QUOTIENT_DIGITS:
                     return number, self._units(divisor, number.type.scale)
+            case Apply("numeric_bucket", (Apply("cast" | "widen", (number,), kind), first, last, count)) if (
+                kind is VARDECIMAL
+            ):
+                return self._of_buckets(number, first, last, count)
             case Apply("div" | "floordiv", (number, divisor), kind) if kind.is_integer:
                 if self._bounds(number)[0] >= 0:
                     return number, self._units(divisor, 0)
         return None
 
+    def _of_buckets(self, number: Term, first: Term, last: Term, count: Term) -> tuple[Term, int] | None:
+        """Return the grain of ascending buckets whose bounds are all whole units of a number."""
+        if not number.type.is_exact:
+            return None
+        low, high = (self._signed_units(each, number.type.scale) for each in (first, last))
+        width, rest = divmod(high - low, self._units(count, 0))
+        return (number, gcd(low, width)) if width > 0 and not rest else None
+
     def _units(self, divisor: Term, scale: int) -> int:
         """Return a positive constant in units of a scale."""
-        number = unpacked(self._constant(divisor))
+        if (units := self._signed_units(divisor, scale)) <= 0:
+            raise _UnknownError
+        return units
+
+    def _signed_units(self, term: Term, scale: int) -> int:
+        number = unpacked(self._constant(term))
         if number is None or len(number.units) > 1:
             raise _UnknownError
         units, rest = divmod(int(number.units[0][0]) * 10**scale, 10**number.scale)
-        if rest or not 0 < units < 1 << 62:
+        if rest or abs(units) >= 1 << 62:
             raise _UnknownError
         return int(units)
 

@@ -172,6 +172,7 @@ class Scanned:
             scan.binding.facts.duplicated.add(self._number)
             raise OutdatedError
         n_rows += n_groups * self._pads_groups
+        scan.binding.charge(8 * (n_rows * width + 2 * n_groups))
         rows, starts = buffers.take((n_rows + 1) * width)[: (n_rows + 1) * width], _NO_WORDS
         rows[n_rows * width :] = -1
         if not self._has_duplicates:

@@ -72,6 +72,10 @@ class Memos:
         """Their memory."""
         return sum(map(attrgetter("n_bytes"), self.known.copy().values()))
 
+    def clear(self) -> None:
+        """Free those that no execution uses."""
+        self.known = {}
+
     def trim(self) -> None:
         """Evict the oldest memos that exceed the limits."""
         known, n_bytes = self.known.copy(), self.n_bytes

@@ -14,6 +14,7 @@ from crescando.engine.scan.programs.filters import Filter
 from crescando.engine.scan.programs.program import Program
 from crescando.engine.scan.programs.routes import Methods, Route, Router
 from crescando.engine.scan.programs.teams import Sharing
+from crescando.engine.scan.programs.zone_totals import needs_only_zones
 from crescando.engine.statement.relations import Relation, Stored
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import scalar_checker
@@ -38,6 +39,10 @@ class Prepared:
         By the key of each state, the string columns that it needs.
     is_supported : bool
         Whether it can have programs.
+    has_short_steps : bool
+        Whether an execution has ended, and none has needed slow functions.
+    needs_only_zones : bool
+        Whether `zone_totals` can answer it.
     sharing : Sharing or None
         None if it cannot have teams.
     work, team_work : int
@@ -65,7 +70,8 @@ class Prepared:
         self.facts, self.work, self.team_work = Facts(), 0, 0
         self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
         self.programs: list[Program] = []
-        self.n_bytes = 0
+        self.n_bytes, self.has_short_steps = 0, False
+        self.needs_only_zones = not self.is_join and needs_only_zones(shape)
 
     def program(self, binding: Binding) -> Program:
         """Return the program for an execution."""

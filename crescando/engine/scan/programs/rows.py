@@ -130,6 +130,7 @@ class OutputRows:
     def finish(self, scan: Scan) -> list[tuple[int, list[Value]]]:
         """Return the number of rows and the columns, for the read or for each member of its team."""
         indexes = range(len(self._columns))
+        scan.binding.charge(2 * scan.region(ops.ROWS).nbytes)
         return [
             (len(rows), [self._value(scan, rows.T, x) for x in indexes]) for rows in self._wanted_rows(scan)
         ]

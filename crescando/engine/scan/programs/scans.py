@@ -10,14 +10,17 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.work import WORK
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.programs import start
 from crescando.engine.scan.programs.binding import Binding, Slots
 
 T = TypeVar("T")
 
-_CALL_WORK, _CALLED_ROW_WORK = 50_000, 20
-"""The work that is counted when Python handles a suspension, and for each row that it evaluates."""
+_CALL_WORK, _CALLED_ROW_WORK, _INTERPRETED_WORK = 50_000, 20, 2_000
+"""The work that is counted when Python handles a suspension, for each row that it evaluates, and for each
+call of a function on single values.
+"""
 
 _OBJECT_BYTES = 2 << 10
 
@@ -113,7 +116,8 @@ class Scan:
         self.is_part = False
         self.error: Exception | None = None
         self._grown: dict[int, I64] = {}
-        is_large = code.n_words > _FRAME_WORDS_MAX
+        if is_large := code.n_words > _FRAME_WORDS_MAX:
+            binding.charge(8 * code.n_words)
         self.frame = (
             binding.resources.buffers.take(code.n_words) if is_large else np.empty(code.n_words, np.int64)
         )
@@ -150,8 +154,9 @@ class Scan:
         if frame[ops.STATUS] == ops.FULL:
             self._grow(int(frame[ops.WANTED_REGION]), int(frame[ops.WANTED_WORDS]))
         else:
-            frame[ops.WORK] += _CALL_WORK
+            n_calls = WORK.calls
             self.code.handlers[int(frame[ops.PC])](self)
+            frame[ops.WORK] += _CALL_WORK + _INTERPRETED_WORK * max(WORK.calls - n_calls, 0)
         frame[ops.STATUS] = ops.READY
 
     def registers(self) -> list[I64]:
@@ -182,9 +187,10 @@ class Scan:
             return
         used, room = self.region(number), len(self.region(number, with_room=True))
         n_words = max(n_words, 2 * room, min(4 * room, _QUICK_GROWTH_MAX))
-        self.binding.charge(8 * (n_words - room))
+        self.binding.charge(8 * n_words)
         grown = self.binding.resources.buffers.take(n_words)
         grown[: len(used)] = used
+        self.binding.n_bytes -= 8 * room
         self.set_region(number, grown, len(used), self.extent(number))
 
 

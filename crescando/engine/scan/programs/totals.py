@@ -25,23 +25,32 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.program_groups import count_distinct
+from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.division import listed_pairs
 from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
+from crescando.engine.scan.programs.first_groups import can_be_first
 from crescando.engine.scan.programs.operands import Translator
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, Scan
 from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
+from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, FirstGroups, Term
 from crescando.errors import ReadFailedError
+from crescando.schema import DataType
 
 ROWS_MAX = 1 << 30
 """The rows that a scan can aggregate. More could overflow a sum of 32-bit digits."""
 
 _SINGLE_WORD_MAX = 1 << 36
 """Greater summands are split into two digits."""
+
+_FINISHING_FACTOR = 4
+"""Turning groups and listed values into states takes up to this many times their memory."""
+
+PRUNED_GROUPS_MIN = 1 << 12
+"""Fewer groups are all returned, even if only the first are wanted."""
 
 _BITMAP_VALUES_MAX = 1 << 24
 
@@ -85,6 +94,20 @@ def _value_of_keys(operand: Operand, binding: Binding, keys: I64, valid: Mask | 
     if operand.form is Form.FLOAT:
         keys = key_floats(np.ascontiguousarray(keys)).view(np.int64)
     return operand.value(binding, keys, valid)
+
+
+def _key(operand: Operand, word: int, groups: Groups) -> Value:
+    words, valid = groups.words, None
+    if operand.is_nullable:
+        valid = words[word] >= 0 if operand.form in _NUMBERED else words[word + 1] != 0
+    return _value_of_keys(operand, groups.scan.binding, words[word], valid)
+
+
+def value_of_total(total: Total, n_groups: int) -> Value:
+    """Return the final value of each group."""
+    if isinstance(total, Accumulator):
+        return total.result(n_groups)
+    return total if isinstance(total, Value) else Value(DataType.INT64, total)
 
 
 class GroupKeys:
@@ -145,6 +168,10 @@ class Totals:
         self._totals = list(map(emitter.aggregate, aggregates))
         if group_keys.has_members:
             emitter.begin(group_keys.number())
+        self._are_words = (
+            translator.assembler.output.n_regions == ops.LISTS and not emitter.has_evaluated_sums
+        )
+        """Whether every total follows from the words of its group."""
         self._initial = np.array(translator.assembler.output.initial_group, np.int64)[:, None]
 
     def finish(self, scan: Scan, *, are_final: bool, are_held: bool = False) -> Found:
@@ -152,17 +179,33 @@ class Totals:
         words, positions, offsets = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T, None, None
         if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
             raise DeclinedError(_TOO_MANY_ROWS)
+        regions = ops.GROUPS, *range(ops.LISTS, scan.code.output.n_regions, 2)
+        n_bytes = 8 * sum([scan.frame.item(ops.REGIONS + ops.REGION_WORDS * x + ops.USED) for x in regions])
+        wanted = None if are_held or words.shape[1] < PRUNED_GROUPS_MIN else scan.binding.request.first_groups
+        if wanted is not None and self._are_words:
+            words = self._first_groups(Groups(scan, words, words.shape[1], True, True, None), wanted)
+        elif n_bytes > UNRESERVED_BYTES // _FINISHING_FACTOR:
+            scan.binding.charge((2 if are_held and self._are_words else _FINISHING_FACTOR) * n_bytes)
         if self._member_word is not None:
             words, positions, offsets = self._by_member(words, self._member_word, len(scan.binding.members))
         elif not (words.size or self._keys):
             words = self._initial.copy()
-        groups, keys = Groups(scan, words, words.shape[1], are_final, are_held, positions), list[Value]()
-        for operand, word in self._keys:
-            valid = None
-            if operand.is_nullable:
-                valid = words[word] >= 0 if operand.form in _NUMBERED else words[word + 1] != 0
-            keys += (_value_of_keys(operand, scan.binding, words[word], valid),)
+        groups = Groups(scan, words, words.shape[1], are_final, are_held, positions)
+        keys = [_key(operand, word, groups) for operand, word in self._keys]
         return Found(groups.n_groups, keys, [each(groups) for each in self._totals], offsets)
+
+    def _first_groups(self, groups: Groups, wanted: FirstGroups) -> I64:
+        """Return the words of the groups that can be among the first, wherever NULL sorts."""
+        binding, n_keys = groups.scan.binding, len(self._keys)
+        binding.charge(_FINISHING_FACTOR * 16 * groups.n_groups)
+        if wanted.source < n_keys:
+            value = _key(*self._keys[wanted.source], groups)
+        else:
+            value = value_of_total(self._totals[wanted.source - n_keys](groups), groups.n_groups)
+        kept = can_be_first(value, wanted.n_groups, is_descending=wanted.is_descending)
+        words = groups.words if kept is None else groups.words[:, kept]
+        binding.charge(_FINISHING_FACTOR * words.nbytes)
+        return words
 
     def _by_member(self, words: I64, word: int, n_members: int) -> tuple[I64, I64, I64]:
         """Order the groups; also return their new positions, and the first of each member."""
@@ -199,6 +242,7 @@ class _Emitter:
                 sums = EvaluatedSums(translator, own, are_distinct=are_distinct)
                 self._evaluated |= dict.fromkeys(own, sums)
                 self._waiting.append(sums.emit)
+        self.has_evaluated_sums = bool(self._evaluated)
 
     def begin(self, group: Linear) -> None:
         """Set the group of each row, and emit the instructions that have waited for it."""
@@ -258,7 +302,11 @@ class _Emitter:
         place, step, base = (POINT - operand.scale, limbs.DIGITS, limbs.BASE)
         if not kind.is_wide_decimal:
             place, step, base = 0, 1, 1 << 32
-        count, whole = self._count(operand.valid), self._added(operand.numbers, operand.valid)
+        # Sums that differ only in a constant factor or addend share their word.
+        numbers = operand.numbers
+        factor, offset = (1, 0) if numbers.is_constant else (numbers.factor, numbers.offset)
+        count = self._count(operand.valid)
+        whole = self._added(numbers if numbers.is_constant else Linear(numbers.node), operand.valid)
         bias, upper, scale = -(operand.low // base), None, None
         if operand.magnitude > _SINGLE_WORD_MAX or term in self._translator.facts.split:
             upper = self._added(
@@ -269,17 +317,16 @@ class _Emitter:
 
         def total(groups: Groups) -> Total:
             words, accumulator = groups.words, accumulator_of(aggregate)
-            sums, scales = {place: words[whole]}, None
+            wholes = words[whole] * factor + words[count] * offset if factor != 1 or offset else words[whole]
+            sums, scales = {place: wholes}, None
             if upper is not None:  # The whole sum may have wrapped around, but the rest of it cannot.
                 high = words[upper] - wrapped(bias) * words[count]
-                sums = {place: words[whole] - high * base, place + step: high}
+                sums = {place: wholes - high * base, place + step: high}
             elif int(groups.scan.frame[ops.N_NUMBERED]) * operand.magnitude > UNITS_MAX:
                 groups.scan.binding.facts.split.add(term)
                 raise OutdatedError
             elif groups.are_held and scale is None:
-                found = _sum_of_words(
-                    aggregate, term, words[whole].copy(), operand.scale, words[count].copy()
-                )
+                found = _sum_of_words(aggregate, term, wholes.copy(), operand.scale, words[count].copy())
                 if found is not None:
                     return found
             if kind is VARDECIMAL:

@@ -17,11 +17,14 @@ from typing import Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import fork_safe_lock
+from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column
-from crescando.errors import ConfigError, CrescandoError, ReadCancelledError, ReadFailedError, StatementError
+from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError, StatementError
 from crescando.expressions.values.columns import null_column
+from crescando.memory import host_memory
+from crescando.memory.pool import POOL
 from crescando.query.execute.analytic import lists, routines
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, Admission
 from crescando.query.execute.analytic.callbacks import evaluate_callback
@@ -50,7 +53,12 @@ _FRAGILE_OPTIMIZERS = ("projection_pullup", "join_elimination", "distinct_aggreg
 """These can produce an invalid plan for a correlated subquery, which DuckDB reports as an internal error."""
 
 MEMORY_VARIABLE = "CRESCANDO_QUERY_MEMORY"
-_SIZE = re.compile(r"(?ai)[1-9]\d{0,5}(\.\d+)? ?[MGT]i?B")
+
+_PROCESS_SHARE = 4
+"""Without that variable, DuckDB can use the explicit limit of the process divided by this."""
+
+_INPUT_FACTOR = 3
+"""A query reserves this many times the size of its inputs, since DuckDB cannot report what it will need."""
 
 _BATCH_ROWS = 1 << 14
 
@@ -105,10 +113,10 @@ def database() -> Database:
 
 
 def _memory_config() -> dict[str, str]:
-    size = os.environ.get(MEMORY_VARIABLE)
-    if size and not _SIZE.fullmatch(size):
-        raise ConfigError(f"{MEMORY_VARIABLE} is {size!r}; set it to a size such as 512MiB or 4GB")
-    return {"memory_limit": size} if size else {}
+    if host_memory.size_in(MEMORY_VARIABLE) is not None:
+        return {"memory_limit": os.environ[MEMORY_VARIABLE]}
+    process = host_memory.size_in(host_memory.VARIABLE)
+    return {} if process is None else {"memory_limit": f"{process // _PROCESS_SHARE}B"}
 
 
 class Database:
@@ -155,13 +163,16 @@ class Database:
         return Database(is_fallback=True)._run(program, tables, cancellation)
 
     def _run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
-        result = self._admission.run(
-            partial(self._execute, program, tables, cancellation),
-            cancellation,
-            is_repeatable=program.is_repeatable,
-            is_exempt=bool(program.bindings.routines or program.session),
-        )
-        return list(map(column_of, result.columns, (field.type for field in program.fields)))
+        is_exempt = bool(program.bindings.routines or program.session)
+        n_bytes = sum([column_bytes(x) for pages in tables for page in pages for x in page._columns])
+        with POOL.admitted(0 if is_exempt else _INPUT_FACTOR * n_bytes, cancellation.check):
+            result = self._admission.run(
+                partial(self._execute, program, tables, cancellation),
+                cancellation,
+                is_repeatable=program.is_repeatable,
+                is_exempt=is_exempt,
+            )
+            return list(map(column_of, result.columns, (field.type for field in program.fields)))
 
     def _execute(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> Any:
         with _lock:
@@ -193,7 +204,7 @@ class Database:
         """Return a result as an Arrow table, whose size DuckDB's own limit does not cover."""
         import pyarrow as pa
 
-        batches, size = [], 0
+        batches, size, reservation = [], 0, POOL.reservation()
         with relation.to_arrow_reader(_BATCH_ROWS) as reader:
             for batch in reader:
                 batches.append(batch)
@@ -201,6 +212,7 @@ class Database:
                 if size > self._limit_bytes:
                     batches.clear()  # The traceback would keep them.
                     raise self._out_of_memory()
+                reservation.grow(2 * size, may_wait=False)  # Its conversion copies it.
             return pa.Table.from_batches(batches, reader.schema)
 
     def _out_of_memory(self) -> ReadFailedError:

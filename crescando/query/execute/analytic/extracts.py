@@ -18,11 +18,13 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
+from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.expression import ColumnName, Expr, connect
 from crescando.expressions.values.columns import column_from_list
+from crescando.memory.pool import POOL
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.system_tables import session_columns
@@ -151,6 +153,7 @@ class ExtractFetch:
         pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], LEASE_S, self.left_s())
         try:
             tables: dict[str, Pages] = {}
+            reservation, n_bytes = POOL.reservation(), 0
             for extract in sorted(self.extracts, key=lambda each: each.where is None):
                 extract.check(pinned.ticket.schema(extract.schema.name))
                 where, pages = extract.restricted(tables), []
@@ -159,6 +162,8 @@ class ExtractFetch:
                         dispatcher, pinned.ticket, part, extract.columns, where, (), self.left_s()
                     ):
                         self.cancellation.check()
+                        n_bytes += sum(map(column_bytes, page._columns))
+                        reservation.grow(n_bytes, may_wait=False)
                         pages.append(page)
                 tables[extract.schema.name] = pages
             return [tables[extract.schema.name] for extract in self.extracts]

@@ -17,6 +17,7 @@ from crescando.client.execution.handles import read_together
 from crescando.client.execution.stamps import Stamps, new_nonce, stamp_request, stamps_of
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.errors import PluginError, RefusedError
+from crescando.memory.pool import POOL
 from crescando.query.execute.analytic.extracts import ExtractFetch, KeptPages, Pages, TableExtract
 from crescando.schema import TableSchema
 from crescando.types import Position
@@ -53,6 +54,12 @@ class SharedExtracts:
         self._entries: OrderedDict[_Key, _Entry] = OrderedDict()
         self._lock, self._reading = threading.Lock(), threading.Lock()
         self._has_stamps = True
+        POOL.add_cache(self)
+
+    def clear(self) -> None:
+        """Free the extracts that no query uses."""
+        with self._lock:
+            self._entries.clear()
 
     @staticmethod
     def of(session: Dispatcher) -> SharedExtracts:

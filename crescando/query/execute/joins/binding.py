@@ -21,7 +21,7 @@ from crescando.engine.statement.relations import (
     Stored,
     can_be_keys,
 )
-from crescando.engine.statement.shape import Apply, JoinShape, Kind, Projection, Sort, Term
+from crescando.engine.statement.shape import Apply, FirstGroups, JoinShape, Kind, Projection, Sort, Term
 from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
@@ -187,6 +187,11 @@ class JoinTemplate:
                     known.append(identity_of(term))
                     self._outputs.append(term)
                 self._order.append((known.index(identity_of(term)), is_descending))
+
+    def first_groups(self, values: ParamValues) -> FirstGroups | None:
+        """Return which groups are wanted, unless all are."""
+        groups = self._groups
+        return groups.first_groups(self.query.bounds, values) if groups and groups.is_ranked else None
 
     def bind(
         self, values: ParamValues, sizes: Mapping[int, int]

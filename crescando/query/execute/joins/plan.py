@@ -82,8 +82,8 @@ class SharedJoin(SqlPlan):
         """See `SqlPlan.direct_reads`."""
         if (sizes := self._statistics.known_sizes(self.template.schemas)) is None:
             return None
-        bound, parameters, finish = self.template.bind(self.values(params), sizes)
-        return DirectReads(((bound.shape, parameters),), (finish,))
+        bound, parameters, finish = self.template.bind(values := self.values(params), sizes)
+        return DirectReads(((bound.shape, parameters, self.template.first_groups(values)),), (finish,))
 
     def _as_written(self) -> SqlPlan:
         if self._analytic is None:

@@ -49,9 +49,6 @@ GATHERING_CYCLES = 4
 STARTED_MAX = 3
 """The cycles of one table that take turns; each has its own working memory."""
 
-LARGE_BYTES = 128 << 20
-"""Of the scans that hold this much working memory, only the largest continues, so that few peaks add up."""
-
 SCANS_MAX = 16
 """With this many unfinished scans in a lane of cycles, no cycle starts. Such scans accumulate only if
 each has thousands of reads or written rows, and each may retain its own copy of updated columns.
@@ -122,8 +119,8 @@ class _Tracked:
         return self.lane, self.is_pinned
 
     @property
-    def working_bytes(self) -> int:
-        return getattr(self.scan, "working_bytes", 0) if self.scan.n_reads else 0
+    def is_waiting(self) -> bool:
+        return getattr(self.scan, "is_waiting", False)
 
     @property
     def is_fresh(self) -> bool:
@@ -251,14 +248,14 @@ class DeferredScans:
 
     def _runnable(self) -> list[_Tracked]:
         """Return the started scans that do not wait for memory."""
-        sizes = {each: each.working_bytes for each in self._started}
-        largest = max(sizes, key=sizes.__getitem__, default=None)
-        return [each for each, n_bytes in sizes.items() if n_bytes < LARGE_BYTES or each is largest]
+        return [each for each in self._started if not each.is_waiting]
 
     def _next(self) -> _Tracked | None:
         if len(self._running) >= min(len(self._started), self.n_threads):
             return None
         ready = [each for each in self._runnable() if each not in self._running and each.scan.n_reads]
+        if not (ready or self._running):  # Nothing reports free memory, so a waiting scan polls for it.
+            ready = [each for each in self._started if each.scan.n_reads][:1]
         if not ready[1:] or self._n_slices % FAIR_TURN == FAIR_TURN - 1:
             return next(iter(ready), None)
         oldest_first = [each for each in self._tracked.values() if each in ready]

@@ -21,6 +21,9 @@ from types import NoneType
 from typing import Any
 
 import crescando
+from crescando import Answer
+from crescando.engine.expressions.aggregate import column_bytes
+from crescando.memory.pool import POOL
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
@@ -433,6 +436,12 @@ class Session:
         return indexes[step:]
 
     async def _stream_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
+        """Encode and send the remaining rows at the client's pace."""
+        rows = result.rows
+        with POOL.sending(sum(map(column_bytes, rows._columns)) if isinstance(rows, Answer) else 0):
+            await self._stream_slices(result, indexes, formats)
+
+    async def _stream_slices(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
         step, n_bytes = _first_slice_rows(result), len(self._output.buffer)
         while indexes:
             step = max(1, min(step * SLICE_BYTES // n_bytes, 8 * step, SLICE_ROWS_MAX))

@@ -156,15 +156,6 @@ def test_a_team_scans_each_table_once(store):
     assert scans.call_count == 2
 
 
-def test_a_batch_that_is_short_of_memory_answers_all_reads(store, monkeypatch):
-    recorded = Recorded(store, statements(21))
-    expected = recorded.alone()
-    monkeypatch.setattr(program_reads, "SHARED_BYTES_MAX", -1)
-    found, sizes = recorded.in_teams()
-    assert bags(found) == bags(expected)
-    assert sizes
-
-
 def test_a_join_on_few_zones_is_delivered_first(store):
     recorded = Recorded(store, [*statements(6), "SELECT max(v) FROM f JOIN a ON a.id = x WHERE f.id < 50"])
     assert next(iter(recorded.answers())) == 6

@@ -3,8 +3,8 @@
 import pytest
 
 from crescando.composition.memory_budget import RESERVED_BYTES, MemoryBudget, default_bytes
+from crescando.memory import host_memory
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge
-from crescando.runtime import host_memory
 
 
 @pytest.mark.parametrize(

@@ -1,14 +1,56 @@
-"""Read the operating system's memory limits, from which `composition.memory_budget` derives its defaults."""
+"""Read the memory limit of this process, and how much of it is free."""
 
 from __future__ import annotations
 
 import ctypes
 import os
+import re
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+from crescando.errors import ConfigError
+
+VARIABLE = "CRESCANDO_MEMORY"
 
 _ROOT = Path("/")
+
+_SIZE = re.compile(r"(?ai)([1-9]\d{0,5}(?:\.\d+)?) ?([MGT])(i?)B")
+
+
+class Room(NamedTuple):
+    """The limit of the process, and the bytes that it can still take under that and under ``ulimit``."""
+
+    limit_bytes: int
+    free_bytes: int
+
+
+def size_in(variable: str) -> int | None:
+    """Return the size in an environment variable, if that is set."""
+    if not (size := os.environ.get(variable)):
+        return None
+    if not (found := _SIZE.fullmatch(size)):
+        raise ConfigError(f"{variable} is {size!r}; set it to a size such as 512MiB or 4GB")
+    return int(float(found[1]) * (1024 if found[3] else 1000) ** (2 + "MGT".index(found[2].upper())))
+
+
+def limit_bytes() -> int:
+    """Return `VARIABLE`, or else the size of the RAM or the limit of the cgroup, whichever is less."""
+    return size_in(VARIABLE) or _host_bytes()
+
+
+@cache
+def _host_bytes() -> int:
+    return min([physical_bytes(), *cgroup_limits()])
+
+
+def room() -> Room:
+    """Measure the process. Without ``/proc`` its use is unknown, and half of the limit counts as free."""
+    limit, pages = limit_bytes(), _read(_ROOT / "proc/self/statm").split()
+    resident = int(pages[1]) * os.sysconf("SC_PAGE_SIZE") if pages else limit // 2
+    return Room(limit, min([limit - resident, *unused_rlimits()]))
 
 
 def physical_bytes() -> int:

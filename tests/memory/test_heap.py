@@ -1,11 +1,11 @@
-"""A large scan makes the process return its free heap."""
+"""The process can return its free heap."""
 
 import platform
 from pathlib import Path
 
 import pytest
 
-from crescando.runtime.heap import WORKING_BYTES_MIN, HeapTrimmer
+from crescando.memory import heap
 
 
 def resident_kib():
@@ -18,6 +18,6 @@ def test_free_pages_between_live_blocks_are_returned():
     del blocks[::2]
     before = resident_kib()
 
-    HeapTrimmer().make_room_for(WORKING_BYTES_MIN)
+    heap.trim()
 
     assert resident_kib() < before - 30_000

@@ -1,0 +1,97 @@
+"""How queries reserve memory. `crescando.memory.pool` has the pool of a process; a core only receives it.
+
+A query reserves bytes before it allocates them. If there is no room, it frees all that it holds, waits, and
+starts again. Waiting queries thus hold nothing, and cannot block each other.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+UNRESERVED_BYTES = 1 << 20
+"""A query needs no reservation for this much, which the pool's margin covers."""
+
+
+class NoRoomError(Exception):
+    """The query must free its memory, and start again once `Reservation.try_again` succeeds."""
+
+
+class Reservation(Protocol):
+    """The memory of one query. Any thread may use it."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether `NoRoomError` has been raised, and the query has not been admitted since."""
+        ...
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is not waiting, or `try_again` may succeed now. This is cheap."""
+        ...
+
+    def grow(self, n_bytes: int, *, may_wait: bool = True) -> None:
+        """Reserve at least `n_bytes` in all, or raise `NoRoomError` or `QueryMemoryError`.
+
+        A query that cannot wait passes those that do, and is refused if the memory is not free.
+        """
+        ...
+
+    def try_again(self) -> bool:
+        """Return whether a waiting query may start, or raise `QueryMemoryError` if it never will."""
+        ...
+
+    def release(self) -> None:
+        """Free the bytes and the place in the queue. It can then be used again."""
+        ...
+
+
+class Cache(Protocol):
+    """Holds memory that only saves time."""
+
+    def clear(self) -> None:
+        """Free it. Any thread may call this."""
+        ...
+
+
+class Pool(Protocol):
+    """The memory that the queries of a process share."""
+
+    def reservation(self) -> Reservation:
+        """Return an empty reservation, which is released when it is no longer referenced."""
+        ...
+
+    def add_cache(self, cache: Cache, *, is_cheap: bool = False) -> None:
+        """Clear a cache before a query is refused or, if it `is_cheap` to fill, before one waits."""
+        ...
+
+    def pause(self) -> None:
+        """Block briefly, since all the work of this thread waits for memory."""
+        ...
+
+
+class _Unlimited:
+    """A pool, and each of its reservations, that grants everything."""
+
+    is_waiting, is_due = False, True
+
+    def reservation(self) -> Reservation:
+        return self
+
+    def add_cache(self, cache: Cache, *, is_cheap: bool = False) -> None:
+        pass
+
+    def pause(self) -> None:
+        pass
+
+    def grow(self, n_bytes: int, *, may_wait: bool = True) -> None:
+        pass
+
+    def try_again(self) -> bool:
+        return True
+
+    def release(self) -> None:
+        pass
+
+
+UNLIMITED: Pool = _Unlimited()
+"""The pool of an engine that has been given none, as in a simulation."""

@@ -1,0 +1,90 @@
+"""Answer the reads of a batch in cycles that leave the table unchanged, within the memory that is free."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import NamedTuple
+
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.memory import NoRoomError, Reservation
+from crescando.engine.parallel import Workers
+from crescando.engine.scan.cycle import Cycle
+from crescando.engine.scan.generations import CycleRun
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.scan.working_memory import MemoryExceeded, MemoryGuard, halve
+from crescando.engine.statement.row_errors import MEMORY_DENIED
+from crescando.errors import QueryMemoryError
+
+
+class ReadingCycles(NamedTuple):
+    """What the cycles of an engine use."""
+
+    evaluator: Evaluator
+    workers: Workers
+    block_rows: int | None
+    counters: dict[str, int]
+
+    def run(
+        self,
+        run: CycleRun,
+        groups: list[ShapeGroup],
+        n_operations: int,
+        builder: ResultBuilder,
+        *,
+        may_wait: bool,
+    ) -> Iterator[bool]:
+        """Report the reads among `groups`; see `generations.Runner`. Writes are replayed and discarded.
+
+        Reads that need too much memory together are halved, so that only one that does not fit alone fails.
+        """
+        batches = [groups] if any(group.plan.is_read for group in groups) else []
+        while batches:
+            yield False
+            groups = batches.pop()
+            reads = [group for group in groups if group.plan.is_read]
+            problem, unanswered = None, list[ShapeGroup]()
+            try:
+                yield from _admission(run.reservation)
+                unanswered = yield from self._cycle(run, groups, n_operations, builder, may_wait)
+            except NoRoomError:
+                batches.append(groups)
+                continue
+            except QueryMemoryError as error:
+                problem = str(error)
+            except (MemoryExceeded, MemoryError):
+                problem = MEMORY_DENIED
+            run.reservation.release()
+            if problem and sum([len(each.members) for each in reads]) > 1:
+                batches += reversed(halve(groups))
+            elif problem:
+                builder.fail_all(reads[0].members, "read", problem)
+            elif unanswered:
+                batches.append(unanswered)
+            if batches and not problem:
+                yield True
+
+    def _cycle(
+        self,
+        run: CycleRun,
+        groups: list[ShapeGroup],
+        n_operations: int,
+        builder: ResultBuilder,
+        may_wait: bool,
+    ) -> Generator[bool, None, list[ShapeGroup]]:
+        """Run one cycle, and return the batch that it leaves unanswered."""
+        table, sample = run.source
+        cycle = Cycle(table, groups, table.ranges, n_operations, self.evaluator, sample, may_repeat=True)
+        guard = MemoryGuard(table, groups, run.reservation, may_wait=may_wait)
+        for _ in cycle.scan_in_steps(self.block_rows, self.workers, run.cancelled, run.must_pause, guard):
+            yield False
+        for _ in cycle.report_in_steps(builder, self.workers, run.cancelled):
+            yield False
+        self.counters["rows_scanned"] += cycle.n_scanned
+        return cycle.unanswered
+
+
+def _admission(reservation: Reservation) -> Iterator[bool]:
+    """Wait for memory. True ends the slice, so that its thread can run other scans."""
+    while not reservation.try_again():
+        yield True

@@ -1,0 +1,17 @@
+"""Return the free pages of the C heap to the operating system.
+
+glibc maps large arrays apart from its heap, so they cannot reuse the pages that smaller ones have freed.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import sys
+from contextlib import suppress
+
+
+def trim() -> None:
+    """Free those pages, which takes milliseconds. Using them again then costs a fault for each."""
+    if sys.platform == "linux":
+        with suppress(AttributeError, OSError):  # Another C library.
+            ctypes.CDLL(None).malloc_trim(0)
