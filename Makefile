@@ -179,6 +179,10 @@ bench-joins: kernels ## The star schema and TPC-H queries against DuckDB
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.joins $(BENCH)
 
+bench-functions: kernels ## Every function, operator and aggregate, and former cliffs, against DuckDB
+	$(INSTALL) -e '.[bench-engine]'
+	$(BIN)/python -m benchmarks.functions $(BENCH)
+
 bench-sql: kernels ## SQL against the table API, and CSV loading against DuckDB
 	$(BIN)/python -m benchmarks.sql $(BENCH)
 
