@@ -80,8 +80,7 @@ _WRITTEN = {
         exp(d / 9999); factorial(i % 20); width_bucket(d, 0, 9000, 30); width_bucket(f, 0, 100, 30);
         to_number(digits, '9999999'); to_date((2000 + i % 30)::text, 'YYYY'); position('word' IN s);
         cardinality(ARRAY[i, small]); jsonb_array_length(doc::jsonb -> 'b');
-        json_array_length(doc::json -> 'b'); make_time(i % 24, i % 60, unit);
-        cardinality(parse_ident('a' || digits))""",
+        json_array_length(doc::json -> 'b'); make_time(i % 24, i % 60, unit)""",
     "bool": """
         i < small; d = 7.5; s = 'a'; s < 'https://host5'; i BETWEEN 3 AND 9000; i IN (3, 5, 7);
         s IS NULL; b AND i > 9; i IS DISTINCT FROM small; s LIKE '%word7%'; s ILIKE '%page 7%';
@@ -93,7 +92,7 @@ _WRITTEN = {
         encode(s::bytea, 'hex'); format('%s: %s', i, s); array_to_string(ARRAY[s, digits], ',');
         json_build_object('a', i)::text; decode(digits, 'escape')::text; convert_to(s, 'UTF8')::text;
         convert_from(s::bytea, 'UTF8'); set_bit(s::bytea, 3, 1)::text;
-        jsonb_insert(doc::jsonb, '{c}', '1')::text""",
+        jsonb_insert(doc::jsonb, '{z}', '1')::text; parse_ident('a' || digits)::text""",
     "": """
         count(i); count(DISTINCT i); count(DISTINCT s); sum(i); sum(f); sum(d); sum(DISTINCT i); avg(i);
         avg(d); min(s); max(f) FILTER (WHERE b); bool_and(b); bool_or(b); bit_and(i); bit_or(i);

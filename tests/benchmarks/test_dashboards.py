@@ -3,7 +3,7 @@ from decimal import Decimal
 
 import pytest
 
-from benchmarks.dashboards import endurance, measure, report
+from benchmarks.dashboards import endurance, measure, overload, report
 from benchmarks.dashboards.answers import are_same
 from benchmarks.dashboards.load import AD_HOC, DECK, decks, workload
 from benchmarks.dashboards.shop import Shop
@@ -55,3 +55,11 @@ def test_the_endurance_run_reads_and_writes_without_errors():
 
     assert last.startswith("The idle store takes")
     assert "| 0 |" not in table[-1]
+
+
+@needs_postgres
+def test_a_follower_with_a_memory_limit_outlives_clients_that_never_read():
+    found = overload.measure(scale=0.002, seconds=1, n_clients=overload.N_RUDE + 4, factor=2)
+
+    assert found["outcomes"]["answered"] >= len(overload.HEAVY)
+    assert found["unread"] >= overload.N_RUDE

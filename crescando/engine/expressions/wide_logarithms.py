@@ -1,12 +1,12 @@
 """Logarithms of many numerics at once, with exactly the digits and scales of `functions.numeric_math`.
 
-They are computed to about 24 digits after the point. If that does not decide the rounding of every row, or a
-number is too long, the result is None, and the caller uses the function for single values.
+They are computed to about 24 digits after the point, and again with more where that does not decide the
+rounding. If a number is too long, the result is None, and the caller uses the function for single values.
 """
 
 from __future__ import annotations
 
-from decimal import Context
+from decimal import Context, Decimal
 from fractions import Fraction
 from functools import cache
 
@@ -27,7 +27,8 @@ _ERROR = 1e-23
 _CENTRES = 512
 """A mantissa is reduced by the nearest of this many values, half of which are in its range."""
 
-_LN10 = Fraction(Context(prec=50).ln(10))
+_PRECISE = Context(prec=60)
+_LN10 = Fraction(_PRECISE.ln(10))
 _POWERS: I64 = 10 ** np.arange(19, dtype=np.int64)
 _FLOAT_POWERS = np.array([float(10**n) for n in range(_SCALE_MAX + 1)])
 
@@ -54,10 +55,14 @@ def _logarithms(kind: DataType, x: Unpacked, factor: Pair | None) -> Unpacked | 
     scaled = (found if factor is None else found * factor) * Pair(_FLOAT_POWERS[scales])
     whole = np.rint(scaled.high)
     rest = scaled.high - whole + scaled.low
-    is_undecided = 0.5 - np.abs(rest - np.rint(rest)) < _ERROR * _FLOAT_POWERS[scale] + 1e-12
-    if np.abs(whole).max() > _RESULT_MAX or is_undecided.any():
+    is_undecided = 0.5 - np.abs(rest - np.rint(rest)) < _ERROR * _FLOAT_POWERS[scales] + 1e-12
+    if np.abs(whole).max() > _RESULT_MAX:
         return None
     own = whole.astype(np.int64) + np.rint(rest).astype(np.int64)
+    precise = _PRECISE.ln if factor is None else _PRECISE.log10
+    for row in np.flatnonzero(is_undecided):
+        number = Decimal(int(units[row])).scaleb(-x.scale, _PRECISE)
+        own[row] = round(precise(number).scaleb(int(scales[row]), _PRECISE))
     sizes = limbs.shifted_rows(limbs.carried([np.abs(own)]), scale - scales)
     error = errors_where(~is_positive, Cause.INVALID_LOGARITHM)
     return Unpacked(kind, limbs.negated(sizes, own < 0), scale, scales, None, error)

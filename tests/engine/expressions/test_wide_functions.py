@@ -63,3 +63,12 @@ def test_buckets(first, last, count):
 
     scalar, constants = FUNCTIONS["numeric_bucket"].scalar, (Decimal(first) / 10, Decimal(last) / 10, count)
     assert found.data.tolist() == [scalar(Decimal(int(each)) / 100, *constants) for each in units]
+
+
+@pytest.mark.parametrize("op", ["numeric_ln", "numeric_log"])
+def test_a_doubtful_rounding_does_not_decline_its_column(op, monkeypatch):
+    monkeypatch.setattr(wide_logarithms, "_ERROR", 1e-17)
+
+    wrong, n_computed = differences(op, samples(2), 2)
+    assert wrong == []
+    assert n_computed > 1_400

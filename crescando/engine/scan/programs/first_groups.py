@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.engine.columns.limbs import BASE
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
@@ -26,8 +27,10 @@ def can_be_first(value: Value, count: int, *, is_descending: bool) -> I64 | None
 
 
 def _order_keys(value: Value) -> I64 | None:
+    """Return integers that never contradict the order of the values, but may tie where those differ."""
     if isinstance(value, Unpacked):
-        return value.units[0] if len(value.units) == 1 else None
+        *lower, top = np.broadcast_arrays(*value.units)
+        return top * BASE + lower[-1] if lower and np.abs(top).max(initial=0) < BASE else top
     if value.type.is_textual:
         return None
     return float_keys(value.data) if value.type.is_float else value.data.astype(np.int64, copy=False)

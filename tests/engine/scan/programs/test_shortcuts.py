@@ -72,6 +72,7 @@ def test_a_planted_bug_in_deleted_rows_is_found(store):
 def test_only_the_groups_that_can_be_first_are_finished(store):
     random, n_pruned = Random(0), 0
     sorts = "count(*)", "sum(n)", "avg(total)", "max(rate)", "min(seen)", "sum(absent)", "t.k", "min(name)"
+    sorts += "avg(n * 1000 - 5000)", "sum(n * 1e22)"
     for _ in range(40):
         sort, direction = random.choice(sorts), random.choice(("", "DESC", "NULLS FIRST", "DESC NULLS LAST"))
         source = random.choice(("t", "t JOIN (SELECT id FROM t WHERE id % 9 > 0) u USING (id)"))
