@@ -158,12 +158,11 @@ def _similar(pattern: str, escape: str = "\\") -> str:
 
 
 def _replace_columns(string: Value, *others: Value, collation: str = "") -> Computed | None:
-    if (
-        len(string.data) < columns.ROWS_MIN
-        or [(x.type, len(x.data)) for x in others] != [(string.type, 1)] * 3
-    ):
+    are_constant = all(each.type == string.type and len(each.data) == 1 for each in others)
+    if len(string.data) < columns.ROWS_MIN or not are_constant:
         return None
-    pattern, replacement, flags = (each.get_dictionary().decode(each.data)[0] for each in others)
+    pattern, replacement, *options = (each.get_dictionary().decode(each.data)[0] for each in others)
+    flags = "".join(options)
     try:
         program, dictionary = compiled(pattern, flags.replace("g", ""), collation), string.get_dictionary()
     except DataError:
@@ -171,12 +170,11 @@ def _replace_columns(string: Value, *others: Value, collation: str = "") -> Comp
     # RE2 reads references to existing groups in the same way, and rejects other escapes.
     escapes = set(re.findall(r"\\(.?)", replacement)) - set("123456789"[: program.n_groups])
     is_short = max(dictionary.longest, program.size, len(replacement)) <= _SHORT
-    if escapes or not (is_short and "g" in flags and program.is_unambiguous):
+    if escapes or not (is_short and columns.can_replace(program, is_global="g" in flags)):
         return None
     used, index = distinct_codes(string.data, len(dictionary))
-    return from_results(columns.replaced(program, dictionary.take(used), replacement), string.type).take(
-        index
-    )
+    found = columns.replaced(program, dictionary.take(used), replacement, is_global="g" in flags)
+    return from_results(found, string.type).take(index)
 
 
 @_define(

@@ -36,12 +36,19 @@ def _arrow(strings: StringArray) -> Any:
     return pa.Array.from_buffers(pa.large_string(), len(strings), buffers)
 
 
-def replaced(program: Program, strings: StringArray, replacement: str) -> list[str]:
-    """Replace all matches of a pattern that `is_unambiguous`, with a replacement in RE2's syntax."""
+def can_replace(program: Program, *, is_global: bool) -> bool:
+    """Return whether `replaced` is exact. For a first match, Arrow searches again without its context."""
+    return program.is_unambiguous and (is_global or program.matches_once or not program.has_constraints)
+
+
+def replaced(program: Program, strings: StringArray, replacement: str, *, is_global: bool) -> list[str]:
+    """Replace all matches or the first, if `can_replace`. The replacement is in RE2's syntax."""
     import pyarrow.compute as pc
 
     WORK.calls += len(strings)
-    return list(pc.replace_substring_regex(_arrow(strings), program.source, replacement).to_pylist())
+    n_max = None if is_global or program.matches_once else 1
+    found = pc.replace_substring_regex(_arrow(strings), program.source, replacement, max_replacements=n_max)
+    return list(found.to_pylist())
 
 
 def matching(program: Program, dictionary: Dictionary, codes: NDArray[Any]) -> Mask:

@@ -106,7 +106,13 @@ class Program:
         self._numbers: list[int] = []
         self.source = self._alternatives(tree.branches, False)
         self.approximation = Approximation(tree)
-        self.is_unambiguous = self.is_plain and _is_unambiguous(tree)
+        self.matches_once = _is_anchored(tree, 0, "A")
+        self.has_constraints = bool(parser.constraints)
+        # The groups of a match of the whole string are RE2's anyway, if their order has not changed.
+        is_whole = (
+            self.matches_once and _is_anchored(tree, -1, "Z") and self._numbers == sorted(self._numbers)
+        )
+        self.is_unambiguous = self.is_plain and (is_whole or _is_unambiguous(tree))
         """Whether RE2 finds the same matches and groups with its default preferences."""
         self.bytes_max = WORK_MAX // self.size
         """The size of the longest string that may be searched."""
@@ -267,6 +273,12 @@ def _flattened(node: Node) -> list[Node]:
     if isinstance(node, Group) and len(node.branches) == 1:
         return [x for each in node.branches[0] for x in _flattened(each)]
     return [] if isinstance(node, Constraint) else [node]
+
+
+def _is_anchored(tree: Group, end: int, kind: str) -> bool:
+    """Return whether every branch has the constraint `kind` at the index `end`."""
+    ends = [each[end] if each else None for each in tree.branches]
+    return all(isinstance(each, Constraint) and each.kind == kind for each in ends)
 
 
 def _is_unambiguous(tree: Node) -> bool:

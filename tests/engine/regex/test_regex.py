@@ -48,16 +48,22 @@ def test_automata_and_columns_agree_with_single_strings(kernel_set, seed):
         assert matching(program, dictionary, codes).tolist() == expected, program.source
 
 
-def test_columns_are_replaced_as_single_strings_are():
+@pytest.mark.parametrize("form", ["{}", "^{}", "^(?:{})$", "^{}.*$"])
+def test_columns_are_replaced_as_single_strings_are(form):
     rng, function, n_compared = Random(0), FUNCTIONS["regexp_replace"], 0
     strings = ["".join(rng.choices("aab 日\n", k=n % 9)) for n in range(40)]
-    for _ in range(scaled(500, 10_000)):
-        constants = random_pattern(rng, 1), rng.choice(["", "-", r"<\1>", r"\&"]), "g"
+    for _ in range(scaled(400, 3_000)):
+        flags = rng.choice([(), ("i",), ("g",), ("n",), ("gn",)])
+        constants = (
+            form.format(random_pattern(rng, 1)),
+            rng.choice(["", "-", r"<\1>", r"\2\1", r"\&"]),
+            *flags,
+        )
         values = [from_results(x, DataType.STRING) for x in (strings, *([each] for each in constants))]
         if found := function.vector(*values):
             assert to_column(found).to_list() == [function.scalar(x, *constants) for x in strings], constants
             n_compared += 1
-    assert n_compared > 30
+    assert n_compared > 10
 
 
 @pytest.mark.parametrize(
