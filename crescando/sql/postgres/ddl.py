@@ -186,6 +186,7 @@ def _bind_copy(node: Node, binder: Binder) -> None:
             each.type.is_stored_as_string
             or each.type.enum
             or each.type.name == "numeric"
+            or each.type.is_integer  # The store does not compute a widening cast.
             or declared_of(each.type)
         ):
             drops_length = each.type.only_pads and each.type not in unenforced

@@ -257,6 +257,16 @@ def test_a_subquery_fails_a_write_only_if_a_row_needs_it(both):
     both.assert_same()
 
 
+def test_a_copy_has_the_types_of_widening_casts(both):
+    both.prepare(
+        "CREATE TABLE narrow (s smallint, n int); INSERT INTO narrow VALUES (1, 2);"
+        "CREATE TABLE widened AS SELECT s, s::int AS a, n::bigint AS b, max(n::bigint) OVER () AS c FROM narrow"
+    )
+    both.compare("UPDATE widened SET a = a + 70000, b = b + 5000000000, c = c + 5000000000 RETURNING *")
+    both.compare("UPDATE widened SET s = s + 70000")
+    both.assert_same()
+
+
 def test_values_take_any_form_of_subquery(both):
     both.prepare(
         "CREATE TABLE runs (id int PRIMARY KEY, v text);"
