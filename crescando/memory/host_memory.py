@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from crescando.errors import ConfigError
 
-VARIABLE = "CRESCANDO_MEMORY"
+VARIABLE, QUERY_VARIABLE = "CRESCANDO_MEMORY", "CRESCANDO_QUERY_MEMORY"
+"""The limit of the process, and that of DuckDB within it."""
 
 _ROOT = Path("/")
 
@@ -36,6 +37,21 @@ def size_in(variable: str) -> int | None:
     return int(float(found[1]) * (1024 if found[3] else 1000) ** (2 + "MGT".index(found[2].upper())))
 
 
+def check_settings() -> None:
+    """Raise `ConfigError` if a variable is malformed, or if the process already exceeds its limit."""
+    size_in(QUERY_VARIABLE)
+    if (limit := size_in(VARIABLE)) is not None and (used := _resident_bytes() or 0) > limit:
+        raise ConfigError(
+            f"{VARIABLE} is {os.environ[VARIABLE]!r}, but the process needs {used >> 20} MiB without any "
+            "rows; raise it"
+        )
+
+
+def _resident_bytes() -> int | None:
+    pages = _read(_ROOT / "proc/self/statm").split()
+    return int(pages[1]) * os.sysconf("SC_PAGE_SIZE") if pages else None
+
+
 def limit_bytes() -> int:
     """Return `VARIABLE`, or else the size of the RAM or the limit of the cgroup, whichever is less."""
     return size_in(VARIABLE) or _host_bytes()
@@ -48,8 +64,8 @@ def _host_bytes() -> int:
 
 def room() -> Room:
     """Measure the process. Without ``/proc`` its use is unknown, and half of the limit counts as free."""
-    limit, pages = limit_bytes(), _read(_ROOT / "proc/self/statm").split()
-    resident = int(pages[1]) * os.sysconf("SC_PAGE_SIZE") if pages else limit // 2
+    limit = limit_bytes()
+    resident = _resident_bytes() or limit // 2
     return Room(limit, min([limit - resident, *unused_rlimits()]))
 
 

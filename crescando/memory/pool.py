@@ -14,6 +14,7 @@ Writes reserve nothing. The margin that queries must leave is theirs.
 
 from __future__ import annotations
 
+import gc
 import itertools
 import os
 import threading
@@ -23,6 +24,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
+from typing import NamedTuple
 
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError
 from crescando.engine.statement.row_errors import NO_MEMORY
@@ -40,8 +42,11 @@ MARGIN_BYTES_MIN, _MARGIN_SHARE = 96 << 20, 16
 POLL_S, RETRY_S, TRIM_S = 0.005, 0.02, 0.05
 """The length of a pause, and the least time between two attempts of a query and between two trims."""
 
-SETTLING_S, SENDING_S = 0.3, 5.0
-"""How long a query waits for the memory of one that has just ended, and for results that are being sent."""
+COLLECT_S = 1.0
+"""The least time between two collections of garbage, which precede refusals."""
+
+SETTLING_S, SENDING_S = 0.3, 10.0
+"""How long the memory of a query that has ended, and that of a result that is being sent, is worth a wait."""
 
 
 @dataclass(slots=True)
@@ -51,13 +56,18 @@ class _Entry:
     n_bytes: int = 0
     wanted: int = 0
     needs_solitude: bool = False
-    denied_s: float | None = None
-    """When it first had to wait."""
     tried_s: float = -inf
 
     @property
     def is_large(self) -> bool:
         return self.n_bytes > SMALL_BYTES
+
+
+class _Unsent(NamedTuple):
+    """A result that a client is reading."""
+
+    n_bytes: int
+    since_s: float
 
 
 class PoolReservation:
@@ -119,9 +129,9 @@ class MemoryPool:
         """By ticket. A finalizer removes one without the lock, so others iterate over a copy."""
         self._queue: set[int] = set()
         """The tickets of the large queries that wait."""
-        self._unsent: dict[int, int] = {}
+        self._unsent: dict[int, _Unsent] = {}
         self._free_when_idle = 0
-        self._released_s = self._trimmed_s = -inf
+        self._released_s = self._trimmed_s = self._collected_s = -inf
         self._n_waits = self._n_refusals = 0
 
     def reservation(self) -> PoolReservation:
@@ -142,11 +152,21 @@ class MemoryPool:
         """The bytes of all reservations."""
         return sum([each.n_bytes for each in self._entries.copy().values()])
 
+    def available_bytes(self) -> int:
+        """Return the bytes that a large query could reserve now, which may be negative."""
+        with self._lock:
+            return self._room()[0]
+
+    def trim(self) -> None:
+        """Clear the caches that are cheap to fill, and return free pages to the operating system."""
+        with self._lock:
+            self._trim(is_thorough=False)
+
     def counters(self) -> dict[str, int]:
         """Return the figures for monitoring."""
         return {
             "query_bytes": self.reserved_bytes,
-            "unsent_bytes": sum(self._unsent.copy().values()),
+            "unsent_bytes": sum([each.n_bytes for each in self._unsent.copy().values()]),
             "waiting_queries": sum([each.wanted > 0 for each in self._entries.copy().values()]),
             "memory_waits": self._n_waits,
             "memory_refusals": self._n_refusals,
@@ -183,11 +203,13 @@ class MemoryPool:
     def sending(self, n_bytes: int) -> Iterator[None]:
         """Note that a result is freed as soon as its client has read it, which is worth a wait."""
         ticket = next(self._tickets)
-        self._unsent[ticket] = n_bytes
+        self._unsent[ticket] = _Unsent(n_bytes, self._clock())
         try:
             yield
         finally:
             self._unsent.pop(ticket, None)
+            if n_bytes > SMALL_BYTES:
+                self._released_s = self._clock()
 
     def _grow(self, ticket: int, entry: _Entry, n_bytes: int, may_wait: bool) -> None:
         with self._lock:
@@ -200,7 +222,6 @@ class MemoryPool:
             entry.n_bytes, entry.wanted, self._entries[ticket] = 0, n_bytes, entry
             if n_bytes > SMALL_BYTES:
                 self._queue.add(ticket)
-            entry.denied_s = self._clock() if entry.denied_s is None else entry.denied_s
             self._n_waits += 1
             raise NoRoomError
 
@@ -246,11 +267,10 @@ class MemoryPool:
         """Return whether memory is about to be freed."""
         if any(each.is_large and each is not entry for each in self._entries.copy().values()):
             return True
-        now_s, unsent = self._clock(), sum(self._unsent.copy().values())
-        if now_s < self._released_s + SETTLING_S:
+        if (now_s := self._clock()) < self._released_s + SETTLING_S:
             return True
-        is_patient = entry.denied_s is None or now_s < entry.denied_s + SENDING_S
-        return is_patient and unsent > 0 and n_missing <= self._room()[0] + unsent
+        unsent = sum([x.n_bytes for x in self._unsent.copy().values() if now_s < x.since_s + SENDING_S])
+        return unsent > 0 and n_missing <= self._room()[0] + unsent
 
     def _room(self) -> tuple[int, int]:
         """Return the bytes that a large query can reserve, and the margin."""
@@ -267,12 +287,19 @@ class MemoryPool:
         room, margin = self._room()
         n_bytes -= margin // 2 if is_small else 0
         if n_bytes > room and (is_last_try or self._clock() >= self._trimmed_s + TRIM_S):
-            for cache, is_cheap in list(self._caches.items()):
-                if is_cheap or is_last_try:
-                    cache.clear()
-            heap.trim()
-            room, self._trimmed_s = self._room()[0], self._clock()
+            self._trim(is_thorough=is_last_try)
+            room = self._room()[0]
         return n_bytes <= room
+
+    def _trim(self, *, is_thorough: bool) -> None:
+        if is_thorough and self._clock() >= self._collected_s + COLLECT_S:
+            gc.collect()  # The traceback of a failed query can keep its arrays in a cycle.
+            self._collected_s = self._clock()
+        for cache, is_cheap in list(self._caches.items()):
+            if is_cheap or is_thorough:
+                cache.clear()
+        heap.trim()
+        self._trimmed_s = self._clock()
 
     def _refusal(self, ticket: int, entry: _Entry, n_bytes: int) -> QueryMemoryError:
         available = max(self._room()[0] + entry.n_bytes, 0)
@@ -288,7 +315,7 @@ class MemoryPool:
         if self._entries.pop(ticket, None) is not None and entry.is_large:
             self._released_s = self._clock()
         self._queue.discard(ticket)
-        entry.n_bytes, entry.wanted, entry.needs_solitude, entry.denied_s = 0, 0, False, None
+        entry.n_bytes, entry.wanted, entry.needs_solitude = 0, 0, False
 
 
 POOL = MemoryPool()

@@ -1,8 +1,11 @@
 """The default memory limit follows the tightest limit of the host."""
 
+import sys
+
 import pytest
 
 from crescando.composition.memory_budget import RESERVED_BYTES, MemoryBudget, default_bytes
+from crescando.errors import ConfigError
 from crescando.memory import host_memory
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 
@@ -36,3 +39,16 @@ def test_default_limit(monkeypatch, cgroups, rlimits, n_local, expected):
     memory = MemoryGauge(0, 0.8)
     MemoryBudget().join(memory, default_bytes(n_local))
     assert memory.limit_bytes == expected
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the size of the process comes from /proc")
+@pytest.mark.parametrize(
+    ("variable", "size", "problem"),
+    [(host_memory.VARIABLE, "2MB", "without any rows"), (host_memory.QUERY_VARIABLE, "much", "such as")],
+)
+def test_a_useless_setting_is_refused(monkeypatch, variable, size, problem):
+    host_memory.check_settings()
+    monkeypatch.setenv(variable, size)
+
+    with pytest.raises(ConfigError, match=f"{variable}.*{problem}"):
+        host_memory.check_settings()

@@ -102,6 +102,17 @@ def test_a_query_waits_briefly_for_results_that_are_being_sent(host):
             host.admits(waiting, SENDING_S)
 
 
+def test_the_wait_depends_on_the_age_of_the_result_and_not_of_the_query(host):
+    host.free_bytes -= 300 * MIB
+    with host.pool.sending(300 * MIB):
+        waiting = host.denied(200)
+        assert not host.admits(waiting, SENDING_S * 0.9)
+    with host.pool.sending(300 * MIB):
+        assert not host.admits(waiting, SENDING_S * 0.9)
+    host.free_bytes += 300 * MIB
+    assert host.admits(waiting, 1)
+
+
 def test_memory_that_nobody_has_reserved_counts(host):
     reservation = host.granted(100)
     host.free_bytes -= 350 * MIB

@@ -90,6 +90,14 @@ def test_a_query_that_cannot_fit_fails_alone(store, leave_free, sql, is_blocking
     until(lambda: POOL.reserved_bytes == 0)
 
 
+def test_computed_strings_are_reserved(store, leave_free):
+    leave_free(100)
+
+    assert len(store.sql("SELECT id, repeat(id::text, 2) FROM t")) == N_ROWS
+    with pytest.raises(QueryMemoryError):
+        store.sql("SELECT id, repeat(id::text, 50) FROM t")
+
+
 @pytest.mark.parametrize("name", LARGE)
 def test_a_timeout_ends_a_wait_for_memory(store, leave_free, name):
     store.sql(LARGE[name])

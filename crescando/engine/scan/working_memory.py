@@ -85,7 +85,7 @@ def _grows(shape: Shape) -> bool:
 def held_bytes(collector: Collector) -> int:
     """Return the estimated memory of what a collector holds."""
     n_entries, n_values = collector.usage
-    return n_entries * (ENTRY_BYTES + VALUE_BYTES * n_values)
+    return n_entries * (ENTRY_BYTES + VALUE_BYTES * n_values) + collector.string_bytes
 
 
 def halve(groups: Sequence[ShapeGroup]) -> list[list[ShapeGroup]]:

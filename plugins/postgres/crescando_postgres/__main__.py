@@ -19,6 +19,7 @@ from typing import Any
 
 import crescando
 from crescando.errors import ClosedError, CrescandoError, DiskError, SpecError
+from crescando.memory import host_memory
 from crescando.runtime.interpreter import share_heap
 from crescando_postgres import auth, service
 from crescando_postgres.activity import options as monitoring
@@ -249,6 +250,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         lambda x: "stopped: DiskError" not in x.getMessage()
     )
     try:
+        host_memory.check_settings()
         following = follow.Following(args)
         if args.verify:
             return 0 if _verify(args, following) else 1

@@ -328,4 +328,4 @@ def _group_pages(totals: Totals, counted: Sequence[DataType], scan: Scan) -> lis
 
 def _row_pages(projected: OutputRows, names: tuple[str, ...], scan: Scan) -> list[list[Page]]:
     reads = zip(scan.binding.members or (scan.binding,), projected.finish(scan), strict=True)
-    return [row_pages(binding.request, names, *rows) for binding, rows in reads]
+    return [row_pages(binding.request, names, *rows, scan.binding.charge) for binding, rows in reads]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -18,13 +18,20 @@ from crescando.engine.scan.read import paging
 Page = Rows | Partials
 
 
-def row_pages(request: Request, names: tuple[str, ...], n_rows: int, values: Sequence[Value]) -> list[Page]:
-    """Return the pages of some rows."""
+def row_pages(
+    request: Request,
+    names: tuple[str, ...],
+    n_rows: int,
+    values: Sequence[Value],
+    charge: Callable[[int], None],
+) -> list[Page]:
+    """Return the pages of some rows. If there are several, first `charge` their bytes."""
     if paging.fit_one_page(values, n_rows):
         return [Rows(*_header(request, n_rows), names, tuple(map(to_column, values)))]
     sizes = paging.row_sizes(values, n_rows)
-    if sizes.sum() > paging.RESULT_BYTES_MAX:
+    if (n_bytes := int(sizes.sum())) > paging.RESULT_BYTES_MAX:
         raise DeclinedError(paging.RESULT_TOO_LARGE)
+    charge(n_bytes)
     return [
         Rows(*header, names, _columns(values, page), page.part, page.has_more)
         for header, page in _paginated(request, sizes)

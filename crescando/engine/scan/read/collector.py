@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
 
@@ -84,6 +84,8 @@ class Collector:
         self._failures = RowFailures()
         self._oversized: dict[int, str] = {}
         """The error message of each read that exceeded a size limit."""
+        self.string_bytes = 0
+        """The estimated size of the strings in the rows of reads without a limit, and of their copies."""
         self.cancelled: Mask | None = None
         """Which reads are cancelled, or None if none is."""
         shape = group.plan.shape
@@ -290,7 +292,22 @@ class Collector:
             self._top.add(*self._prune_and_fetch(self._top, source, rows, operations, values))
         elif len(operations):
             self._rows.add(operations, values, block, None if block is None else rows)
+            self.string_bytes += len(rows) * self._row_string_bytes(values, block)
         self._drop_oversized()
+
+    def _row_string_bytes(self, values: Sequence[Value | None], block: Block | None) -> int:
+        """Estimate the strings of a row. A page copies each; a computed one is also held and merged first."""
+        n_bytes = 0
+        for term, value in zip(self._terms, values, strict=True):
+            if value is not None:
+                dictionary, n_copies = value.dictionary, 1 if isinstance(term, ColumnRef) else 3
+            else:
+                assert block is not None
+                assert isinstance(term, ColumnRef)
+                dictionary, n_copies = block.dictionaries.get(term.column), 1
+            if dictionary is not None:
+                n_bytes += n_copies * dictionary.string_bytes // max(len(dictionary), 1)
+        return n_bytes
 
     def merge(self, other: Collector) -> None:
         """Merge another scan task's collector for the same group, consuming it."""
@@ -305,6 +322,7 @@ class Collector:
             self._grouping.join(other._grouping)
         else:
             self._rows.merge(other._rows)
+            self.string_bytes += other.string_bytes
         self._drop_oversized()
 
     def _drop(self, sink: Grouping | AllRows, oversized: list[int], text: str) -> None:

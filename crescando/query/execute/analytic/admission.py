@@ -34,6 +34,11 @@ class Admission:
         self._exempt: set[_Attempt] = set()
         self._is_reserved = False
 
+    @property
+    def has_one(self) -> bool:
+        """Whether a running query is the only one."""
+        return len(self._running) + len(self._exempt) + self._is_reserved == 1
+
     def run(
         self, query: Callable[[], T], cancellation: Cancellation, *, is_repeatable: bool, is_exempt: bool
     ) -> T:

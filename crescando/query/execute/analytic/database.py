@@ -23,10 +23,9 @@ from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError, StatementError
 from crescando.expressions.values.columns import null_column
-from crescando.memory import host_memory
 from crescando.memory.pool import POOL
-from crescando.query.execute.analytic import lists, routines
-from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, Admission
+from crescando.query.execute.analytic import lists, memory_limit, routines
+from crescando.query.execute.analytic.admission import Admission
 from crescando.query.execute.analytic.callbacks import evaluate_callback
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import Program
@@ -51,11 +50,6 @@ _CONFIG: dict[str, Any] = {
 
 _FRAGILE_OPTIMIZERS = ("projection_pullup", "join_elimination", "distinct_aggregate_rewrite")
 """These can produce an invalid plan for a correlated subquery, which DuckDB reports as an internal error."""
-
-MEMORY_VARIABLE = "CRESCANDO_QUERY_MEMORY"
-
-_PROCESS_SHARE = 4
-"""Without that variable, DuckDB can use the explicit limit of the process divided by this."""
 
 _INPUT_FACTOR = 3
 """A query reserves this many times the size of its inputs, since DuckDB cannot report what it will need."""
@@ -112,13 +106,6 @@ def database() -> Database:
         return _instances[os.getpid()]
 
 
-def _memory_config() -> dict[str, str]:
-    if host_memory.size_in(MEMORY_VARIABLE) is not None:
-        return {"memory_limit": os.environ[MEMORY_VARIABLE]}
-    process = host_memory.size_in(host_memory.VARIABLE)
-    return {} if process is None else {"memory_limit": f"{process // _PROCESS_SHARE}B"}
-
-
 class Database:
     """An empty in-memory database. Each running query has its own connection, which holds its inputs."""
 
@@ -133,11 +120,9 @@ class Database:
             raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}", sqlstate="0A000")
         self._duckdb = duckdb
         self._callbacks: set[Callback] = set()
-        self.root: Any = duckdb.connect(config=_CONFIG | _memory_config())
+        self.root: Any = duckdb.connect(config=_CONFIG | memory_limit.configured())
         self._admission, self._connections = Admission(), ConnectionPool(self.root, _lock)
-        self._limit, self._limit_bytes = self.root.execute(
-            "SELECT current_setting('memory_limit') AS size, parse_formatted_bytes(size)"
-        ).fetchall()[0]
+        self._limit = memory_limit.MemoryLimit(self.root, duckdb.Error)
         for name, helper in HELPERS.items():
             *arguments, result = map(self.root.sqltype, (*helper.arguments, helper.result))
             options: dict[str, Any] = {"type": "arrow", "null_handling": helper.null_handling}
@@ -165,16 +150,21 @@ class Database:
     def _run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
         is_exempt = bool(program.bindings.routines or program.session)
         n_bytes = sum([column_bytes(x) for pages in tables for page in pages for x in page._columns])
-        with POOL.admitted(0 if is_exempt else _INPUT_FACTOR * n_bytes, cancellation.check):
+        n_bytes *= 0 if is_exempt else _INPUT_FACTOR
+        with POOL.admitted(n_bytes, cancellation.check):
             result = self._admission.run(
-                partial(self._execute, program, tables, cancellation),
+                partial(self._execute, program, tables, cancellation, n_bytes),
                 cancellation,
                 is_repeatable=program.is_repeatable,
                 is_exempt=is_exempt,
             )
             return list(map(column_of, result.columns, (field.type for field in program.fields)))
 
-    def _execute(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> Any:
+    def _execute(
+        self, program: Program, tables: list[Pages], cancellation: Cancellation, n_bytes: int
+    ) -> Any:
+        if self._admission.has_one:
+            self._limit.fit(n_bytes)
         with _lock:
             for callback in program.bindings.callbacks - self._callbacks:
                 self._register(callback)
@@ -205,22 +195,18 @@ class Database:
         import pyarrow as pa
 
         batches, size, reservation = [], 0, POOL.reservation()
-        with relation.to_arrow_reader(_BATCH_ROWS) as reader:
-            for batch in reader:
-                batches.append(batch)
-                size += batch.get_total_buffer_size()
-                if size > self._limit_bytes:
-                    batches.clear()  # The traceback would keep them.
-                    raise self._out_of_memory()
-                reservation.grow(2 * size, may_wait=False)  # Its conversion copies it.
-            return pa.Table.from_batches(batches, reader.schema)
-
-    def _out_of_memory(self) -> ReadFailedError:
-        return ReadFailedError(
-            f"the query needs more memory than the client's limit of {self._limit}; "
-            f"select fewer rows or columns, or raise {MEMORY_VARIABLE}",
-            sqlstate=OUT_OF_MEMORY,
-        )
+        try:
+            with relation.to_arrow_reader(_BATCH_ROWS) as reader:
+                for batch in reader:
+                    batches.append(batch)
+                    size += batch.get_total_buffer_size()
+                    if size > self._limit.n_bytes:
+                        raise self._limit.exceeded()
+                    reservation.grow(2 * size, may_wait=False)  # Its conversion copies it.
+                return pa.Table.from_batches(batches, reader.schema)
+        finally:  # A traceback would keep both.
+            batches.clear()
+            reservation.release()
 
     def check(self, program: Program) -> None:
         """Raise the errors that DuckDB finds before it evaluates any row."""
@@ -256,7 +242,7 @@ class Database:
     def _translated(self, error: Exception, program: Program) -> CrescandoError:
         duckdb, line = self._duckdb, str(error).partition("\n")[0]
         if line.startswith("Out of Memory"):
-            return self._out_of_memory()
+            return self._limit.exceeded()
         # DuckDB's own exit handler interrupts the queries that are still running.
         if isinstance(error, duckdb.InterruptException) or line.startswith("INTERRUPT"):
             return ReadCancelledError("the query was cancelled")

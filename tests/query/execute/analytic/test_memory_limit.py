@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from crescando.errors import ConfigError, ReadCancelledError, ReadFailedError
-from crescando.query.execute.analytic import Cancellation, database
+from crescando.memory.pool import POOL
+from crescando.query.execute.analytic import Cancellation, database, memory_limit
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, Admission
 from tests.sql.paths import in_duckdb, with_cut
 
@@ -16,7 +17,7 @@ SORTED = f"SELECT max(r) FROM (SELECT rank() OVER (ORDER BY -n) AS r {ROWS}) ran
 
 @pytest.fixture
 def limited(monkeypatch):
-    monkeypatch.setenv(database.MEMORY_VARIABLE, "48MiB")
+    monkeypatch.setenv(memory_limit.VARIABLE, "48MiB")
     monkeypatch.setattr(database, "_instances", {})
 
 
@@ -29,6 +30,16 @@ def test_a_query_beyond_the_limit_fails(store, limited, path, query):
         path(store, query.format(4_000_000))
     assert raised.value.sqlstate == OUT_OF_MEMORY
     assert path(store, SORTED.format(3)).rows() == [(11,)]
+
+
+def test_the_limit_follows_the_free_memory(store, monkeypatch):
+    monkeypatch.setattr(database, "_instances", {})
+    with monkeypatch.context() as patch:
+        patch.setattr(POOL, "available_bytes", lambda: 50 << 20)
+        with pytest.raises(ReadFailedError, match=r"32 MiB that are free.*CRESCANDO_MEMORY"):
+            store.sql(SORTED.format(800_000))
+
+    assert store.sql(SORTED.format(800_000)).rows() == [(3_999_996,)]
 
 
 def test_queries_that_fit_succeed_beside_one_that_does_not(store, limited):
@@ -45,8 +56,8 @@ def test_queries_that_fit_succeed_beside_one_that_does_not(store, limited):
 
 @pytest.mark.parametrize("size", ["plenty", "12", "-1", "0MB"])
 def test_an_invalid_limit_is_reported(store, limited, monkeypatch, size):
-    monkeypatch.setenv(database.MEMORY_VARIABLE, size)
-    with pytest.raises(ConfigError, match=database.MEMORY_VARIABLE):
+    monkeypatch.setenv(memory_limit.VARIABLE, size)
+    with pytest.raises(ConfigError, match=memory_limit.VARIABLE):
         store.sql(SORTED.format(1))
 
 
