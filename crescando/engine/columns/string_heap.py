@@ -192,7 +192,7 @@ class StringArray(Sequence[Any]):
 
     def char_lengths(self) -> I64:
         """Return the lengths in code points, or in bytes if the array is binary."""
-        if self.binary:
+        if self.binary or self.heap.max(initial=0) < 0x80:
             return self.lengths
         n_chars = np.append(0, np.cumsum((self.heap & 0xC0) != 0x80))
         char_offsets: I64 = n_chars[self.offsets]

@@ -26,7 +26,15 @@ from crescando.engine.columns.dictionary import Dictionary, unify_equality, unif
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
-from crescando.engine.expressions import decimals, predicates, printed, string_cost, wide, wide_scalars
+from crescando.engine.expressions import (
+    decimals,
+    predicates,
+    printed,
+    string_cost,
+    time_strings,
+    wide,
+    wide_scalars,
+)
 from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.distinct import factorise
@@ -361,6 +369,10 @@ def _cast(term: Apply, values: list[Value]) -> Value:
             return printed.of_integers(value)
         rows, index = factorise([value.data.astype(np.int64)])
         return _mapped(values, _wide_strings([Value(value.type, value.data[rows])]).take(index))
+    if target is DataType.STRING and value.type.is_timestamp and len(value.data) >= time_strings.ROWS_MIN:
+        rows, index = factorise([value.data])
+        suffix = "+00" if value.type is DataType.TIMESTAMP else ""
+        return _mapped(values, time_strings.of_timestamps(value.data[rows], suffix).take(index))
     if target is DataType.STRING:
         return _by_value(term, values, lambda x: format_value(x, value.type))
     if value.type.is_wide_decimal or target.is_wide_decimal:

@@ -78,12 +78,21 @@ def _define_functions(kind: str, bits: int) -> None:
     def fitting(result: int) -> int | Cause:
         return Cause.OVERFLOW if result >> bits - 1 else result
 
-    @define("mathematics", f"{kind}gcd", f"gcd: {kind} {kind} -> {kind}")
+    def all_gcd(i: Value, n: Value) -> Incomplete:
+        found = np.gcd(i.data.astype(np.int64), n.data.astype(np.int64))
+        return Incomplete(Value(DataType.INT64, found), found >> bits - 1 != 0)
+
+    def all_lcm(i: Value, n: Value) -> Incomplete:
+        a, b = i.data.astype(np.int64), n.data.astype(np.int64)
+        may_overflow = np.abs(a.astype(np.float64) * b) >= 1 << bits - 2
+        return Incomplete(Value(DataType.INT64, np.lcm(np.where(may_overflow, 0, a), b)), may_overflow)
+
+    @define("mathematics", f"{kind}gcd", f"gcd: {kind} {kind} -> {kind}", vector=all_gcd)
     def gcd(i: int, n: int) -> int | Cause:
         """The greatest common divisor."""
         return fitting(math.gcd(i, n))
 
-    @define("mathematics", f"{kind}lcm", f"lcm: {kind} {kind} -> {kind}")
+    @define("mathematics", f"{kind}lcm", f"lcm: {kind} {kind} -> {kind}", vector=all_lcm)
     def lcm(i: int, n: int) -> int | Cause:
         """The least common multiple."""
         return fitting(math.lcm(i, n))

@@ -202,7 +202,7 @@ def _to_char(span: Span, pattern: str) -> str | None:
 # Times of day
 
 
-@_define("make_time", "make_time: int4 int4 float8 -> time")
+@_define("make_time", "make_time: int4 int4 float8 -> time", vector=vectors.times)
 def make_time(hour: int, minute: int, seconds: float) -> int:
     """The time of `hour`, `min` and `sec`."""
     is_valid = hour >= 0 and 0 <= minute < 60 and 0 <= seconds <= 60

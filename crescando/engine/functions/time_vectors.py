@@ -6,6 +6,7 @@ A function returns None, for the scalar implementation, unless its unit, pattern
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import reduce
 from typing import Any, TypeVar
 
 import numpy as np
@@ -14,18 +15,20 @@ from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal.patterns import ZONES, parts_of
 from crescando.datatypes.temporal.to_char import resolution, timestamp_to_char
-from crescando.datatypes.temporal.units import DAY, MICROS, POSTGRES_EPOCH, SECOND, unit_named
+from crescando.datatypes.temporal.units import DAY, HOUR, MICROS, MINUTE, POSTGRES_EPOCH, SECOND, unit_named
 from crescando.datatypes.temporal.zones import UTC, Zone, zone_of
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions import datetimes
+from crescando.engine.expressions import datetimes, time_strings
+from crescando.engine.expressions.arithmetic import Checked
 from crescando.engine.expressions.intervals import are_moderate
 from crescando.engine.expressions.intervals import canonical_intervals as canonical_intervals
 from crescando.engine.expressions.intervals import elapsed as elapsed
 from crescando.engine.expressions.intervals import intervals as intervals
 from crescando.engine.expressions.intervals import spans as spans
 from crescando.engine.expressions.local_times import offsets
-from crescando.engine.expressions.values import Value, distinct_codes, errors_where
-from crescando.engine.functions.vectors import Computed, from_results
+from crescando.engine.expressions.slices import Incomplete
+from crescando.engine.expressions.values import Value, distinct_codes, errors_where, merge_errors
+from crescando.engine.functions.vectors import Computed, map_distinct
 from crescando.engine.statement.functions import TRUNC_UNITS, Cause
 from crescando.schema import DataType
 
@@ -156,13 +159,45 @@ def to_char(value: Value, written: Value, definition: Value | None = None) -> Co
     data = np.clip(value.data, TIMESTAMP_MIN, TIMESTAMP_MAX)
     first = int((steps := (data + offsets(zone, data)) // size).min())
     used, index = distinct_codes(steps - first, int(steps.max()) - first + 1)
-    strings = [timestamp_to_char((first + n) * size, pattern) for n in used.tolist()]
-    return from_results(strings, DataType.STRING).take(index)
+    local = (used.astype(np.int64) + first) * size
+    found = time_strings.formatted(local, pattern) if len(local) >= time_strings.ROWS_MIN else None
+    if found is None:
+        found = map_distinct(
+            lambda x: timestamp_to_char(x, pattern), [Value(_TIMESTAMP, local)], DataType.STRING
+        )
+    return found.take(index)
 
 
-def dates(*fields: Value) -> Computed:
+def dates(*fields: Value) -> Checked:
     """Make dates of years, months and days."""
     year, month, day = (np.clip(each.data.astype(np.int64), 0, 10_000) for each in fields)
     first, following = (datetimes.month_start(year + n // 12, n % 12 + 1) for n in (month - 1, month))
     is_valid = (year % 10_000 > 0) & (month > 0) & (month <= 12) & (day > 0) & (first + day <= following)
     return (first + day - 1).astype(np.int32), errors_where(~is_valid, Cause.DATETIME_OVERFLOW)
+
+
+def times(*fields: Value) -> Checked:
+    """Make times of hours, minutes and seconds."""
+    hour, minute = (np.clip(each.data.astype(np.int64), -1, 60) for each in fields[:2])
+    has_seconds = (fields[2].data >= 0) & (fields[2].data <= 60)
+    micros = np.rint(np.where(has_seconds, fields[2].data, 0) * SECOND).astype(np.int64)
+    time = hour * HOUR + minute * MINUTE + micros
+    is_valid = has_seconds & (hour >= 0) & (minute >= 0) & (minute < 60) & (time <= DAY)
+    return time, errors_where(~is_valid, Cause.DATETIME_OVERFLOW)
+
+
+def timestamps(*fields: Value) -> Computed:
+    """Make timestamps of the fields of `dates` and of `times`."""
+    (day, day_errors), (time, time_errors) = dates(*fields[:3]), times(*fields[3:])
+    errors = merge_errors(day_errors, time_errors)
+    return _timestamps(day.astype(np.int64) * DAY + time, None if errors is None else errors > 0)
+
+
+def overlapping(*ends: Value) -> Incomplete:
+    """Return whether pairs of periods intersect. The rows with a NULL are declined."""
+    first, second = (np.minimum(a.data, b.data) for a, b in (ends[:2], ends[2:]))
+    first_end, second_end = (np.maximum(a.data, b.data) for a, b in (ends[:2], ends[2:]))
+    found = (first == second) | np.where(first < second, second < first_end, first < second_end)
+    is_known = reduce(np.logical_and, [each.known() for each in ends])
+    found, is_known = np.broadcast_arrays(found, is_known)
+    return Incomplete(Value(DataType.BOOL, found.copy()), ~is_known)

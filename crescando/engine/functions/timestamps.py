@@ -73,7 +73,11 @@ def _make_date(year: int, month: int, day: int) -> int:
     return day_number(year, month, day)
 
 
-@_define("make_timestamp", "make_timestamp: int4 int4 int4 int4 int4 float8 -> timestamp")
+@_define(
+    "make_timestamp",
+    "make_timestamp: int4 int4 int4 int4 int4 float8 -> timestamp",
+    vector=vectors.timestamps,
+)
 def _make_timestamp(year: int, month: int, day: int, hour: int, minute: int, seconds: float) -> int:
     """From `year`, `month`, `mday`, `hour`, `min` and `sec`. `make_timestamptz` also takes `timezone`."""
     return _checked(_make_date(year, month, day) * DAY + make_time(hour, minute, seconds))
@@ -185,6 +189,7 @@ def _series(start: int, stop: int, step: Span, zone: str = "UTC") -> list[int]:
     *(f"overlaps: {x} {x} {x} {x} -> bool" for x in ("timestamp", "timestamptz", "time")),
     accepts_null=True,
     can_fail=False,
+    vector=vectors.overlapping,
 )
 def _overlaps(*ends: int | None) -> bool | None:
     """Whether two half-open periods intersect. An interval can replace each end."""

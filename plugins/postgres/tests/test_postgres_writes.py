@@ -260,7 +260,7 @@ def test_a_subquery_fails_a_write_only_if_a_row_needs_it(both):
 def test_a_copy_has_the_types_of_widening_casts(both):
     both.prepare(
         "CREATE TABLE narrow (s smallint, n int); INSERT INTO narrow VALUES (1, 2);"
-        "CREATE TABLE widened AS SELECT s, s::int AS a, n::bigint AS b, max(n::bigint) OVER () AS c FROM narrow"
+        "CREATE TABLE widened AS SELECT s, s::int a, n::bigint b, max(n::bigint) OVER () c FROM narrow"
     )
     both.compare("UPDATE widened SET a = a + 70000, b = b + 5000000000, c = c + 5000000000 RETURNING *")
     both.compare("UPDATE widened SET s = s + 70000")
