@@ -264,6 +264,7 @@ class Work:
     """An execution that needs `total` units."""
 
     is_prepared, is_done, work, results, failure = True, False, 0, None, None
+    is_waiting, binding = False, SimpleNamespace(peak_bytes=0)
 
     def __init__(self, total):
         self.total = total

@@ -220,10 +220,16 @@ class ProgramBatch:
         with np.errstate(all="ignore"):
             has_ended = next(steps, None) is None
         if has_ended:
-            self._cycles.popleft()
+            self._end_cycle()
             for each in reads:
                 self._forget(each)
         self._is_in_cycle = False
+
+    def _end_cycle(self) -> list[_Read]:
+        """Remove the first cycle and return its reads. Its steps can outlive it, but its memory must not."""
+        ended = self._cycles.popleft()
+        ended.reservation.release()
+        return ended.reads
 
     def _forget(self, read: _Read) -> None:
         self._unanswered.pop((read.operation.sender, read.operation.number), None)
@@ -236,7 +242,7 @@ class ProgramBatch:
     def recover(self) -> list[Results]:
         """After `resume` has raised, fail the reads that may be at fault."""
         if self._is_in_cycle:
-            self._is_in_cycle, at_fault = False, self._cycles.popleft().reads
+            self._is_in_cycle, at_fault = False, self._end_cycle()
         elif any(each.failure == SCAN_FAULT for each in self._jobs):
             at_fault = []
         else:
@@ -269,5 +275,6 @@ class ProgramBatch:
         for each in self._jobs:
             each.end()
         self._jobs, self._should_pause, self.is_started = {}, bool, True
-        self._cycles.clear()
+        while self._cycles:
+            self._end_cycle()
         self._on_release(self)

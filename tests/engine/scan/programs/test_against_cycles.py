@@ -164,9 +164,12 @@ def shape(random):
 
 def outcome(run, query):
     try:
-        return Counter(map(repr, run(query).rows()))
+        rows = run(query).rows()
     except CrescandoError as error:
         return type(error)
+    if is_join(query) and "avg(" in query:  # DuckDB's mean of floats can differ in the last bit.
+        rows = [[f"{x:.13g}" if isinstance(x, float) else x for x in row] for row in rows]
+    return Counter(map(repr, rows))
 
 
 def is_join(query):

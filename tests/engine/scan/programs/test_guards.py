@@ -231,7 +231,7 @@ def test_kept_programs_are_bounded_and_count_as_memory(store, run, monkeypatch):
 
 
 def test_a_shape_is_declined_once_its_table_is_dropped():
-    engine, reads = filled(ScanEngine()), [(shape_of(), ())]
+    engine, reads = filled(ScanEngine()), [(shape_of(), (), None)]
     with using("numba"):
         assert engine.begin_reads(reads)
 
