@@ -29,10 +29,11 @@ class Reservation(Protocol):
         """Whether it is not waiting, or `try_again` may succeed now. This is cheap."""
         ...
 
-    def grow(self, n_bytes: int, *, may_wait: bool = True) -> None:
+    def grow(self, n_bytes: int, *, may_wait: bool = True, expected_bytes: int = 0) -> None:
         """Reserve at least `n_bytes` in all, or raise `NoRoomError` or `QueryMemoryError`.
 
-        A query that cannot wait passes those that do, and is refused if the memory is not free.
+        A query that cannot wait passes those that do, and is refused if the memory is not free. One that
+        expects to need more waits early, while it has little work to lose, but is never refused for that.
         """
         ...
 
@@ -83,7 +84,7 @@ class _Unlimited:
     def pause(self) -> None:
         pass
 
-    def grow(self, n_bytes: int, *, may_wait: bool = True) -> None:
+    def grow(self, n_bytes: int, *, may_wait: bool = True, expected_bytes: int = 0) -> None:
         pass
 
     def try_again(self) -> bool:

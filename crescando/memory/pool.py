@@ -6,6 +6,7 @@ need no reservation to be counted. Reservations cover what running queries are a
 Small queries pass at once. Large ones are admitted in the order of their first request:
 
 - The `LEADERS` oldest can use all free memory, and the others share a part of it. Few peaks thus add up.
+- One that outgrows that part starts again as a leader.
 - One that finds no room while another is running starts again later, and then runs alone.
 - One that finds no room alone is refused, once the caches are cleared and nothing else is about to end.
 
@@ -55,6 +56,8 @@ class _Entry:
 
     n_bytes: int = 0
     wanted: int = 0
+    expected: int = 0
+    """What it counts as, at least, among the queries that share memory."""
     needs_solitude: bool = False
     tried_s: float = -inf
 
@@ -91,11 +94,12 @@ class PoolReservation:
         """See `Reservation.is_due`."""
         return not self._entry.wanted or self._pool._is_due(self._ticket, self._entry)
 
-    def grow(self, n_bytes: int, *, may_wait: bool = True) -> None:
+    def grow(self, n_bytes: int, *, may_wait: bool = True, expected_bytes: int = 0) -> None:
         """See `Reservation.grow`."""
         if self._entry.wanted:  # Another thread of the query has been denied.
             raise NoRoomError
         if n_bytes > max(self._entry.n_bytes, UNRESERVED_BYTES):
+            self._entry.expected = max(self._entry.expected, expected_bytes)
             self._pool._grow(self._ticket, self._entry, n_bytes, may_wait)
 
     def try_again(self) -> bool:
@@ -218,7 +222,8 @@ class MemoryPool:
             has_turn = not may_wait or self._has_turn(ticket, entry, n_bytes)
             if has_turn and self._grant(ticket, entry, n_bytes, may_wait=may_wait):
                 return
-            entry.needs_solitude |= has_turn and entry.is_large
+            if entry.is_large:  # It loses its work, which must not happen again.
+                entry.needs_solitude, entry.expected = entry.needs_solitude or has_turn, SHARED_BYTES_MAX + 1
             entry.n_bytes, entry.wanted, self._entries[ticket] = 0, n_bytes, entry
             if n_bytes > SMALL_BYTES:
                 self._queue.add(ticket)
@@ -260,7 +265,9 @@ class MemoryPool:
                 return False
         if sum([number < ticket for number, _ in running]) < LEADERS:
             return True
-        shared = n_bytes + sum([each.n_bytes for _, each in running[LEADERS:]])
+        shared = max(n_bytes, entry.expected) + sum(
+            [max(x.n_bytes, x.expected) for _, x in running[LEADERS:]]
+        )
         return shared <= min(SHARED_BYTES_MAX, (self._room()[0] + self.reserved_bytes) // 4)
 
     def _may_get_room(self, entry: _Entry, n_missing: int) -> bool:
@@ -315,7 +322,7 @@ class MemoryPool:
         if self._entries.pop(ticket, None) is not None and entry.is_large:
             self._released_s = self._clock()
         self._queue.discard(ticket)
-        entry.n_bytes, entry.wanted, entry.needs_solitude = 0, 0, False
+        entry.n_bytes, entry.wanted, entry.expected, entry.needs_solitude = 0, 0, 0, False
 
 
 POOL = MemoryPool()

@@ -64,6 +64,18 @@ def test_only_the_oldest_queries_can_use_all_memory(host):
     assert host.admits(follower)
 
 
+def test_a_query_that_expects_to_be_large_waits_before_it_works(host):
+    held = [host.granted(20) for _ in range(memory_pool.LEADERS)]
+    waiting = host.pool.reservation()
+    with pytest.raises(NoRoomError):
+        waiting.grow(10 * MIB, expected_bytes=4_000 * MIB)
+    assert not host.admits(waiting)
+
+    held[0].release()
+    assert host.admits(waiting)
+    assert host.pool.reserved_bytes == 30 * MIB
+
+
 def test_a_query_that_has_lost_its_work_runs_alone(host):
     older, younger = host.granted(100), host.granted(250)
     host.denied(200, older)

@@ -134,7 +134,7 @@ class Binding:
                 "process; filter its tables, or select fewer columns or groups"
             )
         self.reservation = self.reservation or self.resources.pool.reservation()
-        self.reservation.grow(n_bytes)
+        self.reservation.grow(n_bytes, expected_bytes=self.facts.peak_bytes)
         self.peak_bytes = max(self.peak_bytes, n_bytes)
 
     def check_cancelled(self) -> None:

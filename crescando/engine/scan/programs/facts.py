@@ -56,6 +56,8 @@ class Facts:
         How many large memos each expression has filled.
     has_slow_calls : bool
         Whether the evaluator has called Python for many values of one tile.
+    peak_bytes : int
+        The memory of the latest execution that has reserved any.
     sparse : set of int
         The joined relations whose keys span too many values to address the sets of a team's members.
     """
@@ -74,6 +76,7 @@ class Facts:
     inexact: set[int] = field(default_factory=set)
     large_memos: Counter[Term] = field(default_factory=Counter)
     has_slow_calls: bool = False
+    peak_bytes: int = 0
     sparse: set[int] = field(default_factory=set)
 
 
