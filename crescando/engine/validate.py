@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -121,15 +122,16 @@ def _names_digest(shape: Shape, schema: TableSchema, *, by_position: bool) -> in
 
 def columns_of(term: Term) -> frozenset[int]:
     """Return the ids of the columns that an expression reads."""
-    found: set[int] = set()
-    pending = [term]
-    while pending:
-        node = pending.pop()
-        if isinstance(node, ColumnRef):
-            found.add(node.column)
-        elif isinstance(node, Apply):
-            pending.extend(node.args)
-    return frozenset(found)
+    return frozenset([each.column for each in _subterms((term,)) if type(each) is ColumnRef])
+
+
+def _subterms(terms: tuple[Term, ...]) -> list[Term]:
+    """Return some expressions and all their parts."""
+    found = list(terms)
+    for each in found:  # The loop also visits what it appends.
+        if type(each) is Apply:
+            found += each.args
+    return found
 
 
 def validate_parameters(shape: Shape, schema: TableSchema, parameters: tuple[Any, ...]) -> None:
@@ -202,27 +204,20 @@ def parameters_of(shape: Shape) -> tuple[Parameter, ...]:
 
 def parameters_in(terms: tuple[Term, ...]) -> tuple[Parameter, ...]:
     """Return the distinct parameters of some expressions, ordered by index."""
-    found: dict[Parameter, None] = {}
-    pending: list[Term] = list(terms)
-    while pending:
-        term = pending.pop()
-        if isinstance(term, Parameter):
-            found[term] = None
-        elif isinstance(term, Apply):
-            pending.extend(term.args)
-    return tuple(sorted(found, key=lambda parameter: parameter.index))
+    found = dict.fromkeys([each for each in _subterms(terms) if type(each) is Parameter])
+    return tuple(sorted(found, key=attrgetter("index")))
 
 
 def terms_of(shape: Shape) -> tuple[Term, ...]:
     """Return all top-level expressions of a shape: predicate, outputs, assignments and limit."""
     roots: list[Term] = [] if shape.where is None else [shape.where]
-    roots.extend(shape.group_by)
-    roots.extend(returned.column for returned in shape.returning)
+    roots += shape.group_by
+    roots += [returned.column for returned in shape.returning]
     if shape.limit is not None:
         roots.append(shape.limit)
-    roots.extend(projection.term for projection in shape.projections)
-    roots.extend(aggregate.term for aggregate in shape.aggregates if aggregate.term is not None)
-    roots.extend(assignment.term for assignment in shape.assignments)
+    roots += [projection.term for projection in shape.projections]
+    roots += [aggregate.term for aggregate in shape.aggregates if aggregate.term is not None]
+    roots += [assignment.term for assignment in shape.assignments]
     return tuple(roots)
 
 

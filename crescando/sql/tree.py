@@ -154,9 +154,9 @@ class Node:
         """Return an argument that is a string or a name, or else an empty string."""
         if (value := self.args.get(argument)) is None:
             return ""
-        if isinstance(value, Node):
+        if type(value) is Node:
             value = "*" if value.key == "star" else value.args.get("this")
-            value = value.this if isinstance(value, Node) and value.key == "identifier" else value
+            value = value.this if type(value) is Node and value.key == "identifier" else value
         return value if isinstance(value, str) else ""
 
     @property
