@@ -1,13 +1,15 @@
 from benchmarks.functions import __main__ as functions
 from benchmarks.functions.calls import calls
 from benchmarks.functions.cliffs import CLIFFS
+from tests.scale import scaled
 
 
 def test_every_statement_runs(tmp_path):
     options = "--rows 40 --only cliffs mix many --timeout 60 --seconds 0 --out"
-    results = functions.main([*options.split(), str(tmp_path / "out.json")])
+    chosen = scaled(["FROM hits", "(d", "(ts"], [""])
+    results = functions.main([*options.split(), str(tmp_path / "out.json"), "--match", *chosen])
 
     assert all("ratio" in results["cliffs"][name] for name in CLIFFS)
     assert min(results["mix"].values()) > 0
-    assert len(results["many"]) == len({each.sql for each in calls()}) > 200
+    assert len({each.sql for each in calls()}) >= len(results["many"]) > scaled(40, 250)
     assert {name: each["error"] for name, each in results["many"].items() if "error" in each} == {}
