@@ -1,7 +1,9 @@
 """Queries wait for memory, fail alone without it, and end their work when they are cancelled."""
 
+import gc
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 from functools import partial
 from threading import get_ident
 
@@ -88,6 +90,22 @@ def test_a_query_that_cannot_fit_fails_alone(store, leave_free, sql, is_blocking
         run(sql)
     assert run(SMALL).rows() == [(615,)]
     until(lambda: POOL.reserved_bytes == 0)
+
+
+@pytest.mark.parametrize("is_blocking", [True, False], ids=["short way", "log"])
+def test_refused_queries_leave_nothing_behind(store, leave_free, is_blocking):
+    def n_errors_after_refusals():
+        for sql in [*LARGE.values()] * 3:
+            with suppress(QueryMemoryError):
+                runner(store, is_blocking)(sql)
+        gc.collect()
+        return sum(type(each) is QueryMemoryError for each in gc.get_objects())
+
+    leave_free(3)
+    n_refusals, before = POOL.counters()["memory_refusals"], n_errors_after_refusals()
+
+    assert n_errors_after_refusals() <= before + 2  # An idle thread may hold its last one.
+    assert POOL.counters()["memory_refusals"] >= n_refusals + 18
 
 
 def test_computed_strings_are_reserved(store, leave_free):

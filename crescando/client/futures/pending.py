@@ -7,6 +7,7 @@ from typing import Any
 
 from crescando.client.futures.eventloop import Waker
 from crescando.client.futures.promise import CALLBACK_LOCK, Promise, fork_safe_lock
+from crescando.errors import ReadFailedError
 
 
 class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
@@ -51,6 +52,12 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         if (error := self._error) is None:
             return self._value
         raise _copied(error)
+
+    def fail(self, error: Exception) -> None:
+        """See `Promise.fail`. A failed read loses its traceback, whose frames can refer to this object."""
+        Promise.fail(
+            self, _copied(error).with_traceback(None) if isinstance(error, ReadFailedError) else error
+        )
 
     @property
     def stable(self) -> Promise[None]:

@@ -90,7 +90,9 @@ class JoinHandle(_Handle[Answer]):
         self._statement, self._fallback = statement, fallback
         self._is_read = False
         self.settled = Pending()
-        """Yields the result, or what `fallback` has returned. It changes only under the scheduler's lock."""
+        """Yields the result, or None after `fallback`. It changes only under the scheduler's lock."""
+        self._delegate: StatementHandle | None = None
+        """What `fallback` has started. Its error refers to this handle; a promise would hide the cycle."""
 
     def settle(self) -> None:
         """Take the statement's outcome, under the scheduler's lock, without notifying the waiters."""
@@ -101,6 +103,9 @@ class JoinHandle(_Handle[Answer]):
             outcome = error
         if isinstance(outcome, Exception):
             self.settled.fail(outcome)
+        elif isinstance(outcome, StatementHandle):
+            self._delegate = outcome
+            self.settled.fulfil(None)
         else:
             self.settled.fulfil(outcome)
 
@@ -120,7 +125,7 @@ class JoinHandle(_Handle[Answer]):
                 self._statement.outcome = error
                 self.settled.fail(error)
         self.settled.notify()
-        if (delegate := self._delegate()) is not None:
+        if (delegate := self._delegate) is not None:
             delegate.cancel()
         elif (round_ := self._round()) is not None:
             round_.cancel_unwanted()
@@ -128,18 +133,14 @@ class JoinHandle(_Handle[Answer]):
     def _abandon(self) -> None:
         self.cancel()
 
-    def _delegate(self) -> StatementHandle | None:
-        value = self.settled._value
-        return value if isinstance(value, StatementHandle) else None
-
     def done(self) -> bool:
         """Return whether `result` will not block."""
-        return self.settled.done() and ((delegate := self._delegate()) is None or delegate.done())
+        return self.settled.done() and ((delegate := self._delegate) is None or delegate.done())
 
     def _steps(self) -> Steps[Answer]:
         yield self.settled
         self._is_read = True
-        delegate = self._delegate()
+        delegate = self._delegate
         answer: Answer = self.settled.result() if delegate is None else (yield from delegate._steps())
         return answer
 
