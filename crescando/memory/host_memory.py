@@ -22,7 +22,7 @@ _SIZE = re.compile(r"(?ai)([1-9]\d{0,5}(?:\.\d+)?) ?([MGT])(i?)B")
 
 
 class Room(NamedTuple):
-    """The limit of the process, and the bytes that it can still take under that and under ``ulimit``."""
+    """The size that the process can reach under its limit and ``ulimit``, and the bytes that remain."""
 
     limit_bytes: int
     free_bytes: int
@@ -66,7 +66,8 @@ def room() -> Room:
     """Measure the process. Without ``/proc`` its use is unknown, and half of the limit counts as free."""
     limit = limit_bytes()
     resident = _resident_bytes() or limit // 2
-    return Room(limit, min([limit - resident, *unused_rlimits()]))
+    free = min([limit - resident, *unused_rlimits()])
+    return Room(resident + free, free)
 
 
 def physical_bytes() -> int:

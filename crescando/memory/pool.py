@@ -21,14 +21,17 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
+from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError
+from crescando.engine.statement.row_errors import MEMORY_DENIED as MEMORY_DENIED
 from crescando.engine.statement.row_errors import NO_MEMORY
+from crescando.engine.statement.shape import Column
 from crescando.errors import QueryMemoryError
 from crescando.memory import heap, host_memory
 
@@ -323,6 +326,11 @@ class MemoryPool:
             self._released_s = self._clock()
         self._queue.discard(ticket)
         entry.n_bytes, entry.wanted, entry.expected, entry.needs_solitude = 0, 0, 0, False
+
+
+def bytes_of(columns: Iterable[Column]) -> int:
+    """Return the memory of a result."""
+    return sum(map(column_bytes, columns))
 
 
 POOL = MemoryPool()

@@ -11,7 +11,7 @@ from crescando import errors
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
 from crescando.engine.functions import Cause
-from crescando.engine.statement.row_errors import MEMORY_DENIED
+from crescando.memory.pool import MEMORY_DENIED
 from crescando.schema import DataType, TableSchema
 from crescando.sql.search_path import SearchPath
 

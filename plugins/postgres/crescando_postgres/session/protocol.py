@@ -22,8 +22,7 @@ from typing import Any
 
 import crescando
 from crescando import Answer
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.memory.pool import POOL
+from crescando.memory.pool import POOL, bytes_of
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
@@ -438,7 +437,7 @@ class Session:
     async def _stream_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
         """Encode and send the remaining rows at the client's pace."""
         rows = result.rows
-        with POOL.sending(sum(map(column_bytes, rows._columns)) if isinstance(rows, Answer) else 0):
+        with POOL.sending(bytes_of(rows._columns) if isinstance(rows, Answer) else 0):
             await self._stream_slices(result, indexes, formats)
 
     async def _stream_slices(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
