@@ -289,7 +289,7 @@ class Processes:
         pump.start()
 
     def _share_memory(self, memory: MemoryGauge, engine: Engine | None, n_local: int) -> None:
-        """Give a storage process its default limit if it has none, and its engine the pool."""
+        """Set the default limit of a storage process if it has none, and pass the pool to its engine."""
         is_explicit = memory.is_limited
         if not is_explicit:
             BUDGET.join(memory, default_bytes(n_local))

@@ -263,7 +263,7 @@ class ScanEngine(OldEngineMethods):
         self._versions.before_change(tables)
 
     def _settle_reads(self) -> None:
-        """Give every deferred read its state, and drop the programs."""
+        """Assign every deferred read its state, and drop the programs."""
         for each in self._generations.pending:
             if isinstance(each, ProgramBatch):
                 each.anchor()
