@@ -212,12 +212,14 @@ def terms_of(shape: Shape) -> tuple[Term, ...]:
     """Return all top-level expressions of a shape: predicate, outputs, assignments and limit."""
     roots: list[Term] = [] if shape.where is None else [shape.where]
     roots += shape.group_by
-    roots += [returned.column for returned in shape.returning]
+    for returned in shape.returning:
+        roots.append(returned.column)
     if shape.limit is not None:
         roots.append(shape.limit)
-    roots += [projection.term for projection in shape.projections]
-    roots += [aggregate.term for aggregate in shape.aggregates if aggregate.term is not None]
-    roots += [assignment.term for assignment in shape.assignments]
+    for parts in (shape.projections, shape.aggregates, shape.assignments):
+        for part in parts:
+            if part.term is not None:
+                roots.append(part.term)
     return tuple(roots)
 
 

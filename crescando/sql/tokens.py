@@ -79,7 +79,10 @@ class TokenCursor:
 
     def peek(self, ahead: int = 0) -> Token:
         """Return a token without consuming it."""
-        return self.tokens[min(self.at + ahead, len(self.tokens) - 1)]
+        try:
+            return self.tokens[self.at + ahead]
+        except IndexError:
+            return self.tokens[-1]
 
     def key(self, ahead: int = 0) -> str:
         """Return one of `keys`; it is empty past the end."""

@@ -163,6 +163,8 @@ class Node:
     def name(self) -> str:
         """The name of an identifier, column, table, alias or function."""
         value = self.args.get("this")
+        if type(value) is Node and value.key == "identifier":
+            value = value.args["this"]
         return value if type(value) is str else self.text("this")
 
     @property
@@ -270,8 +272,7 @@ class Node:
 
     def _rebuilt(self, fill: Callable[[Node], Node] | None) -> Node:
         pending, budget = [self], NODES_MAX
-        while pending:
-            node = pending.pop()
+        for node in pending:  # The loop also visits what it appends.
             args = node.args
             for name, value in args.items():
                 if type(value) is Node:
@@ -354,8 +355,14 @@ class _TreeOwner:
         self._tree = tree
 
     def __del__(self) -> None:
-        for node in self._tree.walk():
+        nodes = [self._tree]
+        for node in nodes:  # The loop also visits what it appends.
             node.parent = None
+            for value in node.args.values():
+                if type(value) is Node:
+                    nodes.append(value)
+                elif type(value) is list:
+                    nodes += value
 
 
 @dataclass(slots=True)

@@ -11,10 +11,12 @@ from fractions import Fraction
 from functools import cache
 
 import numpy as np
+from numpy.typing import NDArray
 
+from crescando.engine import kernels
 from crescando.engine.columns import limbs
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.double_double import LN2, Pair, log, two_sum
+from crescando.engine.expressions.double_double import LN2, ONE, Pair, log, two_sum
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import errors_where
 from crescando.engine.expressions.wide_scalars import QUOTIENT_DIGITS
@@ -35,7 +37,7 @@ _FLOAT_POWERS = np.array([float(10**n) for n in range(_SCALE_MAX + 1)])
 
 def natural(kind: DataType, x: Unpacked) -> Unpacked | None:
     """Compute ``ln``."""
-    return _logarithms(kind, x, None)
+    return _logarithms(kind, x, ONE)
 
 
 def common(kind: DataType, x: Unpacked, *with_base: Unpacked) -> Unpacked | None:
@@ -43,29 +45,47 @@ def common(kind: DataType, x: Unpacked, *with_base: Unpacked) -> Unpacked | None
     return None if with_base else _logarithms(kind, x, Pair.of(1 / _LN10))
 
 
-def _logarithms(kind: DataType, x: Unpacked, factor: Pair | None) -> Unpacked | None:
+def _logarithms(kind: DataType, x: Unpacked, factor: Pair) -> Unpacked | None:
     if len(x.units) > 1 or not 0 <= x.scale < QUOTIENT_DIGITS or not x.n_rows:
         return None
     is_positive = x.units[0] > 0
-    units = np.where(is_positive & x.known(), x.units[0], _POWERS[x.scale])
-    scales = np.maximum(QUOTIENT_DIGITS - _magnitudes(units, x.scale), x.row_scales)
-    if units.max() >= _EXACT_MAX or (scale := int(scales.max())) > _SCALE_MAX:
+    units = np.where(is_positive & x.known(), x.units[0], 2 * _POWERS[x.scale])
+    if units.max() >= _EXACT_MAX:
         return None
-    found = _ln(units) + Pair.of(-x.scale * _LN10)
-    scaled = (found if factor is None else found * factor) * Pair(_FLOAT_POWERS[scales])
+    row_scales = np.full(len(units), x.row_scales, np.int64)
+    if compiled := kernels.compiled("logarithms"):
+        tables = _kernel_tables(x.scale)
+        own, scales = compiled.rounded_logarithms(
+            units, row_scales, *tables, factor.high, factor.low, QUOTIENT_DIGITS, _ERROR
+        )
+    else:
+        own, scales = np.zeros_like(units), np.full(len(units), -1)
+    if len(rest := np.flatnonzero(scales < 0)):
+        if (found := _rounded(units[rest], x.scale, row_scales[rest], factor)) is None:
+            return None
+        own[rest], scales[rest] = found
+    scale, error = int(scales.max()), errors_where(~is_positive, Cause.INVALID_LOGARITHM)
+    return Unpacked(kind, limbs.multiply([own], [_POWERS[scale - scales]]), scale, scales, None, error)
+
+
+def _rounded(units: I64, scale: int, row_scales: I64, factor: Pair) -> tuple[I64, I64] | None:
+    """Return the units and the scale of each logarithm, times a factor."""
+    scales = np.maximum(QUOTIENT_DIGITS - _magnitudes(units, scale), row_scales)
+    if scales.max() > _SCALE_MAX:
+        return None
+    found = _ln(units) + Pair.of(-scale * _LN10)
+    scaled = found * factor * Pair(_FLOAT_POWERS[scales])
     whole = np.rint(scaled.high)
     rest = scaled.high - whole + scaled.low
     is_undecided = 0.5 - np.abs(rest - np.rint(rest)) < _ERROR * _FLOAT_POWERS[scales] + 1e-12
     if np.abs(whole).max() > _RESULT_MAX:
         return None
     own = whole.astype(np.int64) + np.rint(rest).astype(np.int64)
-    precise = _PRECISE.ln if factor is None else _PRECISE.log10
+    precise = _PRECISE.ln if factor is ONE else _PRECISE.log10
     for row in np.flatnonzero(is_undecided):
-        number = Decimal(int(units[row])).scaleb(-x.scale, _PRECISE)
+        number = Decimal(int(units[row])).scaleb(-scale, _PRECISE)
         own[row] = round(precise(number).scaleb(int(scales[row]), _PRECISE))
-    sizes = limbs.shifted_rows(limbs.carried([np.abs(own)]), scale - scales)
-    error = errors_where(~is_positive, Cause.INVALID_LOGARITHM)
-    return Unpacked(kind, limbs.negated(sizes, own < 0), scale, scales, None, error)
+    return own, scales
 
 
 def _magnitudes(units: I64, scale: int) -> I64:
@@ -83,6 +103,12 @@ def _magnitudes(units: I64, scale: int) -> I64:
 def _tables() -> tuple[Pair, Pair]:
     """Return the logarithms of the centres, and of the powers of two."""
     return log((np.arange(_CENTRES) + 0.5) / _CENTRES), LN2 * Pair(np.arange(64.0))
+
+
+@cache
+def _kernel_tables(scale: int) -> list[NDArray[np.float64]]:
+    of_centres, of_twos = _tables()
+    return [np.column_stack([x.high, x.low]) for x in (of_centres, of_twos + Pair.of(-scale * _LN10))]
 
 
 def _ln(units: I64) -> Pair:

@@ -34,7 +34,7 @@ from crescando.sql.postgres.values import (
     scalar,
     unified,
 )
-from crescando.sql.tree import Node, binary, function, literal
+from crescando.sql.tree import Node, binary, connected, function, literal
 
 _ALIASES = {
     "ceiling": "ceil",
@@ -43,6 +43,8 @@ _ALIASES = {
 _AGGREGATES = {name: each for name, each in SIGNATURES.items() if each.in_postgres}
 _PLAIN: dict[str, tuple[Sequence[Type], Type]] = {"ntile": ((INT4,), INT4)}
 """The signatures of functions that mean the same in the store, unless their registry has PostgreSQL's."""
+
+_PACKED_FIELDS_MAX = 4
 
 _SUMS = ("sum", "avg", *numerics.VARIANCES)
 
@@ -176,8 +178,30 @@ def _no_composite(value: Value) -> Value:
 def _count(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 1:
         return None
-    x = _row_key(arguments[0]) if arguments[0].type == RECORD else scalar(arguments[0])
-    return Value(call(name, [x]), INT8)
+    if (row := arguments[0]).type != RECORD:
+        return Value(call(name, [scalar(row)]), INT8)
+    if not 0 < len(row.items) <= _PACKED_FIELDS_MAX or not all(each.type.is_integer for each in row.items):
+        return Value(call(name, [_row_key(row)]), INT8)
+    # Integers are far cheaper to compare than strings, which remain for the rows that fit into none.
+    fits, packed = _packed(row.items)
+
+    def unless_packed(node: Node) -> Node:
+        return Node("case", ifs=[Node("if", this=fits, true=literal(None))], default=node)
+
+    # Columns are computed for both arms of a CASE, which costs little if they are all NULL.
+    others = replace(row, items=tuple(Value(unless_packed(each.node), each.type) for each in row.items))
+    short, long = Node("case", ifs=[Node("if", this=fits, true=packed)]), unless_packed(_row_key(others).node)
+    counts = call(name, [Value(short, INT8)]), call(name, [Value(long, TEXT)])
+    return Value(binary(counts[0], "+", counts[1]), INT8)
+
+
+def _packed(fields: Sequence[Value]) -> tuple[Node, Node]:
+    """Return a test that integers are small and not negative, and a bigint that identifies them if so."""
+    radix = 1 << 62 // len(fields)
+    numbers = [converted(scalar(each), INT8).node for each in fields]
+    tests = [binary(x, op, literal(bound)) for x in numbers for op, bound in ((">=", 0), ("<", radix))]
+    packed = reduce(lambda total, x: binary(binary(total, "*", literal(radix)), "+", x), numbers)
+    return connected("and", tests), packed
 
 
 def _row_key(row: Value) -> Value:
@@ -185,7 +209,9 @@ def _row_key(row: Value) -> Value:
     parts = []
     for each in row.items:
         key = _row_key(each) if each.type == RECORD else _field_key(scalar(each))
-        escaped = function("replace", key.node, literal(","), literal(",,"))
+        escaped = (
+            key.node if each.type.is_integer else function("replace", key.node, *map(literal, (",", ",,")))
+        )
         parts.append(function("coalesce", _joined(escaped, literal(",+")), literal(",-")))
     return Value(_joined(*parts), TEXT)
 

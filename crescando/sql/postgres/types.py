@@ -82,7 +82,8 @@ class Type(NamedTuple):
     @property
     def element(self) -> Type:
         """The type of the elements of an array or vector; otherwise this type."""
-        return self._replace(name=self.name.removesuffix("vector"), is_array=False)
+        name = self.name.removesuffix("vector")
+        return self._replace(name=name, is_array=False) if self.is_array or name != self.name else self
 
     @property
     def array(self) -> Type:

@@ -122,6 +122,8 @@ SELECT avg(i), avg(m), avg(r), round(avg(m), 2), min(h), max(m), min(v), max(c),
 SELECT var_pop('inf'::float8), stddev_pop('nan'::float4), var_samp('inf'::float8), var_pop(-1.5::float8)
 SELECT count(DISTINCT (i, s)), count(DISTINCT (b, d, ts, m, c, u)), count((i, s)) FROM item | SELECT round(mean, 2), trunc(mean, 1) FROM means ORDER BY i
 SELECT count(DISTINCT (a, b)) FROM (VALUES ('a,', 'b'), ('a', ',b'), ('', NULL), (NULL, ''), (NULL, NULL), (NULL, NULL), (',-', ''), ('', ',-'), ('a,+', ''), ('a', ',+')) v (a, b)
+SELECT count(DISTINCT (a, b)), count((a, b)), count(DISTINCT (a, b, a)) FILTER (WHERE a <> 1), count(DISTINCT ROW(a)) FROM (VALUES (0, 2147483648), (1, 0), (1, 0), (0, 1), (-1, 2147483648), (-1, 0), (-1, 0), (1, NULL), (NULL, 1), (NULL, NULL), (9223372036854775807, 9223372036854775807), (2147483647, 2147483647)) v (a, b)
+SELECT b, count(DISTINCT (i, h)), count(DISTINCT (id * 4000000000, i)) FROM item GROUP BY b ORDER BY 1
 SELECT to_char(d, 'YYYY-MM'), count(DISTINCT (i, b)) FROM item GROUP BY to_char(d, 'YYYY-MM') ORDER BY 1
 SELECT bool_and(b), every(b), string_agg(id::text, ',' ORDER BY i), count(*) FILTER (WHERE b) FROM item
 SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY i), percentile_disc(0.5) WITHIN GROUP (ORDER BY i) FROM item

@@ -42,14 +42,14 @@ def differences(op, units, scale):
 
 @pytest.mark.parametrize("op", ["numeric_ln", "numeric_log"])
 @pytest.mark.parametrize("scale", [0, 2, 4, 7, 12])
-def test_logarithms(op, scale):
+def test_logarithms(op, scale, kernel_set):
     wrong, n_computed = differences(op, samples(scale), scale)
 
     assert wrong == []
     assert n_computed > 1_400
 
 
-def test_a_planted_bug_is_found(monkeypatch):
+def test_a_planted_bug_is_found(monkeypatch, kernel_set):
     monkeypatch.setattr(wide_logarithms, "_magnitudes", lambda units, _: np.zeros(len(units), np.int64))
 
     assert differences("numeric_ln", samples(2), 2)[0]
@@ -66,7 +66,7 @@ def test_buckets(first, last, count):
 
 
 @pytest.mark.parametrize("op", ["numeric_ln", "numeric_log"])
-def test_a_doubtful_rounding_does_not_decline_its_column(op, monkeypatch):
+def test_a_doubtful_rounding_does_not_decline_its_column(op, monkeypatch, kernel_set):
     monkeypatch.setattr(wide_logarithms, "_ERROR", 1e-17)
 
     wrong, n_computed = differences(op, samples(2), 2)
