@@ -57,6 +57,9 @@ CROWD = 64
 LONG_CROWD, SHARED_WORK = 4, 3_000_000
 """The same for a shape whose last execution took this much work, much of which the log's path shares."""
 
+GROUPING_BYTES = 16 << 20
+"""A scan that needs this much memory spends its time on its own groups, which a cycle cannot share."""
+
 _SCOPE = (FULL_RING,)
 _RANK, _TURN, _IS_PREPARED = attrgetter("rank"), attrgetter("turn"), attrgetter("is_prepared")
 
@@ -172,7 +175,9 @@ class Readers:
 
         Most scans end within it, and a change of threads would cost more than they do.
         """
-        if scan.executions[0].prepared.work > SHARED_WORK and self._n_alike(scan.reads[0][0]) >= LONG_CROWD:
+        prepared = scan.executions[0].prepared
+        may_share = prepared.work > SHARED_WORK and prepared.facts.peak_bytes < GROUPING_BYTES
+        if may_share and self._n_alike(scan.reads[0][0]) >= LONG_CROWD:
             scan.decline()
         elif not self._ends_inline(scan):
             self.submit([scan])
