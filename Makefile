@@ -164,6 +164,10 @@ bench-dashboards: kernels ## A shuffled mix of dashboard statements on a live fo
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.dashboards $(BENCH)
 
+bench-clusters: kernels ## CPU time per statement while a cluster grows to four nodes (BENCH=dashboards or tenants)
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
+	$(BIN)/python -m benchmarks.dashboards.clusters $(or $(BENCH),dashboards)
+
 bench-tenants: kernels ## The usage pages of a product with many tenants on a live follower, against DuckDB and the source
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.tenants $(BENCH)

@@ -50,7 +50,14 @@ if TYPE_CHECKING:
     from crescando.query.description import Description
     from crescando.registry import plugin
     from crescando.runtime.interpreter import tune_interpreter
-    from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
+    from crescando.schema import (
+        ColumnDef,
+        DataType,
+        HashPartition,
+        RangePartition,
+        ReferencePartition,
+        TableSchema,
+    )
     from crescando.session.interactive import SerializableTransaction
     from crescando.session.pinned_snapshot import Pinned
     from crescando.session.store import Session, Store
@@ -82,6 +89,7 @@ __all__ = [
     "PinnedPart",
     "RangePartition",
     "ReadHandle",
+    "ReferencePartition",
     "SerializableTransaction",
     "Session",
     "SqlHandle",
@@ -141,7 +149,7 @@ _EXPORTS = {
     "query.description": "Description",
     "registry": "plugin",
     "runtime.interpreter": "tune_interpreter",
-    "schema": "ColumnDef DataType HashPartition RangePartition TableSchema",
+    "schema": "ColumnDef DataType HashPartition RangePartition ReferencePartition TableSchema",
     "session.interactive": "SerializableTransaction",
     "session.pinned_snapshot": "Pinned",
     "session.store": "Session Store",

@@ -31,6 +31,7 @@ from crescando.catalog.constraints import (
 from crescando.catalog.names import (
     COLLATION,
     ENTRY_KINDS,
+    EXTENDED_KEY,
     FOLLOWED,
     MIRROR_ENTRY,
     PUBLIC,
@@ -201,6 +202,12 @@ class RangePartition(msgspec.Struct, frozen=True, array_like=True, tag="range"):
     version: int = 1
 
 
+class ReferencePartition(msgspec.Struct, frozen=True, array_like=True, tag="reference"):
+    """Keep all rows on every storage process, so that joins with this *reference table* move no rows."""
+
+    version: int = 1
+
+
 class Partitioner(Protocol):
     """A user-defined partition function; the factory receives the options as keyword arguments.
 
@@ -233,7 +240,7 @@ class CustomPartition(msgspec.Struct, frozen=True, array_like=True, tag="plugin"
     fingerprint: str = ""
 
 
-Partition = HashPartition | RangePartition | CustomPartition
+Partition = HashPartition | RangePartition | ReferencePartition | CustomPartition
 
 
 def hash_partition(salt: int = 0) -> HashPartition:
@@ -244,6 +251,11 @@ def hash_partition(salt: int = 0) -> HashPartition:
 def range_partition(low: float | str, high: float | str) -> RangePartition:
     """Create the built-in partitioner ``range``."""
     return msgspec.convert(("range", low, high), RangePartition)
+
+
+def reference_partition() -> ReferencePartition:
+    """Create the built-in partitioner ``reference``."""
+    return ReferencePartition()
 
 
 def select_partition(choice: Partition | Choice | None) -> Partition:
@@ -282,7 +294,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     primary_key : tuple of str
         NOT NULL columns that identify a row, including the partition key. If empty, rows have only a
         hidden key.
-    partition : HashPartition, RangePartition or CustomPartition
+    partition : HashPartition, RangePartition, ReferencePartition or CustomPartition
         How partition keys map to ring positions; see `select_partition`.
     id : int
         Assigned by the catalog; -1 until then.
@@ -358,6 +370,24 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         if self.options and self.name.startswith(MIRROR_ENTRY):
             return "mirror"
         return ENTRY_KINDS.get(marker_of(self.name), "view") if self.view else "table"
+
+    @property
+    def is_reference(self) -> bool:
+        """Whether every storage process holds all of its rows."""
+        return type(self.partition) is ReferencePartition
+
+    @property
+    def unique_key(self) -> tuple[str, ...]:
+        """The columns that identify a row: `primary_key`, without a partition key that a follower added."""
+        is_extended = self.options and EXTENDED_KEY in dict(self.options)
+        return self.primary_key[:-1] if is_extended else self.primary_key
+
+    @property
+    def placement(self) -> str:
+        """Where its rows are, in words."""
+        if self.is_reference:
+            return "reference"
+        return f"partitioned by {self.partition_key}" if self.partition_key else "partitioned at random"
 
     @property
     def followed(self) -> str:
@@ -609,7 +639,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 f"the primary key {self.primary_key!r:.200} names a column twice", sqlstate="42701"
             )
         is_keyless = self.partition_key == ""
-        if is_keyless and (self.primary_key or not isinstance(self.partition, HashPartition)):
+        needs_key = self.primary_key or not isinstance(self.partition, HashPartition | ReferencePartition)
+        if is_keyless and needs_key:
             raise SpecError(
                 f"table {self.name!r} has a primary key or a partition function; name its partition key"
             )

@@ -76,6 +76,10 @@ class KeyRange(NamedTuple):
 FULL_RING = KeyRange(0, RING_MAX)
 """Every ring position."""
 
+REFERENCE_POSITION = RING_MAX - 1
+REFERENCE_RANGE = KeyRange(REFERENCE_POSITION, REFERENCE_POSITION)
+"""The position of all rows of reference tables. Range partitioning uses the last one for its overflow."""
+
 Scope = tuple[KeyRange, ...]
 """Disjoint ring ranges, ascending, for which one destination answers or reports."""
 

@@ -98,7 +98,7 @@ def serving(source: Source | None = None, n_storages: int = 1) -> Iterator[Serve
     program = (
         ["crescando_postgres"] if n_storages == 1 else ["benchmarks.follow.partitioned", str(n_storages)]
     )
-    with closing(Group("follower", ON_DISK)) as group, _server_in(group, "server", program, source) as served:
+    with closing(Group("follower", ON_DISK)) as group, server_in(group, "server", program, source) as served:
         yield served
 
 
@@ -106,18 +106,22 @@ def serving(source: Source | None = None, n_storages: int = 1) -> Iterator[Serve
 def restarted(follower: Served, source: Source, module: str) -> Iterator[Served]:
     """Kill a follower, and let another program with the same options follow in its directory."""
     follower.group.kill("server")
-    with _server_in(follower.group, "restarted", [module], source) as served:
+    with server_in(follower.group, "restarted", [module], source) as served:
         yield served
 
 
 @contextmanager
-def _server_in(group: Group, name: str, program: list[str], source: Source | None) -> Iterator[Served]:
-    command = [sys.executable, "-m", *program, "--db=db", f"--listen={HOST}:0"]
+def server_in(
+    group: Group, name: str, program: list[str], source: Source | None, db: str = "db"
+) -> Iterator[Served]:
+    """Start a server on a directory of the group, or on the cluster with this URL."""
+    command = [sys.executable, "-m", *program, f"--db={db}", f"--listen={HOST}:0"]
     if source:
         command += ["--follow", source.url, "--publication=everything"]
     environment = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
     process, log = group.start(name, command, environment=environment), group.log(name)
-    group.wait_until((group.folder / "db").exists, "data directory", TIMEOUT_S)
+    if "://" not in db:
+        group.wait_until((group.folder / db).exists, "data directory", TIMEOUT_S)
     began = time.perf_counter()
     group.wait_until(lambda: "listening on" in log.read_text(), "address of the server", TIMEOUT_S)
     url = re.findall(r"listening on (\S+)", log.read_text())[0]

@@ -67,7 +67,9 @@ class Administration:
 
     # Ring changes.
 
-    def expand(self, process: ProcessName | None = None, *, at: int | None = None) -> Move:
+    def expand(
+        self, process: ProcessName | None = None, *, at: int | None = None, replication: int | None = None
+    ) -> Move:
         """Add a standby storage process to the ring.
 
         Parameters
@@ -76,10 +78,13 @@ class Administration:
             The process to add. Defaults to the first standby.
         at : int, optional
             Its ring position. Defaults to the position that shrinks the largest process most.
+        replication : int, optional
+            The number of replicas afterwards. With one more than now, the process adds a replica instead of a
+            partition.
         """
-        return self._start_move(ChangeRequest("expand", process, at))
+        return self._start_move(ChangeRequest("expand", process, at, replication=replication))
 
-    def contract(self, process: ProcessName, *, force: bool = False) -> Move:
+    def contract(self, process: ProcessName, *, force: bool = False, replication: int | None = None) -> Move:
         """Remove a running or failed storage process from the ring. A running one becomes a standby.
 
         Parameters
@@ -89,8 +94,14 @@ class Administration:
         force : bool
             Allow a range to end up with fewer replicas than are configured or currently live. At least
             one always remains, and `expand` restores the configured number.
+        replication : int, optional
+            The number of replicas afterwards.
         """
-        return self._start_move(ChangeRequest("contract", process, force=force))
+        return self._start_move(ChangeRequest("contract", process, force=force, replication=replication))
+
+    def replicate(self, replication: int) -> Move:
+        """Change the number of replicas of each row, up to the number of processes on the ring."""
+        return self._start_move(ChangeRequest("replicate", replication=replication))
 
     def replace(self, process: ProcessName, *, by: ProcessName | None = None) -> Move:
         """Replace a running or failed storage process with a standby."""
@@ -149,6 +160,7 @@ class Administration:
         at: int | None = None,
         by: ProcessName | None = None,
         force: bool = False,
+        replication: int | None = None,
         timeout_s: float | None = None,
     ) -> MovePlan:
         """Report what a ring change would do, without starting it.
@@ -156,8 +168,8 @@ class Administration:
         Parameters
         ----------
         action : str
-            ``expand``, ``contract``, ``replace`` or ``rebalance``.
-        process, at, by, force
+            ``expand``, ``contract``, ``replace``, ``rebalance`` or ``replicate``.
+        process, at, by, force, replication
             As for the method that ``action`` names.
         timeout_s : float, optional
             Timeout in seconds.
@@ -167,7 +179,8 @@ class Administration:
         MovePlan
             The data to be transferred and deleted, the risk, and any reason for refusal.
         """
-        return self.plan_nowait(action, process, at=at, by=by, force=force).result(timeout_s)
+        planning = self.plan_nowait(action, process, at=at, by=by, force=force, replication=replication)
+        return planning.result(timeout_s)
 
     def plan_nowait(
         self,
@@ -177,9 +190,10 @@ class Administration:
         at: int | None = None,
         by: ProcessName | None = None,
         force: bool = False,
+        replication: int | None = None,
     ) -> ControlHandle[MovePlan]:
         """Return an awaitable for the result of `plan`."""
-        request = ChangeRequest(action, process, at, by, force)
+        request = ChangeRequest(action, process, at, by, force, replication)
 
         def plan() -> MovePlan:
             _, config = self._queries.layout()

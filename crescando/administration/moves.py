@@ -32,6 +32,8 @@ from crescando.routing.rubberband.keyspace import (
     Expand,
     Rebalance,
     Replace,
+    Replicate,
+    ShareReferences,
     Transformation,
 )
 from crescando.routing.rubberband.messages import Reconfigure
@@ -350,6 +352,10 @@ def has_effect(transformation: Transformation, ring: Ring) -> bool:
             return process not in at
         case Replace(process, by):
             return by in at and process not in at
+        case Replicate(replication):
+            return ring.promised == replication
+        case ShareReferences():
+            return ring.has_references
 
 
 def _ignore_number(_: int) -> None:

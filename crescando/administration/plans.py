@@ -6,7 +6,7 @@ would be refused also has a plan, with the reason and no transfers.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from crescando.administration.requests import ChangeRequest, available_storages
@@ -21,6 +21,8 @@ from crescando.routing.rubberband.keyspace import (
     Expand,
     Rebalance,
     Replace,
+    Replicate,
+    ShareReferences,
     Transformation,
     transformed,
 )
@@ -140,6 +142,23 @@ class MovePlan:
             "intact"
         )
 
+    @property
+    def effect(self) -> str:
+        """What the change does to the capacity for reads and for rows; empty if it changes neither."""
+        if self.after is None:
+            return ""
+        (n, f), (m, g) = ((len(each.processes), each.replication) for each in (self.before, self.after))
+        effects = []
+        if g != f:
+            effects.append(f"{'adds' if g > f else 'removes'} read capacity: {_replicas(g)} instead of {f}")
+        if g * n != f * m:
+            verb = "adds" if g * n < f * m else "removes"
+            effects.append(
+                f"{verb} room for rows: a process holds {g / m:.0%} of the partitioned tables "
+                f"instead of {f / n:.0%}"
+            )
+        return "; ".join(effects)
+
     def __str__(self) -> str:
         return "\n".join(self._lines())
 
@@ -151,6 +170,8 @@ class MovePlan:
         if self.refusal:
             yield f"  refused: {self.refusal}"
             return
+        if self.effect:
+            yield f"  {self.effect}"
         yield f"  copies {_amount(self.rows, self.n_bytes)}"
         yield from (f"    {copy}" for copy in self.copies)
         yield from (f"  {delete}" for delete in self.deletes)
@@ -171,6 +192,14 @@ def describe(transformation: Transformation) -> str:
             return f"replace: {by} replaces {process}"
         case Rebalance(process, at):
             return f"rebalance: {process} moves to ring position {at:#018x}"
+        case Replicate(replication):
+            return f"replicate: each row gets {_replicas(replication)}"
+        case ShareReferences():
+            return "share: every process gets the reference tables"
+
+
+def _replicas(count: int) -> str:
+    return f"{count} {'replica' if count == 1 else 'replicas'}"
 
 
 def ring_share(scope: Scope) -> str:
@@ -201,14 +230,14 @@ def plan_for(
             unresponsive=config.pending,
             load=_send_load(config, weights),
             # Empty ranges count as one row, so that their transfers are spread too.
-            weight=lambda key_range: 1 + weights.rows_in(key_range),
+            weight=lambda key_range: 1 + weights.size_of((key_range,))[0],
         )
         message = Reconfigure(transformation, plan.copies, config.layout)
         begin_change(message, PLACEHOLDER_ID, config.ring, config.changes, config.membership)
     except (SpecError, Refusal) as error:
         return MovePlan(transformation, config.layout, ring, refusal=str(error))
     copies = tuple(_planned_copy(copy, weights) for copy in plan.copies)
-    deletes = tuple(PlannedDelete(process, scope, *_size(scope, weights)) for process, scope in plan.deletes)
+    deletes = tuple(PlannedDelete(process, scope, *weights.size_of(scope)) for process, scope in plan.deletes)
     warnings = (*size_warnings, *_warnings(config, plan.after, weights))
     return MovePlan(
         transformation,
@@ -221,6 +250,19 @@ def plan_for(
         plan.is_complete,
         warnings,
     )
+
+
+def within_room(plan: MovePlan, rooms: Mapping[ProcessId, int]) -> MovePlan:
+    """Return the plan, or its refusal if a receiver has room for fewer bytes than it would get."""
+    for process, room in sorted(rooms.items()):
+        if (needed := sum(each.n_bytes for each in plan.copies if each.receiver == process)) > room:
+            refusal = (
+                f"{process} would receive {needed / 2**20:,.1f} MiB, and has room for "
+                f"{room / 2**20:,.1f} MiB; raise its storage.memory_bytes, or use fewer replicas or "
+                "reference tables"
+            )
+            return MovePlan(plan.transformation, plan.layout, plan.before, refusal=refusal)
+    return plan
 
 
 def plan_of(change: RingChange, config: Rubberband, weights: RangeSizes) -> MovePlan:
@@ -240,7 +282,7 @@ def heavy_ranges(config: Rubberband, weights: RangeSizes) -> tuple[KeyRange, ...
 
 
 def _planned_copy(copy: Copy, weights: RangeSizes) -> PlannedCopy:
-    return PlannedCopy(copy.sender, copy.receiver, copy.scope, *_size(copy.scope, weights))
+    return PlannedCopy(copy.sender, copy.receiver, copy.scope, *weights.size_of(copy.scope))
 
 
 def _failed(config: Rubberband, ring: Ring) -> frozenset[ProcessId]:
@@ -253,12 +295,8 @@ def _send_load(config: Rubberband, weights: RangeSizes) -> dict[ProcessId, int]:
     for change in config.changes:
         for index, copy in enumerate(change.copies):
             if index not in change.ready:
-                load[copy.sender] = load.get(copy.sender, 0) + _size(copy.scope, weights)[0]
+                load[copy.sender] = load.get(copy.sender, 0) + weights.size_of(copy.scope)[0]
     return load
-
-
-def _size(scope: Scope, weights: RangeSizes) -> RangeSize:
-    return sum(map(weights.rows_in, scope)), sum(map(weights.bytes_in, scope))
 
 
 def _warnings(config: Rubberband, after: Ring, weights: RangeSizes) -> Iterator[str]:

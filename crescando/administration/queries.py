@@ -9,10 +9,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from crescando.administration.plans import MovePlan, plan_for
+from crescando.administration.plans import MovePlan, plan_for, within_room
 from crescando.administration.progress import TransferReports
 from crescando.administration.requests import ChangeRequest
 from crescando.backend.loop_backend import LoopBackend
@@ -22,7 +23,7 @@ from crescando.protocol.messages import SIZE_RANGES_MAX, Retire, RetireRefused, 
 from crescando.protocol.migration import CopyProgress, ProgressReply, ProgressRequest, TransferId
 from crescando.routing.rubberband.changes import RingChanges
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.placement import RangeSize, RangeSizes, cut, cut_at
+from crescando.routing.rubberband.placement import RangeSize, RangeSizes, cut, cut_at, measured_borders
 from crescando.routing.store import StoreConfig, unsupported
 from crescando.types import KeyRange, ProcessId
 
@@ -31,6 +32,9 @@ REPLY_S = 5.0
 
 PROGRESS_S = 0.5
 """Timeout for the receivers' progress reports."""
+
+ROOM_S = 1.0
+"""Timeout for the free memory of receivers. One that runs out of it still drops the change."""
 
 PARTS = 16
 """Sub-ranges into which a key range is split for size estimation."""
@@ -76,11 +80,22 @@ class AdminQueries:
             if plan.refusal and not request.needs_sizes:
                 return plan, None
             estimate = self.estimate_sizes(config)
-        return plan_for(request, config, *estimate), estimate
+        plan = plan_for(request, config, *estimate)
+        return within_room(plan, self._rooms({each.receiver for each in plan.copies})), estimate
+
+    def _rooms(self, processes: Iterable[ProcessId]) -> dict[ProcessId, int]:
+        """Return the bytes that each process can still hold, if it responds and has a limit."""
+        futures = {each: self._backend().ask_room(each) for each in sorted(processes)}
+        deadline_s, rooms = time.monotonic() + ROOM_S, {}
+        for process, future in futures.items():
+            with suppress(CrescandoError):
+                if (room := wait_reply(future, deadline_s - time.monotonic(), str(process))) is not None:
+                    rooms[process] = room
+        return rooms
 
     def estimate_sizes(self, config: Rubberband) -> SizeEstimate:
         """Estimate the data distribution over the ring, subdividing dense ranges."""
-        ranges = cut_at((*config.ring.borders, *config.target.borders))
+        ranges = cut_at((*measured_borders(config.ring), *config.target.borders))
         known: dict[KeyRange, RangeSize] = {}
         errors: set[str] = set()
         wanted = [part for key_range in ranges for part in cut(key_range, PARTS)]

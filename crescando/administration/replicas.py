@@ -6,8 +6,9 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import rows_answer
+from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
-from crescando.types import KeyRange, ProcessId
+from crescando.types import REFERENCE_RANGE, KeyRange, ProcessId
 
 READ_REPLICA_S = 60.0
 """Timeout for reading one replica of a key range."""
@@ -16,7 +17,9 @@ READ_REPLICA_S = 60.0
 def live_replicas(config: StoreConfig, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
     """Return each live replica of a table's key ranges, in ring order; raises `UnknownTableError`."""
     table = resolve_name(table, {each.name for each in config.catalog.tables})
-    config.catalog.table(table)
+    if config.catalog.table(table).is_reference and isinstance(config, Rubberband):
+        holders = config.holders((REFERENCE_RANGE,)) & config.storages
+        return tuple((each, REFERENCE_RANGE) for each in config.ring.processes if each in holders)
     sets = [each for each in config.replica_sets() if each.table in ("", table)]
     return tuple((owner, each.key_range) for each in sets for owner in each.owners)
 

@@ -19,6 +19,7 @@ from crescando.routing.rubberband.keyspace import (
     Expand,
     Rebalance,
     Replace,
+    Replicate,
     Transformation,
     transformed,
 )
@@ -26,17 +27,20 @@ from crescando.routing.rubberband.placement import RangeSizes, best_position, ro
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import RING_MAX, ProcessId
 
-Action = Literal["expand", "contract", "replace", "rebalance"]
+Action = Literal["expand", "contract", "replace", "rebalance", "replicate"]
 
 ARGUMENTS = {
-    "expand": ("process", "at"),
-    "contract": ("process", "force"),
+    "expand": ("process", "at", "replication"),
+    "contract": ("process", "force", "replication"),
     "replace": ("process", "by"),
     "rebalance": ("process", "at"),
+    "replicate": ("replication",),
 }
 """The arguments that each action accepts."""
 
 ON_RING = "on the ring or on standby"
+
+REPLICATION_MAX = 1 << 16
 
 GAIN_MIN = 0.02
 """A rebalance without an explicit position must shrink the largest process by at least this fraction."""
@@ -56,6 +60,8 @@ class ChangeRequest:
         The replacement; by default, the first permitted standby.
     force : bool
         Allow a contraction to leave fewer replicas than are configured or currently live.
+    replication : int, optional
+        The number of replicas afterwards; by default, it is unchanged.
     """
 
     action: Action
@@ -63,6 +69,7 @@ class ChangeRequest:
     at: int | None = None
     by: ProcessName | None = None
     force: bool = False
+    replication: int | None = None
 
     def __post_init__(self) -> None:
         if self.action not in get_args(Action):
@@ -73,7 +80,7 @@ class ChangeRequest:
                 raise SpecError(f"{name} must be a process or its name, such as 'storage/s2', not {value!r}")
         if not isinstance(self.force, bool):
             raise SpecError(f"force must be True or False, not {self.force!r}")
-        for name in ("at", "by", "force"):
+        for name in ("process", "at", "by", "force", "replication"):
             is_given = getattr(self, name) is not None and getattr(self, name) is not False
             if is_given and name not in ARGUMENTS[self.action]:
                 raise SpecError(f"{self.action} does not accept the argument {name!r}")
@@ -82,6 +89,11 @@ class ChangeRequest:
                 raise SpecError(f"at must be an integer ring position, not {self.at!r}")
             if not 0 <= self.at <= RING_MAX:
                 raise SpecError(f"ring position {self.at} is outside the range [0, {RING_MAX}]")
+        is_count = type(self.replication) is int and 0 < self.replication <= REPLICATION_MAX
+        if not is_count and (self.replication is not None or self.action == "replicate"):
+            raise SpecError(
+                f"replication must be an integer from 1 to {REPLICATION_MAX:,}, not {self.replication!r:.80}"
+            )
         if self.process is None and self.action in ("contract", "replace"):
             raise SpecError(f"{self.action} requires a process; status() lists the processes")
 
@@ -98,17 +110,24 @@ class ChangeRequest:
                 candidates = self._candidates(self.process, config)
                 return _preferred(config, (self._expand(each, config, weights) for each in candidates))
             case "contract":
-                return Contract(self._ring_member(self.process, config, ring), self.force)
+                process = self._ring_member(self.process, config, ring)
+                return Contract(process, self.force, self.replication or 0)
             case "replace":
                 process = self._ring_member(self.process, config, ring)
                 return _preferred(config, (Replace(process, by) for by in self._candidates(self.by, config)))
             case "rebalance":
                 return self._rebalance(config, ring, weights)
+            case "replicate":
+                assert self.replication is not None
+                return Replicate(self.replication)
 
     def _expand(self, process: ProcessId, config: Rubberband, weights: RangeSizes) -> Expand:
-        if self.at is not None:
-            return Expand(process, self.at)
-        return Expand(process, best_position(config.target, process, weights, permits=config.permits))
+        at, replication = self.at, self.replication or 0
+        if at is None:
+            at = best_position(
+                config.target, process, weights, permits=config.permits, replication=replication
+            )
+        return Expand(process, at, replication)
 
     def _rebalance(self, config: Rubberband, ring: Ring, weights: RangeSizes) -> Rebalance:
         """Choose the permitted move that minimises the largest process; see `GAIN_MIN`."""

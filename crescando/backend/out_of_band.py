@@ -12,7 +12,7 @@ from crescando.backend.driver import Callback, resolving
 from crescando.client.futures.promise import resolve, then
 from crescando.engine.statement.shape import encode_parameters
 from crescando.errors import UnknownTableError
-from crescando.protocol.messages import Explain, PinRequest, ReadReplica
+from crescando.protocol.messages import Explain, PinRequest, ReadReplica, SizeRequest
 from crescando.protocol.pins import PinCommand, PinResponse
 from crescando.protocol.requests import Explanation, ReadOutcome, Request
 from crescando.roles.client.tracking.records import Completion
@@ -32,6 +32,10 @@ class OutOfBandRequests(CatalogRequests):
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process a request about a pinned snapshot."""
         return then(self.ask(process, lambda number: PinRequest(number, request)), lambda reply: reply.answer)
+
+    def ask_room(self, process: ProcessId) -> Future[int | None]:
+        """Ask a storage process how many more bytes of rows it can hold; None stands for any number."""
+        return then(self.ask(process, lambda number: SizeRequest(number, ())), lambda reply: reply.room)
 
     def read_replica(self, process: ProcessId, key_range: KeyRange, table: str) -> Future[ReadOutcome]:
         """Read one replica's rows of a key range, with all columns."""

@@ -53,6 +53,9 @@ FOLLOWED = "followed"
 COLLATION = "source collation"
 """Among the `options` of a followed table, with the default collation of its source."""
 
+EXTENDED_KEY = "extended key"
+"""Among the `options` of a followed table whose primary key is that of its source, and its partition key."""
+
 STALLED = "stalled"
 """Among the `options` of a followed table that is left behind, with the source position of its rows."""
 

@@ -63,7 +63,7 @@ def database_named(catalog: Mapping[str, TableSchema], name: str) -> str:
 def source_key(relation: TableSchema) -> tuple[str, ...]:
     """Return the primary key of a table, or that which a view of partitions has on its source."""
     positions = dict(relation.options).get(SOURCE_KEY, "").split()
-    return relation.primary_key or tuple(relation.columns[int(each)].name for each in positions)
+    return relation.unique_key or tuple(relation.columns[int(each)].name for each in positions)
 
 
 def require_current(view: TableSchema) -> None:

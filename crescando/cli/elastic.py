@@ -1,6 +1,7 @@
 """Commands that change and monitor a running cluster, through the public ``store.cluster`` API.
 
-``expand``, ``contract``, ``replace`` and ``rebalance`` start a move and wait for it; ``plan`` previews one.
+``expand``, ``contract``, ``replace``, ``rebalance`` and ``replicate`` start a move and wait for it, and
+``plan`` previews one.
 ``remove`` and ``routers`` change the membership. ``ring``, ``moves``, ``events`` and ``top`` only report.
 """
 
@@ -23,7 +24,9 @@ MOVE_TIMEOUT_S = 3600.0
 
 POLL_S = 0.5
 
-ACTIONS = ("expand", "contract", "replace", "rebalance")
+ACTIONS = ("expand", "contract", "replace", "rebalance", "replicate")
+
+_OPTIONS = "process", "at", "by", "force", "replication"
 
 
 def register(commands: Any) -> None:
@@ -43,7 +46,7 @@ def register(commands: Any) -> None:
         help="for contract: allow fewer replicas than the replication factor",
     )
 
-    expand = _add_move_command(commands, "expand", "add a standby storage process to the ring")
+    expand = add_move_command(commands, "expand", "add a standby storage process to the ring")
     expand.add_argument("process", nargs="?", help="standby to add (default: the first standby)")
     expand.add_argument(
         "--at",
@@ -52,7 +55,7 @@ def register(commands: Any) -> None:
         help="ring position, in decimal or 0x hexadecimal (default: the one that best relieves the most "
         "loaded process)",
     )
-    contract = _add_move_command(
+    contract = add_move_command(
         commands, "contract", "remove a storage process from the ring and make it a standby"
     )
     contract.add_argument("process", help="storage process to remove, such as s4")
@@ -62,12 +65,12 @@ def register(commands: Any) -> None:
         default=None,
         help="allow fewer replicas than the replication factor; at least one always remains",
     )
-    replace = _add_move_command(commands, "replace", "replace a storage process with a standby")
+    replace = add_move_command(commands, "replace", "replace a storage process with a standby")
     replace.add_argument("process", help="storage process to replace, such as s4")
     replace.add_argument(
         "--by", metavar="STANDBY", help="standby that takes over (default: the first standby)"
     )
-    rebalance = _add_move_command(commands, "rebalance", "move a storage process to another ring position")
+    rebalance = add_move_command(commands, "rebalance", "move a storage process to another ring position")
     rebalance.add_argument(
         "process", nargs="?", help="storage process to move (default: the one that improves the balance most)"
     )
@@ -78,6 +81,16 @@ def register(commands: Any) -> None:
         help="ring position, in decimal or 0x hexadecimal (default: the one that best relieves the most "
         "loaded process)",
     )
+
+    replicate = add_move_command(commands, "replicate", "change the number of replicas of each row")
+    replicate.add_argument("replication", type=int, help="from 1 to the number of processes on the ring")
+    for command in (plan, expand, contract):
+        command.add_argument(
+            "--replication",
+            metavar="N",
+            type=int,
+            help="replicas of each row afterwards (default: unchanged)",
+        )
 
     remove = _add_command(commands, "remove", _remove, "remove a standby or a supervisor from the cluster")
     remove.add_argument("process", help="process to remove, such as s5")
@@ -124,7 +137,7 @@ def _add_command(
     return parser
 
 
-def _add_move_command(commands: Any, name: str, summary: str) -> argparse.ArgumentParser:
+def add_move_command(commands: Any, name: str, summary: str) -> argparse.ArgumentParser:
     parser = _add_command(commands, name, _change, summary)
     parser.add_argument(
         "--timeout",
@@ -158,27 +171,31 @@ def _options(args: argparse.Namespace, *names: str) -> dict[str, Any]:
 
 def _plan(args: argparse.Namespace) -> int:
     with _cluster(args) as cluster:
-        plan = cluster.plan(args.action, **_options(args, "process", "at", "by", "force"))
+        plan = cluster.plan(args.action, **_options(args, *_OPTIONS))
     print(_json(plan) if args.json else plan)
     return 1 if plan.refusal else 0
 
 
 def _change(args: argparse.Namespace) -> int:
     with _cluster(args) as cluster:
-        move = getattr(cluster, args.command)(**_options(args, "process", "at", "by", "force"))
-        last_line = ""
-        deadline_s = time.monotonic() + args.timeout
-        while not move.outcome.done() and time.monotonic() < deadline_s:
-            if not args.json and str(move.progress) != last_line:
-                last_line = str(move.progress)
-                print(last_line, file=sys.stderr, flush=True)
-            try:
-                move.result(POLL_S)
-            except DeadlineError:
-                continue
-        moved = move.result(0.0)
-    print(_json(moved) if args.json else moved)
+        await_move(getattr(cluster, args.command)(**_options(args, *_OPTIONS)), args)
     return 0
+
+
+def await_move(move: Any, args: argparse.Namespace) -> None:
+    """Show the progress of a move, and print its result."""
+    last_line = ""
+    deadline_s = time.monotonic() + args.timeout
+    while not move.outcome.done() and time.monotonic() < deadline_s:
+        if not args.json and str(move.progress) != last_line:
+            last_line = str(move.progress)
+            print(last_line, file=sys.stderr, flush=True)
+        try:
+            move.result(POLL_S)
+        except DeadlineError:
+            continue
+    moved = move.result(0.0)
+    print(_json(moved) if args.json else moved)
 
 
 def _remove(args: argparse.Namespace) -> int:

@@ -14,7 +14,19 @@ from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 
 from crescando import __version__
-from crescando.cli import backups, certs, clusters, dashboard, elastic, files, plugins, restart, sql, starter
+from crescando.cli import (
+    backups,
+    certs,
+    clusters,
+    dashboard,
+    elastic,
+    files,
+    growth,
+    plugins,
+    restart,
+    sql,
+    starter,
+)
 from crescando.cli.output import printable
 from crescando.dashboard import PORT
 from crescando.errors import CrescandoError
@@ -98,6 +110,7 @@ def _parser() -> argparse.ArgumentParser:
     dashboard.register(commands)
     restart.register(commands)
     elastic.register(commands)
+    growth.register(commands)
     backups.register(commands)
     plugins.register(commands)
     return parser

@@ -38,20 +38,22 @@ def resume_assembly(
 ) -> Assembly:
     """Return the assembly of a cluster that restarts from the state recovered at a log position.
 
-    The stored ring is kept if its replication is unchanged, all its nodes are among `nodes` and the placement
-    rule permits it; otherwise a new one is laid out. `names` are the initial processes, if some of those in
-    `spec` are absent.
+    The stored ring is kept if the setting of the replication is unchanged, all its nodes are among `nodes`
+    and the placement rule permits it; otherwise a new one is laid out. `names` are the initial processes, if
+    some of those in `spec` are absent.
     """
     names, components = names or InitialProcesses.of(spec), Components.of(spec)
     _check_plugins(components, state)
     storages, positions = names.storages, dict(state.ring)
     initial: StoreConfig | None = None
-    is_complete = len(state.ring) == len(positions) >= spec.replication and positions.keys() <= set(nodes)
-    if is_complete and state.replication == spec.replication:
+    is_complete = len(state.ring) == len(positions) >= state.replication and positions.keys() <= set(nodes)
+    if is_complete and spec.replication in (state.replication, state.founding_replication):
         kept = tuple(ProcessId("storage", node, 1) for node in positions)
         with suppress(PluginError):  # The labels or the placement have changed.
-            initial = Rubberband.found(
-                components.founding(spec, kept, names.supers), list(positions.values())
+            founding = replace(components.founding(spec, kept, names.supers), replication=state.replication)
+            setting = 0 if spec.replication == state.replication else spec.replication
+            initial = replace(
+                Rubberband.found(founding, list(positions.values())), founding_replication=setting
             )
             storages = kept
     initial = initial or _new_config(components, spec, storages, names.supers)

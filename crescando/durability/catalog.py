@@ -31,6 +31,7 @@ from crescando.schema import (
     HashPartition,
     Partition,
     RangePartition,
+    ReferencePartition,
     TableSchema,
 )
 from crescando.types import HIDDEN, KeyRange, ProcessId, Scope
@@ -62,7 +63,8 @@ def state_of(config: StoreConfig, tables: tuple[stored.Table, ...] | None = None
     if isinstance(config, Rubberband):
         ring = config.ring
         positions = tuple((process.node, at) for process, at in zip(ring.processes, ring.ids, strict=True))
-        return state(positions, ring.promised, placement=stored_plugin(config.placement))
+        placement, founding = stored_plugin(config.placement), config.founding_replication
+        return state(positions, ring.promised, placement=placement, founding_replication=founding)
     assert isinstance(config, TableConfig)
     return state(
         routing=stored_plugin(config.plugin),
@@ -79,7 +81,8 @@ def with_state(genesis: StoreConfig, state: stored.State) -> StoreConfig:
     catalog = Catalog(tuple(schemas_of(state).values()), next_columns, state.next_table, counters)
     loads = Loads(jobs=state.jobs)
     if isinstance(genesis, Rubberband):
-        return dataclasses.replace(genesis, catalog=catalog, loads=loads)
+        ring = dataclasses.replace(genesis.ring, has_references=any(x.is_reference for x in catalog.tables))
+        return dataclasses.replace(genesis, ring=ring, catalog=catalog, loads=loads)
     if not isinstance(genesis, TableConfig):
         raise PluginError(f"{genesis.plugin} does not support a data directory; derive it from BaseConfig")
     return genesis.restored(catalog, loads, state.routing_state.encode()) if state.routing else genesis
@@ -259,6 +262,8 @@ def _partitioning(function: Partition) -> stored.Partitioning:
     if isinstance(function, CustomPartition):
         plugin = stored_plugin(function.plugin)
         return stored.Partitioning("plugin", function.version, (function.fingerprint,), plugin)
+    if isinstance(function, ReferencePartition):
+        return stored.Partitioning("reference", function.version, ())
     return stored.Partitioning("range", function.version, (function.low, function.high))
 
 
@@ -268,4 +273,6 @@ def _partition(saved: stored.Partitioning) -> Partition:
         return CustomPartition(plugin_of(saved.plugin), saved.version, arguments[0])
     if saved.function == "hash":
         return HashPartition(arguments[0], saved.version)
+    if saved.function == "reference":
+        return ReferencePartition(saved.version)
     return RangePartition(arguments[0], arguments[1], saved.version)

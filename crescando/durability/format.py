@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
-VERSION = 5
+VERSION = 6
 
 MARKER = "store.json"
 
@@ -166,7 +166,7 @@ class Plugin(Struct, frozen=True):
 
 
 class Partitioning(Struct, frozen=True):
-    """``hash`` with its salt, ``range`` with its bounds, or ``plugin`` with its fingerprint."""
+    """``hash`` with salt, ``range`` with bounds, ``plugin`` with fingerprint, or ``reference``."""
 
     function: str
     version: int
@@ -220,7 +220,8 @@ class State(Struct, frozen=True):
     `jobs` holds the table, name and highest committed epoch of load jobs. `members` names the
     directories of the storage processes that receive writes; `ring` holds node names and ring positions.
     `routing` is None for the ring. Otherwise `routing_state` is the plug-in's JSON, and `holders` names the
-    directories of each table's live replicas.
+    directories of each table's live replicas. `founding_replication` is the setting under which a move has
+    changed `replication`, or 0.
     """
 
     tables: tuple[Table, ...] = ()
@@ -234,6 +235,7 @@ class State(Struct, frozen=True):
     routing_state: str = ""
     holders: dict[int, tuple[str, ...]] = {}
     counters: tuple[Counter, ...] = ()
+    founding_replication: int = 0
 
 
 class Values(Struct, frozen=True, array_like=True):

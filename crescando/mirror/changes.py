@@ -57,7 +57,7 @@ class Changes(ABC):
     @staticmethod
     def of(schema: TableSchema, *, is_truncated: bool = False) -> Changes:
         """Return an empty buffer for a table."""
-        return (KeyedChanges if schema.primary_key else KeylessChanges)(schema, is_truncated)
+        return (KeyedChanges if schema.unique_key else KeylessChanges)(schema, is_truncated)
 
     @abstractmethod
     def insert(self, row: RawRow) -> None:
@@ -93,13 +93,16 @@ class KeyedChanges(Changes):
         The latest row of each key; None if it has been deleted.
     origins : dict
         For a row that has changed its key, the key under which its `UNCHANGED` values are stored.
+    replaced : set
+        The keys that an update or a delete has named, and that may therefore have a stored row.
     """
 
     def __init__(self, schema: TableSchema, is_truncated: bool) -> None:
         super().__init__(schema, is_truncated)
+        self.replaced: set[RawRow] = set()
         self.rows: dict[RawRow, RawRow | None] = {}
         self.origins: dict[RawRow, RawRow] = {}
-        first, *rest = map(schema.column_names.index, schema.primary_key)
+        first, *rest = map(schema.column_names.index, schema.unique_key)
         self._key_of: Any = itemgetter(first, *rest) if rest else itemgetter(slice(first, first + 1))
 
     def insert(self, row: RawRow) -> None:
@@ -107,6 +110,7 @@ class KeyedChanges(Changes):
 
     def update(self, old: RawRow | None, new: RawRow) -> None:
         old_key = self._key_of(old or new)
+        self.replaced.add(old_key)
         origin = self.origins.pop(old_key, None)
         if UNCHANGED in new:
             # An old row has NULL outside its identity, and an omitted value is never NULL.
@@ -121,7 +125,15 @@ class KeyedChanges(Changes):
 
     def delete(self, old: RawRow) -> None:
         self.rows[key := self._key_of(old)] = None
+        self.replaced.add(key)
         self.origins.pop(key, None)
+
+    @property
+    def reads_stored_rows(self) -> bool:
+        """Whether some rows need values from stored ones that are deleted first."""
+        if self.schema.unique_key == self.schema.primary_key:
+            return bool(self.origins)
+        return any(UNCHANGED in row for row in self.rows.values() if row)
 
     def _extend(self, value: Any) -> None:
         self.rows = {key: row and (*row, value) for key, row in self.rows.items()}

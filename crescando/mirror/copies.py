@@ -71,7 +71,7 @@ class HiddenCopy:
         link, stored = self._link, self.stored
         if added := changes.schema.columns[len(stored.columns) :]:
             self._stage(replace(stored, columns=stored.columns + added))
-        needs_old_rows = isinstance(changes, KeyedChanges) and bool(changes.origins)
+        needs_old_rows = isinstance(changes, KeyedChanges) and changes.reads_stored_rows
         with closing(Sender(link.dispatcher)) as reader:
             if needs_old_rows:
                 link.wait(reader.take_snapshot())

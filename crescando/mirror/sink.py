@@ -15,10 +15,12 @@ from typing import Any, Self
 from msgspec.structs import replace
 
 from crescando.catalog.access import with_initial_access
-from crescando.catalog.names import COLLATION, FOLLOWED, STALLED
+from crescando.catalog.names import COLLATION, EXTENDED_KEY, FOLLOWED, STALLED
 from crescando.catalog.namespaces import located
 from crescando.catalog.sources import settings_of
 from crescando.catalog.user_types import TYPE_ENTRY, EnumType
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.copies import rooms
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
 from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
@@ -28,13 +30,15 @@ from crescando.mirror.copies import HiddenCopy
 from crescando.mirror.definitions import broken_views, is_expendable, redefinition, respelled_views
 from crescando.mirror.entries import Change, Entries
 from crescando.mirror.labels import relabelling
-from crescando.mirror.link import Link
+from crescando.mirror.link import WHAT, Link
 from crescando.mirror.state import State, StateRow
 from crescando.mirror.writes import Convert, Writes, size_of
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.session.store import Session
 from crescando.transactions.commit import STEP_BYTES
+
+_KEPT_OPTIONS = COLLATION, EXTENDED_KEY
 
 
 class Mirror:
@@ -103,6 +107,11 @@ class Mirror:
     def is_full(self) -> bool:
         """Whether the batch should end with the current transaction."""
         return 8 * self._n_bytes > self._bytes_max
+
+    def room(self) -> int | None:
+        """Return the bytes of rows that the fullest storage process can still take; None for any number."""
+        change = SchemaChange(self._link.dispatcher, None, WHAT)
+        return min(rooms(change).values(), default=None)
 
     # Rows.
 
@@ -245,7 +254,7 @@ class Mirror:
     def _final(self, catalog: Catalog, table: str) -> TableSchema:
         """Return the next definition of a table, with its present comments and privileges."""
         new, old = self.tables[table], self._existing(catalog, table)
-        options = ((FOLLOWED, self._name), *(each for each in new.options if each[0] == COLLATION))
+        options = ((FOLLOWED, self._name), *(each for each in new.options if each[0] in _KEPT_OPTIONS))
         if (copy := self._copies.get(table)) is None:
             assert old is not None
             if table in self._stalling:

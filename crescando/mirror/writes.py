@@ -30,7 +30,7 @@ from crescando.mirror.changes import UNCHANGED, Changes, KeyedChanges, KeylessCh
 from crescando.mirror.link import Link
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.transactions.layout import Values, condition, conjunction, layout_of
+from crescando.transactions.layout import TableLayout, Values, condition, conjunction, layout_of
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
 
@@ -50,7 +50,7 @@ class Writes:
     """The writes that apply `changes` to the table `stored`, once that has their columns.
 
     They are generated in order, a few megabytes at a time. Stored values are read through `reader`, which
-    must not see the writes if the changes have `origins`.
+    must not see the writes if the changes read stored rows.
     """
 
     def __init__(
@@ -60,6 +60,12 @@ class Writes:
         added = changes.schema.columns[len(stored.columns) :]
         self._schema = replace(stored, columns=stored.columns + added) if added else stored
         self._stored, self._layout = (layout_of(link.dispatcher, x) for x in (stored, self._schema))
+        key = changes.schema.unique_key
+        self._is_extended = key != changes.schema.primary_key
+        if self._is_extended:
+            # The source names a row without its partition key, and an update can change that.
+            self._stored = TableLayout(replace(stored, primary_key=key, partition_key=""))
+            self._layout = TableLayout(replace(self._schema, primary_key=key, partition_key=""))
 
     def __iter__(self) -> Iterator[Request]:
         changes = self._changes
@@ -104,12 +110,13 @@ class Writes:
         kept: dict[tuple[int, ...], list[RawRow]] = {}
         moved: dict[tuple[int, ...], list[tuple[RawRow, RawRow]]] = {}
         for key, row in changes.rows.items():
-            if row is None:
+            if row is None or (self._is_extended and key in changes.replaced):
                 deleted.append(key)
+            if row is None:
                 continue
             omitted = tuple([at for at, x in enumerate(row) if x is UNCHANGED]) if UNCHANGED in row else ()
-            if omitted and key in changes.origins:
-                moved.setdefault(omitted, []).append((changes.origins[key], row))
+            if omitted and (key in changes.origins or self._is_extended):
+                moved.setdefault(omitted, []).append((changes.origins.get(key, key), row))
             else:
                 kept.setdefault(omitted, []).append(row)
         # Deletes come first, because two raw keys can be equal, as 1.5 and 1.50 are.

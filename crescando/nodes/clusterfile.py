@@ -228,6 +228,26 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
         raise (PluginError if isinstance(error, PluginError) else SpecError)(f"{path}: {error}") from error
 
 
+class FileWatch:
+    """Reads a cluster file again once it has changed."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._stamp = self._current_stamp()
+
+    def _current_stamp(self) -> tuple[int, int] | None:
+        try:
+            status = self._path.stat()
+        except OSError:
+            return None
+        return status.st_mtime_ns, status.st_size
+
+    def changed(self) -> ClusterFile | None:
+        """Return the file if it has changed since the last call; raises `SpecError` once if it is invalid."""
+        before, self._stamp = self._stamp, self._current_stamp()
+        return None if self._stamp in (before, None) else read_cluster_file(self._path)
+
+
 def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
     known = ("cluster", *_ROLES, "addresses", "network", "monitoring", "options", "labels", *_SETTINGS_TABLES)
     for name, table in tables.items():

@@ -27,7 +27,9 @@ def node_of(process: str) -> ProcessId:
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag="describe"):
-    """Requests a node's `NodeStatus`."""
+    """Requests a node's `NodeStatus`. A node that the receiver's file may lack sends its own `address`."""
+
+    address: tuple[str, int] | None = None
 
 
 class ProcessAddress(msgspec.Struct, frozen=True, array_like=True):
@@ -265,12 +267,15 @@ class DiscoveryServer(DiscoveryClient):
         self._describe = describe
         self._change = change
         self.on_startup: Callable[[ProcessId, StartupRequest | ReadFile], DiscoveryReply] | None = None
+        self.on_address: Callable[[str, tuple[str, int]], None] | None = None
         self.on_recover: Callable[[Recover], Recovering] | None = None
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Answer a request, or pass on a reply."""
         match message:
             case Describe():
+                if message.address is not None and peer.role == NODE and self.on_address is not None:
+                    self.on_address(peer.node, message.address)
                 self._out.send.append((peer, self._describe()))
             case ChangeRouters():
                 fault = message.denial or self._change(message)

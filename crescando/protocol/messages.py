@@ -151,10 +151,15 @@ class SizeRequest(msgspec.Struct, frozen=True, array_like=True, tag="weigh"):
 
 
 class SizeReply(msgspec.Struct, frozen=True, array_like=True, tag="weighs"):
-    """The reply to `SizeRequest`: (rows, bytes) per range, or empty if too many ranges were requested."""
+    """The reply to `SizeRequest`: (rows, bytes) per range, or empty if too many ranges were requested.
+
+    The reply to a request without ranges has the `room`: the bytes of rows that fit before the process is
+    full, or None without a limit.
+    """
 
     request: int
     sizes: tuple[tuple[int, int], ...]
+    room: int | None = None
 
 
 class PinRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-pinned"):

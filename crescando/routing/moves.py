@@ -1,4 +1,4 @@
-"""The four kinds of ring change (*moves*) and their range transfers, as they appear in messages and events.
+"""The kinds of ring change (*moves*) and their range transfers, as they appear in messages and events.
 
 A storage process's position on the ring determines which key ranges it stores. A standby has no position.
 """
@@ -11,21 +11,23 @@ from crescando.types import ProcessId, Scope
 
 
 class Expand(msgspec.Struct, frozen=True, array_like=True, tag="expand"):
-    """Place a standby process on the ring, at position `at`."""
+    """Place a standby process on the ring, at position `at`. A `replication` replaces the current one."""
 
     process: ProcessId
     at: int
+    replication: int = 0
 
 
 class Contract(msgspec.Struct, frozen=True, array_like=True, tag="contract"):
     """Remove a process from the ring.
 
     With `force`, a range may be left with fewer replicas than are configured or currently live, but never
-    with none.
+    with none. A `replication` replaces the current one.
     """
 
     process: ProcessId
     force: bool = False
+    replication: int = 0
 
 
 class Replace(msgspec.Struct, frozen=True, array_like=True, tag="replace"):
@@ -42,7 +44,17 @@ class Rebalance(msgspec.Struct, frozen=True, array_like=True, tag="rebalance"):
     at: int
 
 
-Transformation = Expand | Contract | Replace | Rebalance
+class Replicate(msgspec.Struct, frozen=True, array_like=True, tag="replicate"):
+    """Change the number of replicas of every range."""
+
+    replication: int
+
+
+class ShareReferences(msgspec.Struct, frozen=True, array_like=True, tag="share"):
+    """Make every process on the ring an owner of the reference tables. A supervisor begins this."""
+
+
+Transformation = Expand | Contract | Replace | Rebalance | Replicate | ShareReferences
 
 
 class Copy(msgspec.Struct, frozen=True, array_like=True):

@@ -99,8 +99,8 @@ def _columns(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
 
 def _constraints_of(table: TableSchema) -> Iterator[tuple[str, Unique | Check | ForeignKey]]:
     """Yield the type and definition of each constraint. As in PostgreSQL, a unique index is not one."""
-    if table.primary_key:
-        yield "PRIMARY KEY", Unique(table.primary_key, table.key_name)
+    if table.unique_key:
+        yield "PRIMARY KEY", Unique(table.unique_key, table.key_name)
     for each in table.without_domain_rules().constraints:
         if not (isinstance(each, Unique) and each.is_index):
             yield {Unique: "UNIQUE", Check: "CHECK", ForeignKey: "FOREIGN KEY"}[type(each)], each

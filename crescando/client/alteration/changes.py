@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import ForeignKey
 from crescando.catalog.references import with_names
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.copies import create_copy, fill, on_copy, with_identities
+from crescando.client.alteration.copies import create_copy, fill, on_copy, require_room, with_identities
 from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
 from crescando.client.alteration.validation import Rows, extreme, verify, verify_not_null
@@ -146,6 +146,8 @@ def prepared_rows(
         return replace(new, version=old.version)
     copy = create_copy(statement, old, new)
     with statement.pin([old.name]) as pinned:
+        if new.is_reference:
+            require_room(statement, old.name, pinned.sizes()[old.name][1])
         has_rows = fill(statement, pinned, old, alteration, copy)
     extremes = _validate(statement, held, needed, copy, on_copy(needed.table, copy)) if has_rows else {}
     if extremes or alteration.restarts:

@@ -20,13 +20,19 @@ from crescando.client.execution.locks import result_steps
 from crescando.client.futures.waiting import wait
 from crescando.client.integrity.generated import with_generated_page
 from crescando.engine.statement.shape import Column
-from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
+from crescando.errors import (
+    ConstraintError,
+    LoadConflictError,
+    MemoryFullError,
+    ReadFailedError,
+    ValueTooLongError,
+)
 from crescando.expressions.binder.arguments import expression_of
 from crescando.expressions.expression import Expr, col
 from crescando.expressions.values.fitting import checked_column, normalised_column
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.clock import current_time
-from crescando.types import HIDDEN, NAMELESS
+from crescando.types import FULL_RING, HIDDEN, NAMELESS, ProcessId
 
 LEASE_S = 600.0
 
@@ -36,6 +42,24 @@ def create_copy(change: SchemaChange, old: TableSchema, new: TableSchema) -> Tab
     columns = tuple(ColumnDef(each.name, each.type, each.nullable, each.id) for each in new.columns)
     copy = TableSchema(f"{HIDDEN}{old.id}", columns, new.partition_key, new.primary_key, new.partition)
     return change.result(change.backend.create_table(copy))
+
+
+def rooms(change: SchemaChange) -> dict[ProcessId, int]:
+    """Return the bytes of rows that each storage process on the ring can still take, if it has a limit."""
+    _, config = change.result(change.backend.layout())
+    processes = sorted(config.holders((FULL_RING,)) & config.storages)
+    found = {each: change.result(change.backend.ask_room(each)) for each in processes}
+    return {process: room for process, room in found.items() if room is not None}
+
+
+def require_room(change: SchemaChange, table: str, n_bytes: int) -> None:
+    """Raise `MemoryFullError` unless every storage process can hold the copy of a reference table."""
+    for process, room in rooms(change).items():
+        if room < n_bytes:
+            raise MemoryFullError(
+                f"reference table {table!r} needs {n_bytes / 2**20:,.1f} MiB on every storage process, and "
+                f"{process} has room for {room / 2**20:,.1f} MiB; raise storage.memory_bytes, or partition it"
+            )
 
 
 def on_copy(new: TableSchema, copy: TableSchema) -> TableSchema:

@@ -62,7 +62,7 @@ def without_constraint(schema: TableSchema, name: str) -> TableSchema:
     """Return a definition without one constraint, which may be the primary key."""
     if name and name == schema.key_name:
         is_default = schema.partition_key == schema.primary_key[0] and schema.partition == HashPartition()
-        placed_by = "" if is_default else schema.partition_key
+        placed_by = "" if is_default or schema.is_reference else schema.partition_key
         return replace(schema, primary_key=(), primary_key_name="", partition_key=placed_by)
     if name in schema.length_checks:
         columns = (replace(x, max_length=0) if LENGTH_CHECK + x.name == name else x for x in schema.columns)

@@ -45,11 +45,14 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     latest : Position
         The result reflects no write after this log position. It differs from `position` only with
         ``isolation="basic"``, where each storage process answers at its own position.
+    warnings : tuple of str
+        What the caller should know about the execution, such as a large table that a join had to copy.
     """
 
     position: Position
     latest: Position
     _page: ResultPage
+    warnings: tuple[str, ...] = ()
 
     @staticmethod
     def of(

@@ -14,6 +14,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Shape
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
+from crescando.routing.store import StoreConfig
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId
 
@@ -294,12 +295,20 @@ class Backend(Protocol):
         """Release the result of one `take_snapshot`, without waiting; safe to call from a finalizer."""
         ...
 
+    def layout(self) -> Future[tuple[int, StoreConfig]]:
+        """Fetch the leader's log position and configuration."""
+        ...
+
     def holders(self) -> Future[tuple[ProcessId, ...]]:
         """Fetch the list of storage processes from the leader."""
         ...
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
+        ...
+
+    def ask_room(self, process: ProcessId) -> Future[int | None]:
+        """Ask a storage process how many more bytes of rows it can hold; None stands for any number."""
         ...
 
     def close(self, timeout_s: float) -> None:

@@ -34,6 +34,7 @@ from crescando.datatypes.precisions import with_precision
 from crescando.engine.statement.partition import (
     carries_positions,
     position_function,
+    reference_positions,
     ring_positions,
     with_positions,
 )
@@ -52,7 +53,7 @@ from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
 from crescando.sql.column_input import form_of, precision_of
 from crescando.sql.constant import INTEGER_RANGE, is_list, normalise
-from crescando.types import KeyRange
+from crescando.types import REFERENCE_POSITION, KeyRange
 
 ROWS_MAX = 8_192
 """Rows per operation: a few hundred KiB, so that other work can run between the parts of a large insert."""
@@ -169,6 +170,7 @@ class RowPlan:
         self._precisions = [(n, x) for n, x in enumerate(map(precision_of, columns)) if x is not None]
         self._labels = [(n, x.enum.ranks) for n, x in enumerate(columns) if x.enum and n not in generated]
         self._key = None
+        self._is_reference = schema.is_reference
         if schema.partition_key:
             self._key, self._position = self._names.index(schema.partition_key), position_function(schema)
         else:
@@ -207,7 +209,7 @@ class RowPlan:
             if values[index] not in labels and values[index] is not None:
                 return None
         if self._key is None:
-            position = secrets.randbits(64)
+            position = REFERENCE_POSITION if self._is_reference else secrets.randbits(64)
             values.append(position - (position >> 63 << 64))  # The same bits as a signed integer.
         else:
             key = values[self._key]
@@ -246,6 +248,8 @@ def insert_shape(
 
 def place_rows(schema: TableSchema, names: Sequence[str], columns: Sequence[Column]) -> NDArray[np.uint64]:
     """Return the ring positions of rows; random ones in a table without a partition key."""
+    if schema.is_reference:
+        return reference_positions(columns[0].values)
     if not schema.partition_key:
         return np.random.default_rng().integers(1 << 64, size=len(columns[0]), dtype=np.uint64)
     return ring_positions(schema, columns[names.index(schema.partition_key)])

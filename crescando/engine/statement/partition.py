@@ -1,7 +1,7 @@
 """Partition functions, which map a partition key to a 64-bit ring position (RB13 §6.1).
 
 Hash partitioning spreads keys evenly. Range partitioning is monotone (but not injective), so that an interval
-of keys touches few key ranges.
+of keys touches few key ranges. All rows of a reference table have one position.
 
 Invariants:
 
@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Sized
 from fractions import Fraction
 from functools import lru_cache, partial
 from typing import Any
@@ -37,9 +37,10 @@ from crescando.schema import (
     DataType,
     HashPartition,
     RangePartition,
+    ReferencePartition,
     TableSchema,
 )
-from crescando.types import RING_MAX
+from crescando.types import REFERENCE_POSITION, RING_MAX
 
 U64 = NDArray[np.uint64]
 
@@ -60,6 +61,8 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
         raise SpecError(f"unknown partition function version {partition.version}")
     if isinstance(partition, CustomPartition):
         return load_partitioner(partition, column.type).positions(column)
+    if isinstance(partition, ReferencePartition):
+        return reference_positions(column.values)
     if column.type.is_textual:
         positions = _string_positions(partition, column)
     else:
@@ -67,6 +70,11 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
     if column.valid is not None:
         positions = np.where(column.valid, positions, np.uint64(0))
     return positions
+
+
+def reference_positions(keys: Sized) -> U64:
+    """Return the ring positions of some rows of a reference table."""
+    return np.full(len(keys), REFERENCE_POSITION, np.uint64)
 
 
 def carries_positions(schema: TableSchema) -> bool:
@@ -102,6 +110,8 @@ def position_rule(schema: TableSchema) -> PositionRule | None:
     """
     if carries_positions(schema) or (key := schema.column(schema.partition_key)).type.is_textual:
         return None
+    if isinstance(schema.partition, ReferencePartition):
+        return PositionRule(key.id, reference_positions)
     assert not isinstance(schema.partition, CustomPartition)
     return PositionRule(key.id, partial(_number_positions, schema.partition, key.type))
 
@@ -119,6 +129,8 @@ def position_function(schema: TableSchema) -> Callable[[Any], int]:
             return partial(_hash_string if kind.is_textual else _hash_integer, int(_seed(partition.salt)))
         if isinstance(partition, RangePartition) and not kind.is_decimal:
             return partial(bound_position, partition)
+        if isinstance(partition, ReferencePartition):
+            return lambda _: REFERENCE_POSITION
     return lambda value: int(positions_of(schema, [value])[0])
 
 

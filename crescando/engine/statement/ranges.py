@@ -21,7 +21,7 @@ from crescando.engine.statement.partition import bound_position, position_functi
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Scalar, Term
 from crescando.schema import CustomPartition, DataType, RangePartition, TableSchema
-from crescando.types import FULL_RING, RING_MAX, KeyRange
+from crescando.types import FULL_RING, REFERENCE_RANGE, RING_MAX, KeyRange
 
 RANGES_MAX = 64
 """Maximum ranges per operation, which keeps message headers small. The closest ones are merged."""
@@ -41,8 +41,15 @@ def key_ranges(schema: TableSchema, where: Term | None, parameters: tuple[Any, .
 
     The result is never empty: an unsatisfiable predicate yields position 0, so that one process replies.
     """
+    if schema.is_reference:
+        return (REFERENCE_RANGE,)
     found = _FULL if where is None or not schema.partition_key else _term_ranges(schema, where, parameters)
     return merge_neighbours(found) if found else (KeyRange(0, 0),)
+
+
+def ranges_of_table(schema: TableSchema) -> Ranges:
+    """Return the ranges that can have rows of a table."""
+    return (REFERENCE_RANGE,) if schema.is_reference else _FULL
 
 
 def ranges_of_positions(positions: NDArray[np.uint64]) -> Ranges:

@@ -31,6 +31,7 @@ RELATIONS_MAX = 32
 
 NO_JOINS = "this storage process cannot execute the join"
 NOT_LOCAL = "the join needs rows of other storage processes"
+NOT_SHARED = "the join needs reference tables that this storage process has not received yet"
 NOT_STORED = "the join needs tables of other storage processes"
 COPY_MISSING = "the join needs a copy of a table that this storage process does not have"
 """The messages of refusals, by which the client chooses its next attempt."""
@@ -166,14 +167,20 @@ class Placement:
     is_divisible : bool
         Whether each part of the driving table yields its own part of the result.
     remote : set of int
-        The tables that a process needs whole. The others are partitioned by their join keys.
+        The tables that a process needs whole.
+    references : set of int
+        The reference tables among them, which need no copies.
+    in_place : set of int
+        The other stored relations, which are partitioned by their join keys. The driving table is one.
     """
 
     def __init__(self, relation: Relation, schemas: Mapping[int, TableSchema]) -> None:
         self._schemas = schemas
         self.remote: set[int] = set()
+        self.in_place: set[int] = set()
         self.is_divisible = self._is_divisible(relation)
         self._visit(relation, self.is_divisible)
+        self.references = {table for table in self.remote if schemas[table].is_reference}
 
     def _is_divisible(self, relation: Relation) -> bool:
         return isinstance(relation.source, Stored) or bool(self._aligned(relation))
@@ -183,7 +190,8 @@ class Placement:
         source = relation.source
         if isinstance(source, Stored):
             schema = self._schemas[source.table]
-            keys = [] if carries_positions(schema) else [schema.column(schema.partition_key).id]
+            is_by_key = not (carries_positions(schema) or schema.is_reference)
+            keys = [schema.column(schema.partition_key).id] if is_by_key else []
         else:
             inner = self._aligned(source.relation)
             keys = [n for n, key in enumerate(source.keys) if type(key) is ColumnRef and key.column in inner]
@@ -209,7 +217,9 @@ class Placement:
     def _visit(self, relation: Relation, is_local: bool) -> None:
         if isinstance(relation.source, Grouped):
             self._visit(relation.source.relation, is_local)
-        elif not is_local:
+        elif is_local:
+            self.in_place.add(relation.number)
+        else:
             self.remote.add(relation.source.table)
         aligned = self._aligned(relation) if is_local else set()
         for join in relation.joins:

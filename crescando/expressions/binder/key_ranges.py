@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.engine.statement.partition import position_function, positions_of
-from crescando.engine.statement.ranges import key_constant, key_ranges, number_of
+from crescando.engine.statement.ranges import key_constant, key_ranges, number_of, ranges_of_table
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import TableSchema
 from crescando.sql.constant import INTEGER_RANGE
-from crescando.types import FULL_RING, KeyRange
+from crescando.types import KeyRange
 
 Ranges = tuple[KeyRange, ...]
 
@@ -26,15 +26,15 @@ _NO_MATCH: Ranges = (KeyRange(0, 0),)
 class RangeResolver:
     """Finds the key ranges that operations with one predicate can touch.
 
-    `fixed_ranges` is the whole ring if the ranges do not depend on the parameters, and otherwise empty.
+    `fixed_ranges` has the ranges if they do not depend on the parameters, and is otherwise empty.
     """
 
     def __init__(self, schema: TableSchema, where: Term | None) -> None:
         self._schema = schema
         self._where = where
-        self.fixed_ranges: Ranges = (FULL_RING,)
+        self.fixed_ranges: Ranges = ranges_of_table(schema)
         self._point: Parameter | None = None
-        if where is None or not schema.partition_key:
+        if where is None or not schema.partition_key or schema.is_reference:
             return
         self._key = schema.column(schema.partition_key)
         if _uses_column(where, self._key.id):

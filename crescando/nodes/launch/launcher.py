@@ -17,7 +17,8 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -25,8 +26,9 @@ import msgspec
 
 from crescando.composition.components import Components
 from crescando.errors import CrescandoError, DeadlineError, SpecError
-from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.nodes.clusterfile import ClusterFile, FileWatch, NodeEntry
 from crescando.nodes.credentials import certificate_for
+from crescando.nodes.launch.additions import is_local
 from crescando.nodes.launch.logs import last_lines, truncate_logs
 from crescando.nodes.launch.run_directory import (
     POLL_S,
@@ -73,6 +75,8 @@ class _Restart:
 
     at_s: float
     delay_s: float = RESTART_S
+    is_first: bool = False
+    """Whether the node was added to the file, and has not run yet."""
 
 
 class Launcher:
@@ -108,6 +112,7 @@ class Launcher:
         self._is_ready = False
         self._is_signalled = False
         self._next_log_check_s = 0.0
+        self._file_watch = FileWatch(file.path)
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -198,9 +203,10 @@ class Launcher:
     # Monitoring.
 
     def watch(self, until: Callable[[], bool] = lambda: False) -> None:
-        """Restart nodes that exit, until a stop signal arrives or `until` returns True."""
+        """Start added nodes and restart those that exit, until a stop signal or until `until` is true."""
         while not self._is_signalled and not until():
             self._read_output(POLL_S)
+            self._schedule_additions()
             if self._reap() | self._restart_due():
                 try:
                     self._write_record()
@@ -209,6 +215,21 @@ class Launcher:
             if time.monotonic() > self._next_log_check_s:
                 self._next_log_check_s = time.monotonic() + LOG_CHECK_S
                 truncate_logs(self.folder)
+
+    def _schedule_additions(self) -> None:
+        """Have `_restart_due` start the nodes of this host that the file has gained."""
+        try:
+            if (changed := self._file_watch.changed()) is None:
+                return
+        except SpecError as error:
+            self._report(f"the changed cluster file is ignored: {error}")
+            return
+        known = {each.node for each in self.file.entries}
+        added = [x for x in changed.entries if x.node not in known and not x.is_founding and is_local(x)]
+        self.file = replace(self.file, entries=(*self.file.entries, *added))
+        for entry in added:
+            self._restarts[entry.node] = _Restart(0.0, is_first=True)
+            self._incarnations[entry.node] = 1
 
     def _report(self, line: str) -> None:
         # The output may be a closed pipe or a file on a full disk.
@@ -270,13 +291,18 @@ class Launcher:
         for node, restart in self._restarts.items():
             if node not in self._children and time.monotonic() >= restart.at_s:
                 entry = self.file.entry(node)
+                if restart.is_first and entry.bind_error(self.file.listen):
+                    self._report(f"{node} is not started, since something already listens at {entry.address}")
+                    restart.at_s = inf
+                    continue
                 try:
                     self._spawn(entry, certificate_for(self.file, entry), self._incarnations[node] + 1)
                 except (CrescandoError, OSError) as error:
                     self._report(f"{node} cannot be restarted yet: {error}")
                     restart.at_s = time.monotonic() + RESTART_S_MAX
                 else:
-                    self._report(f"{node} restarted")
+                    self._report(f"{node} {'started' if restart.is_first else 'restarted'}")
+                    restart.at_s, restart.is_first = inf, False
         return len(self._children) > n_before
 
     def _exit_reason(self, child: _Child) -> str:

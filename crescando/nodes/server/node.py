@@ -26,8 +26,7 @@ from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
-from crescando.nodes.address_book import AddressBook, addresses_of
-from crescando.nodes.clusterfile import ClusterFile, NodeEntry, read_cluster_file
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.monitor.endpoints import MonitoringServer
 from crescando.nodes.monitor.inspection import describe_processes
@@ -35,6 +34,7 @@ from crescando.nodes.monitor.readiness import readiness_of
 from crescando.nodes.recovery.participant import RecoveryParticipant
 from crescando.nodes.recovery.startup import DurableStartup, ProcessStart
 from crescando.nodes.server.handover import GRACE_S, Handover
+from crescando.nodes.server.neighbours import Neighbours
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import NO_LEADER, ChangeRouters, DiscoveryServer, NodeStatus, node_of
 from crescando.roles.storage.core import Storage
@@ -44,7 +44,6 @@ from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.transport.base import NetworkTransport
 from crescando.transport.causes import error_message
 from crescando.transport.credentials import Credentials
-from crescando.transport.handshake import Address
 from crescando.types import ProcessId
 from crescando.warming import warm_kernels
 
@@ -102,8 +101,7 @@ class Node:
         self.ended = threading.Event()
         self._entry = entry
         self._compiles = compiles
-        self._file_mtime = _mtime_of(file)
-        self._book = AddressBook(addresses_of(file.entries))
+        self._neighbours = Neighbours(file, entry)
         self._assembly = Assembly(file.spec)
         self._components = self._assembly.components
         self._scanner: ScanThreads | None = None
@@ -130,6 +128,7 @@ class Node:
             launch=self._relaunch,
             make_engine=self._make_engine,
         )
+        describer.on_address = self._neighbours.learn_storage
         describer.on_startup = (self._startup or self._recovery).handle
         describer.on_recover = None if self._startup else self._recovery.request
         self._processes: Processes | None = None
@@ -139,7 +138,7 @@ class Node:
 
     def _make_transport(self, credentials: Credentials) -> NetworkTransport:
         return self._components.make_transport(
-            self._loop.loop, self._locate, self.file.name, credentials, limits=self.file.network
+            self._loop.loop, self._neighbours.locate, self.file.name, credentials, limits=self.file.network
         )
 
     # Starting and stopping.
@@ -162,6 +161,7 @@ class Node:
     async def _listen(self) -> None:
         await self._transport.listen((self.file.listen or self._entry.host, self._entry.port))
         self._rpc.start()
+        self._neighbours.start(self._rpc)
 
     async def _launch(self, start: ProcessStart | None = None) -> None:
         """Recover from disk or wait for other nodes as needed, then run the process."""
@@ -174,6 +174,8 @@ class Node:
         self.me, self._assembly = start.me, start.assembly
         is_first = self.me.incarnation == 1
         routers = self._assembly.names.routers if is_first else await self._current_routers()
+        if not self._entry.is_founding:
+            await self._neighbours.exchange()  # Clients look it up as soon as it is a member.
         if is_first and self.me.role == "router" and self._startup is None:
             await self._wait_for_routers()
         elif is_first and self.me.role == "super":
@@ -323,6 +325,7 @@ class Node:
                 await asyncio.wait([self._launch_task])
             if self._processes is not None:
                 self._processes.stop(self.me, "the node was stopped")
+            await self._neighbours.stop()
             self._rpc.stop()
             self._transport.close()
 
@@ -393,19 +396,6 @@ class Node:
                 slow_wait.wait(", ".join(f"{entry.node} at {entry.address}" for entry in missing))
                 await asyncio.sleep(RETRY_S)
 
-    def _locate(self, process: ProcessId) -> Address | None:
-        found = self._book.locate(process)
-        mtime = _mtime_of(self.file)
-        if found is None and mtime != self._file_mtime:
-            # The cluster file has changed and may list the process now.
-            self._file_mtime = mtime
-            try:
-                self._book.learn(addresses_of(read_cluster_file(self.file.path).entries))
-            except SpecError as error:
-                logger.error("could not reload the cluster file, keeping the current addresses: %s", error)
-            found = self._book.locate(process)
-        return found
-
     def _run(self, coroutine: Any) -> Future[None]:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop.loop)
 
@@ -422,7 +412,7 @@ class Node:
         """Return this node's reply to a `Describe` request."""
         routers = self._assembly.names.routers if self.me.incarnation == 1 else ()
         request_bytes = self.file.network.request_bytes
-        described = describe_processes(self._processes, routers, self._book.places(), request_bytes)
+        described = describe_processes(self._processes, routers, self._neighbours.places(), request_bytes)
         return replace(
             described,
             readiness=self.readiness(),
@@ -445,10 +435,3 @@ class _SlowWaitLog:
         if not self._is_logged and time.monotonic() - self._since_s > SLOW_WAIT_S:
             self._is_logged = True
             logger.warning("%s: %s", self._what, detail)
-
-
-def _mtime_of(file: ClusterFile) -> float:
-    try:
-        return file.path.stat().st_mtime
-    except OSError:
-        return 0.0

@@ -15,9 +15,9 @@ def determined_fields(
     listed = {walk.as_field(walk.without_aliases(each)) for each in plan.group_keys(keys)}
     found: list[plan.Field] = []
     for scan in walk.leaves(source):
-        if isinstance(scan, plan.Scan) and scan.schema.primary_key:
+        if isinstance(scan, plan.Scan) and scan.schema.unique_key:
             grouped = {name for field, name in zip(scan.fields, scan.names, strict=True) if field in shared}
-            if grouped.issuperset(scan.schema.primary_key):
+            if grouped.issuperset(scan.schema.unique_key):
                 found += (each for each in scan.fields if each in used and each not in listed)
     return found
 

@@ -25,6 +25,7 @@ from crescando.query.ddl.changes import is_among, name_of, resolved, with_column
 from crescando.query.ddl.elements import with_column, with_constraints, with_new_identity
 from crescando.query.ddl.expressions import converted_default, with_default
 from crescando.query.ddl.passes import Draft
+from crescando.query.ddl.placement import with_placement
 from crescando.query.ddl.sequences import change_sequence, detach_sequence
 from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import ColumnDef, TableSchema
@@ -137,6 +138,8 @@ def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
             elif not args["may_be_missing"] or is_among(action.this, names):
                 after = (without_column if is_column else _without_constraint)(table, action.this)
             draft.drop(after, f"{action.key.removeprefix('drop ')} {action.name!r}", args["behavior"])
+        case "set placement":
+            draft.table = with_placement(table, action)
         case "rename":
             others = [each for each in draft.catalog if each != table.name]
             draft.table = replace(table, primary_key_name=table.key_name, name=resolved(args["to"], others))

@@ -23,6 +23,7 @@ from crescando.query.bind.binder import bind
 from crescando.query.bind.write_binder import bind_write
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
+from crescando.query.ddl.placement import with_placement
 from crescando.query.describe import describe
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun, verified
@@ -114,6 +115,8 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
             partition_key=key.name,
             partition=RangePartition(*bounds) if bounds else HashPartition(),
         )
+    if placement := node.args.get("placement"):
+        schema = with_placement(schema, placement)
     for each in node.expressions:  # A constraint can name a later column.
         if each.key == "like":
             schema = _with_copied(schema, each.value)

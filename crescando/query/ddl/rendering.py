@@ -9,7 +9,14 @@ from typing import Any
 
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique
 from crescando.engine.expressions.python_values import python_value
-from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
+from crescando.schema import (
+    ColumnDef,
+    CustomPartition,
+    DataType,
+    RangePartition,
+    ReferencePartition,
+    TableSchema,
+)
 from crescando.sql.lexicon import STRING
 from crescando.sql.parser import quote_name
 from crescando.sql.printer import quoted
@@ -115,6 +122,8 @@ def _reference(key: ForeignKey) -> str:
 
 def _placement(schema: TableSchema) -> str:
     partition, key = schema.partition, schema.partition_key
+    if isinstance(partition, ReferencePartition):
+        return " WITH (placement = reference)"
     if isinstance(partition, RangePartition):
         low, high = (_bound(schema.column(key).type, each) for each in (partition.low, partition.high))
         return f" PARTITION BY RANGE ({quote_name(key)}) FROM {low} TO {high}"

@@ -251,7 +251,7 @@ class Select:
 
     def primary_key(self, column: ColumnName) -> Sequence[Expr]:
         """Return the primary key of a column's table."""
-        return [ResolvedColumn(self.schema.column(name)) for name in self.schema.primary_key]
+        return [ResolvedColumn(self.schema.column(name)) for name in self.schema.unique_key]
 
     def comparison_key(self, term: Expr) -> Expr:
         """See `Binder.comparison_key`."""

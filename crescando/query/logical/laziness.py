@@ -57,7 +57,7 @@ def is_sorted_by_index(query: plan.Query) -> bool:
 
 def indexed_columns(schema: TableSchema) -> list[str]:
     """Return the first column of each B-tree that PostgreSQL would have."""
-    keys = [schema.primary_key, *(each.columns for each in schema.constraints if isinstance(each, Unique))]
+    keys = [schema.unique_key, *(each.columns for each in schema.constraints if isinstance(each, Unique))]
     leading = [key[0] for key in keys if key]
     leading += (each.elements[0].split()[0].strip('"') for each in schema.indexes if not each.method)
     return leading

@@ -71,7 +71,7 @@ def page_below(query: plan.Query) -> Page:
 def _identify_a_row(keys: Sequence[Expr], table: plan.Scan) -> bool:
     fields = set(map(walk.as_field, keys))
     names = {name for field, name in zip(table.fields, table.names, strict=True) if field in fields}
-    return bool(table.schema.primary_key) and names.issuperset(table.schema.primary_key)
+    return bool(table.schema.unique_key) and names.issuperset(table.schema.unique_key)
 
 
 def _used_fields(query: plan.Query) -> list[plan.Field]:

@@ -367,7 +367,7 @@ def _determined_fields(pipeline: plan.Pipeline) -> list[plan.Field]:
     found: list[plan.Field] = []
     for schema, names in _stored_columns(pipeline.source):
         covered = {name for field, name in names.items() if field in grouped}
-        if schema.primary_key and covered.issuperset(schema.primary_key):
+        if schema.unique_key and covered.issuperset(schema.unique_key):
             found += (each for each in names if each not in grouped)
     return found
 

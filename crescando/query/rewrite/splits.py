@@ -230,10 +230,10 @@ class PartialGroupsBelow(RowsBelow):
 
     def _identifies_rows(self, keys: Sequence[Expr]) -> bool:
         table, fields = self._division.source, set(map(walk.as_field, keys))
-        if not isinstance(table, plan.Scan) or not table.schema.primary_key:
+        if not isinstance(table, plan.Scan) or not table.schema.unique_key:
             return False
         names = {name for field, name in zip(table.fields, table.names, strict=True) if field in fields}
-        return names.issuperset(table.schema.primary_key)
+        return names.issuperset(table.schema.unique_key)
 
     def _call(self, name: str, *arguments: Expr, filter: Expr | None = None) -> Expr:
         return plan.Reference(

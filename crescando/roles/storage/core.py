@@ -819,7 +819,9 @@ class Storage:
     def _on_size_request(self, peer: ProcessId, message: SizeRequest) -> None:
         """Queue a request for the sizes of key ranges, or refuse it with an empty reply."""
         n_ranges = len(message.ranges) + sum(len(each.ranges) for each in self._size_requests)
-        if n_ranges <= SIZE_RANGES_MAX and all(low <= high for low, high in message.ranges):
+        if not message.ranges:
+            self._out.send.append((peer, SizeReply(message.request, (), self.memory.room)))
+        elif n_ranges <= SIZE_RANGES_MAX and all(low <= high for low, high in message.ranges):
             self._size_requests.append(SizeJob(peer, message.request, message.ranges))
         else:
             self._out.send.append((peer, SizeReply(message.request, ())))

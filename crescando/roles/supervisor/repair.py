@@ -1,5 +1,7 @@
 """Decide when a supervisor submits a repair of the ring after a storage process has failed.
 
+Copying the first reference table to all processes counts as a repair too.
+
 A `Healer` plans the repair from the delivered Config, and the Config refuses a plan that was made for another
 ring. Correctness therefore does not depend on the timing chosen here.
 
@@ -91,6 +93,10 @@ class Healer(Protocol[D]):
         """Return the possible repair that has been tried least often, if there is any."""
         ...
 
+    def plan_sharing(self, config: D, /) -> Reconfigure | None:
+        """Return the change that copies new reference tables to all processes, if it is needed."""
+        ...
+
 
 class RepairScheduler(Generic[C]):
     """Schedules one supervisor's repairs.
@@ -129,7 +135,7 @@ class RepairScheduler(Generic[C]):
         `avoided` holds the storage processes that must not be chosen as replacements.
         """
         self.wake_at_s = None
-        if self.policy.action == "wait" or self.me not in supers:
+        if self.me not in supers:
             return None
         self._plan(config, avoided, now_s)
         if self._repair is None or self._pending_number is not None:
@@ -164,10 +170,11 @@ class RepairScheduler(Generic[C]):
             return
         self._may_shrink = may_shrink
         previous, self._repair = self._repair, None
-        if self._failed_since_s:
+        if self._failed_since_s and self.policy.action != "wait":
             self._repair = self._healer.plan_repair(
                 config, may_shrink=may_shrink, avoided=avoided, tried=self._tried
             )
+        self._repair = self._repair or self._healer.plan_sharing(config)
         if self._repair is not None and (
             previous is None or previous.transformation != self._repair.transformation
         ):

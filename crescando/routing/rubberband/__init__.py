@@ -27,7 +27,16 @@ from crescando.routing.control import (
 )
 from crescando.routing.membership import AppMembership
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.keyspace import Contract, Copy, Expand, Rebalance, Replace, Transformation
+from crescando.routing.rubberband.keyspace import (
+    Contract,
+    Copy,
+    Expand,
+    Rebalance,
+    Replace,
+    Replicate,
+    ShareReferences,
+    Transformation,
+)
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring
 
@@ -52,8 +61,10 @@ __all__ = [
     "Reconfigure",
     "RenameColumn",
     "Replace",
+    "Replicate",
     "Ring",
     "Rubberband",
+    "ShareReferences",
     "Suspect",
     "Transformation",
     "Trust",

@@ -8,11 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from crescando import scopes
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.messages import Reconfigure
-from crescando.routing.rubberband.placement import RangeSizes, best_move, cut, rows_per_process
+from crescando.routing.rubberband.placement import (
+    RangeSizes,
+    best_move,
+    cut,
+    measured_borders,
+    rows_per_process,
+)
 from crescando.types import KeyRange, ProcessId
 
 SUBRANGES = 16
@@ -28,7 +35,8 @@ class RingBalancer:
             return {}
         by_owner: dict[ProcessId, list[KeyRange]] = {}
         for range_id, key_range in enumerate(config.ring.key_ranges):
-            by_owner.setdefault(config.ring.owners(range_id)[0], []).extend(cut(key_range, SUBRANGES))
+            parts = scopes.cut(list(cut(key_range, SUBRANGES)), sorted(set(measured_borders(config.ring))))
+            by_owner.setdefault(config.ring.owners(range_id)[0], []).extend(parts)
         return {process: tuple(parts) for process, parts in by_owner.items()}
 
     def layout(self, config: Rubberband, /) -> MessageId | None:

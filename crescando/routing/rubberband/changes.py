@@ -178,12 +178,14 @@ def _check_live_replicas(
     if storages.issuperset({*difference.before.processes, *difference.after.processes}):
         # No process has failed, so no range is assigned to a failed owner.
         return
+    # Fewer replicas may be what was requested, and reference tables have one on every process.
+    enough = difference.after.promised
     before = [difference.owned_before(each) for each in difference.before.processes if each in storages]
     after = [difference.owned_after(each) for each in difference.after.processes if each in storages]
     for index, (low, high) in enumerate(difference.subranges):
         now = sum(mask >> index & 1 for mask in before)
         then = sum(mask >> index & 1 for mask in after)
-        if then < now:
+        if then < min(now, enough):
             raise Refusal(
                 f"ring range [{low}, {high}] would have {then} live replicas instead of {now}, because "
                 f"some of its new owners have failed; {hint}"

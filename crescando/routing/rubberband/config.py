@@ -63,7 +63,7 @@ from crescando.routing.rubberband.changes import (
     settled,
     target_of,
 )
-from crescando.routing.rubberband.cover import NOWHERE, Cover, ZonedCover
+from crescando.routing.rubberband.cover import NOWHERE, Cover, cover_of
 from crescando.routing.rubberband.keyspace import Replace, Transformation, transformed
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring, spread_ids
@@ -72,10 +72,11 @@ from crescando.routing.rubberband.transfers import RangeTransfer, borders, trans
 from crescando.routing.rubberband.zones import initial_ring, violation
 from crescando.routing.store import Founding, ReplicaSet
 from crescando.schema import TableSchema
-from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
+from crescando.scopes import common
+from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
 
-class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6"):
+class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/7"):
     """The canonical encoding of a Config, with sets as sorted tuples."""
 
     clients: tuple[ProcessId, ...]
@@ -95,6 +96,8 @@ class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberba
     placement: Plugin | None = None
     labels: tuple[tuple[ProcessId, Labels], ...] = ()
     zones: tuple[KeyRange, ...] = (FULL_RING,)
+    has_references: bool = False
+    founding_replication: int = 0
 
 
 # A module global is ten times faster to look up than an enum member.
@@ -140,6 +143,8 @@ class Rubberband:
         The rule that the ring and every queued change satisfy.
     labels : tuple of (ProcessId, labels)
         The labelled storage processes that are members or hold a ring position, sorted.
+    founding_replication : int
+        The setting with which the cluster has started, or 0 unless a move has asked for another replication.
     """
 
     ring: Ring
@@ -152,6 +157,7 @@ class Rubberband:
     retired: tuple[str, ...] = ()
     placement: Plugin | None = None
     labels: tuple[tuple[ProcessId, Labels], ...] = ()
+    founding_replication: int = 0
     _memo: _Memo = field(init=False, compare=False, repr=False, default_factory=_Memo)
 
     @classmethod
@@ -272,6 +278,11 @@ class Rubberband:
         return target_of(self.ring, self.changes)
 
     @property
+    def lacks_references(self) -> bool:
+        """Whether there are reference tables, and no change has begun that copies them to all processes."""
+        return not self.target.has_references and any(each.is_reference for each in self.catalog.tables)
+
+    @property
     def tables(self) -> tuple[TableSchema, ...]:
         return self.catalog.tables
 
@@ -303,6 +314,8 @@ class Rubberband:
 
     def holders(self, scope: Scope) -> frozenset[ProcessId]:
         """Return the ring members, including failed ones, that own any part of a scope."""
+        if self.ring.has_references and common(scope, (REFERENCE_RANGE,)):
+            return frozenset(self.ring.processes)
         touched = self.ring.mask(scope)
         range_ids = [range_id for range_id in range(len(self.ring.key_ranges)) if touched >> range_id & 1]
         return frozenset(process for range_id in range_ids for process in self.ring.owners(range_id))
@@ -383,7 +396,7 @@ class Rubberband:
         lows, highs = batch.range_low.tolist(), batch.range_high.tolist()
         if any(map(gt, lows, highs)):
             return route_one(self, batch, index)
-        mask, choice = self.ring.mask(zip(lows, highs, strict=True)), -1
+        mask, choice = self._cover().mask(zip(lows, highs, strict=True)), -1
         if mask and batch.kind.item(0) == _READ:
             choice = batch.replica_offset.item(0) % self._cover().n_choices(mask)
         known, key = self._memo.routes, (batch.sender, batch.table.item(0), mask, choice)
@@ -417,6 +430,8 @@ class Rubberband:
                     self.placement,
                     self.labels,
                     self.ring.zones,
+                    self.ring.has_references,
+                    self.founding_replication,
                 )
             )
         return self._memo.encoded
@@ -426,7 +441,8 @@ class Rubberband:
         """Reverse `encode`; raises `RemoteProtocolError` if the data is malformed."""
         try:
             encoded = _DECODER.decode(data)
-            ring = Ring(encoded.ids, encoded.processes, encoded.replication, encoded.promised, encoded.zones)
+            replicas = encoded.replication, encoded.promised
+            ring = Ring(encoded.ids, encoded.processes, *replicas, encoded.zones, encoded.has_references)
             target_of(ring, encoded.changes)
             catalog = decode_catalog(encoded.catalog)
         except (msgspec.MsgspecError, SpecError, ValueError, RecursionError) as error:
@@ -448,6 +464,7 @@ class Rubberband:
             encoded.retired,
             encoded.placement,
             encoded.labels,
+            encoded.founding_replication,
         )
 
     def digest(self) -> bytes:
@@ -467,7 +484,7 @@ class Rubberband:
             return self.catalog.missing(message.table)
         if not message.ranges or any(low > high for low, high in message.ranges):
             return Refusal(MALFORMED)
-        mask = self.ring.mask(message.ranges)
+        mask = self._cover().mask(message.ranges)
         if message.kind is _READ:
             return self._cover().read(mask, message.replica_offset)
         return self.headroom.filter(self._cover().write(mask), message)
@@ -482,9 +499,11 @@ class Rubberband:
 
     def _cover(self) -> Cover:
         if self._memo.cover is None:
-            kind = ZonedCover if len(self.ring.zones) > 1 else Cover
-            self._memo.cover = kind(self.ring, self.storages, self.pending, self._receiving())
+            self._memo.cover = cover_of(self.ring, self.storages, self.pending, self._receiving())
         return self._memo.cover
+
+    def _write_everywhere(self) -> Route:
+        return self._cover().write(self._cover().mask((FULL_RING,)))
 
     def _receiving(self) -> dict[ProcessId, int]:
         """Return, for each receiver of a transfer, the mask of the key ranges whose writes it also gets."""
@@ -507,11 +526,9 @@ class Rubberband:
                 if problem := rule_of(self.placement).table_refusal(self.catalog.visible(table)):
                     raise Refusal(problem)
         if isinstance(body, Publish) and body.written:
-            self.headroom.require(
-                self._cover().write(self.ring.mask((FULL_RING,))), body.may_grow * len(body.writes)
-            )
+            self.headroom.require(self._write_everywhere(), body.may_grow * len(body.writes))
         if isinstance(body, CommitLoad | SealLoad | PublishLoad):
-            outcome = self._cover().write(self.ring.mask((FULL_RING,)))
+            outcome = self._write_everywhere()
             if isinstance(outcome, Refusal):
                 # An unresponsive owner could return without having received the commit.
                 raise Refusal(outcome.reason)
@@ -580,8 +597,12 @@ class Rubberband:
             layout = at
         headroom = self.headroom.among(membership.storages)
         labels = tuple(each for each in self.labels if each[0] in membership or each[0] in ring.processes)
+        founding = self.founding_replication
+        if not founding and ring.promised != self.ring.promised:
+            founding = self.ring.promised
         after = replace(
             self._with_catalog(self.catalog.among(membership)),
+            founding_replication=founding,
             ring=ring,
             membership=membership,
             layout=layout,
@@ -594,7 +615,11 @@ class Rubberband:
     def _with_catalog(self, catalog: Catalog) -> Self:
         if catalog == self.catalog:
             return self
-        return replace(self, catalog=catalog, loads=loads_after(self.loads, self.catalog, catalog))
+        after = replace(self, catalog=catalog, loads=loads_after(self.loads, self.catalog, catalog))
+        # If rows must move for that, a supervisor begins `ShareReferences` instead.
+        if not (self.ring.is_partitioned or self.changes) and after.lacks_references:
+            return replace(after, ring=replace(self.ring, has_references=True))
+        return after
 
     def _share_cover(self, after: Self) -> Self:
         """Let the next Config reuse this one's routing tables if they are still valid."""

@@ -21,12 +21,14 @@ owners in step 2 (RB13 §6.3). Any live owner can thus serve a point read.
 A *pending* process is one that a majority of the supervisors suspects, but that remains a member as a last
 replica. It gets no reads, and a read that only it could serve is refused. Writes to its ranges are refused
 too, because they would have to wait for it or let its replica diverge.
+
+`SharingCover` adds the reference tables, which are written on all live processes and read on any.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 
 import numpy as np
@@ -35,7 +37,7 @@ from numpy.typing import NDArray
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Submission
 from crescando.routing.rubberband.ring import Ring
-from crescando.types import ProcessId, Scope
+from crescando.types import REFERENCE_POSITION, REFERENCE_RANGE, ProcessId, Scope
 
 CACHED_ROUTES_MAX = 4096
 """Maximum number of cached routes, not tuned: a few megabytes, or tens with 100 processes. The cache is
@@ -135,6 +137,10 @@ class Cover:
         while len(self._runs) >= CACHED_RUNS_MAX:
             del self._runs[next(iter(self._runs))]
         self._runs[id(batch)] = batch, start, stop, routes
+
+    def mask(self, ranges: Iterable[tuple[int, int]]) -> int:
+        """Return the mask by which an operation on some non-empty intervals is routed."""
+        return self.ring.mask(ranges)
 
     def n_choices(self, mask: int) -> int:
         """Return n such that the route of a read depends only on its replica offset modulo n."""
@@ -289,6 +295,77 @@ class ZonedCover(Cover):
         for cover, first in self._zones:
             if part := mask >> first & (1 << len(cover.ring.key_ranges)) - 1:
                 yield cover, part
+
+
+class SharingCover(Cover):
+    """Routing on a ring that shares its reference tables. The bit above the key ranges stands for them."""
+
+    def _prepare(
+        self, live: frozenset[ProcessId], pending: frozenset[ProcessId], receiving: Mapping[ProcessId, int]
+    ) -> None:
+        ring = self.ring
+        self._partitions = _partition_cover(ring)(ring, live, pending, receiving)
+        self._references, self._around = 1 << len(ring.key_ranges), ring.mask((REFERENCE_RANGE,))
+        self._members = [each for each in ring.processes if each in live]
+        self._responding = [each for each in self._members if each not in pending]
+        self._receivers = [each for each, mask in sorted(receiving.items()) if mask & self._around]
+
+    def mask(self, ranges: Iterable[tuple[int, int]]) -> int:
+        others, references = [], 0
+        for low, high in ranges:
+            if low <= REFERENCE_POSITION <= high:
+                references = self._references
+            if not low == REFERENCE_POSITION == high:
+                others.append((low, high))
+        return self.ring.mask(others) | references
+
+    def n_choices(self, mask: int) -> int:
+        if rest := mask & ~self._references:
+            return self._partitions.n_choices(rest)
+        return max(1, len(self._responding))
+
+    def read(self, mask: int, offset: int) -> Route:
+        return self._cached_route(mask, offset % self.n_choices(mask), 0)
+
+    def _read(self, mask: int, start: int, turn: int) -> Route:
+        if rest := mask & ~self._references:
+            return self._with_references(mask, self._partitions.read(rest, start))
+        if not self._responding:
+            return Refusal("the reference tables are unavailable: no replica is responding")
+        return MappingProxyType({self._responding[start]: (REFERENCE_RANGE,)})
+
+    def _write(self, mask: int) -> Route:
+        rest = mask & ~self._references
+        route = self._partitions.write(rest) if rest else {self._members[0]: ()}
+        if rest == mask or isinstance(route, Refusal):
+            return route
+        if silent := [str(each) for each in self._members if each not in self._responding]:
+            return Refusal(
+                "the reference tables are unavailable: a replica that must be written is not responding; "
+                f"it is {', '.join(silent)}"
+            )
+        # Only an owner can report, and the route lists those before the receivers of transfers.
+        scopes = {**route, **{x: () for x in (*self._members, *self._receivers) if x not in route}}
+        return self._with_references(mask, MappingProxyType(scopes))
+
+    def _with_references(self, mask: int, route: Route) -> Route:
+        """Add the reference tables to the scope of the first destination, unless some scope has them."""
+        if isinstance(route, Refusal) or not mask & self._references or mask & self._around:
+            return route
+        process, scope = next(iter(route.items()))
+        return MappingProxyType({**route, process: tuple(sorted((*scope, REFERENCE_RANGE)))})
+
+
+def cover_of(
+    ring: Ring, live: frozenset[ProcessId], pending: frozenset[ProcessId], receiving: Mapping[ProcessId, int]
+) -> Cover:
+    """Return the kind of `Cover` that a ring needs."""
+    kind = SharingCover if ring.shares_references else _partition_cover(ring)
+    return kind(ring, live, pending, receiving)
+
+
+def _partition_cover(ring: Ring) -> type[Cover]:
+    return ZonedCover if len(ring.zones) > 1 else Cover
 
 
 def _merge_routes(routes: Iterator[Route]) -> Route:

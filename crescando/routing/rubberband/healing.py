@@ -26,7 +26,7 @@ from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import begin_change
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.keyspace import Contract, Replace, Transformation
+from crescando.routing.rubberband.keyspace import Contract, Replace, ShareReferences, Transformation
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.planner import make_plan
 from crescando.routing.rubberband.zones import describe
@@ -123,6 +123,10 @@ class RingHealer:
                 if change is not None:
                     return change
         return None
+
+    def plan_sharing(self, config: Rubberband, /) -> Reconfigure | None:
+        """Return the change that copies new reference tables to all processes, if it is needed."""
+        return plan_change(config, ShareReferences()) if config.lacks_references else None
 
 
 def _repairs(

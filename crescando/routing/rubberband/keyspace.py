@@ -7,7 +7,7 @@ process owns either all or none of each. Sets of sub-ranges are bit masks. `plan
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from crescando.errors import SpecError
 from crescando.routing.moves import Contract as Contract
@@ -15,6 +15,8 @@ from crescando.routing.moves import Copy as Copy
 from crescando.routing.moves import Expand as Expand
 from crescando.routing.moves import Rebalance as Rebalance
 from crescando.routing.moves import Replace as Replace
+from crescando.routing.moves import Replicate as Replicate
+from crescando.routing.moves import ShareReferences as ShareReferences
 from crescando.routing.moves import Transformation as Transformation
 from crescando.routing.rubberband.ring import Ring, zone_sizes
 from crescando.types import RING_MAX, KeyRange, ProcessId, Scope
@@ -26,17 +28,22 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
     Raises `SpecError` if a process is unexpectedly on or off the ring, the position is taken or out of range,
     or too few processes would remain in a zone (a part of the ring that replicates only within itself).
     """
-    placed = dict(zip(ring.processes, ring.ids, strict=True))
+    placed, promised = dict(zip(ring.processes, ring.ids, strict=True)), ring.promised
     match transformation:
+        case ShareReferences():
+            return replace(ring, has_references=True)
+        case Replicate(replication):
+            return _with_replication(ring, replication)
         case Expand(process, at):
             _check_new(process, placed)
             placed[process] = _check_free(at, ring)
-        case Contract(process, force):
+        case Contract(process, force, replication):
             _check_placed(process, placed)
-            if len(placed) <= ring.promised and not force:
+            promised = replication or promised
+            if len(placed) <= promised and not force:
                 raise SpecError(
                     f"{process} cannot leave the ring: too few processes would remain for "
-                    f"{ring.promised} replicas; expand or replace instead, or force it"
+                    f"{promised} replicas; expand or replace instead, lower the replication, or force it"
                 )
             if len(placed) == 1:
                 raise SpecError(
@@ -53,14 +60,28 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
     ordered = sorted(placed.items(), key=lambda item: item[1])
     ids, processes = tuple(at for _, at in ordered), tuple(process for process, _ in ordered)
     sizes = zone_sizes(ids, ring.zones)
-    needed = 1 if isinstance(transformation, Contract) and transformation.force else ring.promised
+    needed = 1 if isinstance(transformation, Contract) and transformation.force else promised
     for size, circle in zip(sizes, ring.circles, strict=True):
         if size < min(needed, len(circle.ids)):
             raise SpecError(
                 f"{process} cannot leave its placement zone: {size} processes would remain for "
-                f"{ring.promised} replicas; expand the zone first, or replace the process"
+                f"{promised} replicas; expand the zone first, or replace the process"
             )
-    return Ring(ids, processes, min(ring.promised, *sizes), ring.promised, ring.zones)
+    after = Ring(ids, processes, min(ring.promised, *sizes), ring.promised, ring.zones, ring.has_references)
+    if isinstance(transformation, Expand | Contract) and transformation.replication:
+        return _with_replication(after, transformation.replication)
+    return after
+
+
+def _with_replication(ring: Ring, replication: int) -> Ring:
+    n_processes = min(zone_sizes(ring.ids, ring.zones))
+    if not 1 <= replication <= n_processes:
+        where = "the ring" if len(ring.zones) == 1 else "the smallest placement zone"
+        raise SpecError(
+            f"the replication must be from 1 to the number of processes, which is {n_processes} in {where}, "
+            f"not {replication}; expand the ring for more replicas"
+        )
+    return replace(ring, replication=replication, promised=replication)
 
 
 def _check_placed(process: ProcessId, placed: dict[ProcessId, int]) -> None:

@@ -17,7 +17,16 @@ from typing import NamedTuple
 from crescando.errors import SpecError
 from crescando.routing.rubberband.keyspace import Expand, Rebalance, Transformation, transformed
 from crescando.routing.rubberband.ring import Ring
-from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
+from crescando.scopes import common
+from crescando.types import (
+    FULL_RING,
+    REFERENCE_POSITION,
+    REFERENCE_RANGE,
+    RING_MAX,
+    KeyRange,
+    ProcessId,
+    Scope,
+)
 
 RangeSize = tuple[int, int]
 """(rows, bytes)"""
@@ -33,12 +42,14 @@ EMPTY_ROWS = 1 << 40
 class RangeSizes:
     """A histogram of rows and bytes over the ring.
 
-    `ranges` is ascending and covers the whole ring. Each row counts once, regardless of replication.
+    `ranges` is ascending and covers the whole ring. Each row counts once, regardless of replication. The
+    `references` are kept apart, since no position changes what a process holds of them.
     """
 
     ranges: tuple[KeyRange, ...] = (FULL_RING,)
     rows: tuple[int, ...] = (0,)
     n_bytes: tuple[int, ...] = (0,)
+    references: RangeSize = (0, 0)
     _starts: tuple[int, ...] = field(init=False, repr=False, compare=False)
     _rows_before: tuple[int, ...] = field(init=False, repr=False, compare=False)
     _bytes_before: tuple[int, ...] = field(init=False, repr=False, compare=False)
@@ -54,7 +65,13 @@ class RangeSizes:
     def of(cls, known: Mapping[KeyRange, RangeSize]) -> RangeSizes:
         """Build the histogram from ranges that together cover the ring."""
         ranges = tuple(sorted(known))
-        return cls(ranges, tuple(known[each][0] for each in ranges), tuple(known[each][1] for each in ranges))
+        rows, n_bytes = zip(*((0, 0) if x == REFERENCE_RANGE else known[x] for x in ranges), strict=True)
+        return cls(ranges, rows, n_bytes, known.get(REFERENCE_RANGE, (0, 0)))
+
+    def size_of(self, scope: Scope) -> RangeSize:
+        """Estimate the rows and bytes in some ranges, including those of reference tables."""
+        rows, n_bytes = self.references if common(scope, (REFERENCE_RANGE,)) else (0, 0)
+        return rows + sum(map(self.rows_in, scope)), n_bytes + sum(map(self.bytes_in, scope))
 
     @property
     def n_rows(self) -> int:
@@ -121,6 +138,13 @@ def cut_at(ids: Iterable[int]) -> tuple[KeyRange, ...]:
     return tuple(map(KeyRange, starts, [*(start - 1 for start in starts[1:]), RING_MAX]))
 
 
+def measured_borders(ring: Ring) -> tuple[int, ...]:
+    """Return the positions at which a histogram for `RangeSizes.of` must be cut."""
+    return (
+        (*ring.borders, REFERENCE_POSITION, REFERENCE_POSITION + 1) if ring.has_references else ring.borders
+    )
+
+
 def rows_per_process(ring: Ring, sizes: RangeSizes) -> dict[ProcessId, int]:
     """Estimate the rows that each process holds, including replicas."""
     return {process: sum(map(sizes.rows_in, ring.owned_ranges(process))) for process in ring.processes}
@@ -140,16 +164,20 @@ def best_position(
     *,
     partitions: Collection[int] | None = None,
     permits: Callable[[Transformation], bool] = lambda _: True,
+    replication: int = 0,
 ) -> int:
     """Return the free position for a new or moving process that best relieves the fullest process.
 
     `partitions` limits the search to the primary partitions with these indices. `permits` is the placement
-    check; if no position passes it, the result is one that fails it.
+    check; if no position passes it, the result is one that fails it. A `replication` replaces the ring's.
     """
     sizes = sizes.or_uniform()
     others = [at for at, each in zip(ring.ids, ring.processes, strict=True) if each != process]
     below = [sizes.rows_below(at) for at in others]
     move = Rebalance if process in ring.processes else Expand
+    replication = replication or ring.replication
+    if replication > len(others):  # Every position is as good now, but not once there are fewer replicas.
+        replication = 1
     free = sorted(set(_candidates(ring, sizes, partitions)) - set(ring.ids))
     if not free:
         raise ValueError("no position of the ring is free")
@@ -166,9 +194,7 @@ def best_position(
             missing = sum(circle.promised - circle.replication for circle in after.circles)
         else:
             slot = bisect_left(others, at)
-            held = _rows_held(
-                [*below[:slot], sizes.rows_below(at), *below[slot:]], sizes.n_rows, ring.replication
-            )
+            held = _rows_held([*below[:slot], sizes.rows_below(at), *below[slot:]], sizes.n_rows, replication)
         scores.append((missing, max(held), sum(each * each for each in held), at))
     ranked = [at for *_, at in sorted(scores)] or free
     return next((at for at in ranked if permits(move(process, at))), ranked[0])

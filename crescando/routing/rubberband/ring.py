@@ -10,6 +10,9 @@ partitions, where bit i stands for the process with the i-th lowest identifier.
 
 A placement divides the ring into *zones*. Each zone forms its own *circle* of the processes in it, so
 partitions and successors wrap at its end. Masks of primary partitions are defined only within one circle.
+
+The rows of *reference tables* all lie in `REFERENCE_RANGE`. Once there is such a table, every process owns
+that one position besides its key ranges, in all zones. Masks and `Ring.owners` ignore this.
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.errors import SpecError
-from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
+from crescando.scopes import subtract
+from crescando.types import FULL_RING, REFERENCE_POSITION, REFERENCE_RANGE, RING_MAX, KeyRange, ProcessId
 
 U64 = NDArray[np.uint64]
 I64 = NDArray[np.int64]
@@ -45,6 +49,8 @@ class Ring:
         too few processes.
     zones : tuple of KeyRange, optional
         Adjacent and ascending; by default, the whole ring.
+    has_references : bool, optional
+        Whether every process owns `REFERENCE_RANGE`.
     key_ranges : tuple of KeyRange
         All key ranges, ascending.
     """
@@ -54,6 +60,7 @@ class Ring:
     replication: int
     promised: int = 0
     zones: tuple[KeyRange, ...] = (FULL_RING,)
+    has_references: bool = False
     key_ranges: tuple[KeyRange, ...] = field(init=False, compare=False, repr=False)
     _starts: tuple[int, ...] = field(init=False, compare=False, repr=False)
     _circles: tuple[Ring, ...] = field(init=False, compare=False, repr=False)
@@ -115,8 +122,21 @@ class Ring:
 
     @property
     def borders(self) -> tuple[int, ...]:
-        """The identifiers and the boundaries between zones, ascending."""
-        return self._starts[self.wraps :]
+        """The identifiers and the boundaries of zones and of shared reference tables, ascending."""
+        starts = self._starts[self.wraps :]
+        if self.shares_references:
+            return tuple(sorted({*starts, REFERENCE_POSITION, REFERENCE_POSITION + 1}))
+        return starts
+
+    @property
+    def is_partitioned(self) -> bool:
+        """Whether some process lacks some key range."""
+        return self.replication < len(self.ids)
+
+    @property
+    def shares_references(self) -> bool:
+        """Whether `REFERENCE_RANGE` has more owners than the key range around it."""
+        return self.has_references and self.is_partitioned
 
     @property
     def wraps(self) -> bool:
@@ -134,10 +154,16 @@ class Ring:
         return self._owners[range_id]
 
     def owned_ranges(self, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Return the key ranges that a process owns, ascending; none if it is not on the ring."""
-        return tuple(
+        """Return the ranges that a process owns, ascending; none if it is not on the ring.
+
+        Those of two processes are equal or disjoint.
+        """
+        owned = tuple(
             each for each, owners in zip(self.key_ranges, self._owners, strict=True) if process in owners
         )
+        if owned and self.shares_references:
+            return tuple(sorted((*subtract(owned, (REFERENCE_RANGE,)), REFERENCE_RANGE)))
+        return owned
 
     def mask(self, ranges: Iterable[tuple[int, int]]) -> int:
         """Return the mask of the key ranges that intersect any of the given non-empty intervals."""

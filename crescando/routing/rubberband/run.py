@@ -19,7 +19,7 @@ from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Submission
 from crescando.routing.catalog import Catalog
 from crescando.routing.rubberband.cover import Cover
-from crescando.types import MessageKind
+from crescando.types import REFERENCE_POSITION, MessageKind
 
 I64 = NDArray[np.int64]
 Bool = NDArray[np.bool_]
@@ -115,7 +115,7 @@ def _route_short(cover: Cover, batch: Submission, start: int, stop: int) -> Rout
     for (begin, end), kind, replica in zip(pairwise(offsets), kinds, replicas, strict=True):
         own, key = ranges[begin - base : end - base], (0, -2)
         if own and not any(starmap(gt, own)):
-            mask = cover.ring.mask(own)
+            mask = cover.mask(own)
             key = mask, replica % cover.n_choices(mask) if kind == _READ else -1
         group.append(codes.setdefault(key, len(codes)))
     routes = tuple([_span_route(cover, *key) for key in codes])
@@ -136,6 +136,8 @@ def _points(cover: Cover, batch: Submission, start: int, stop: int) -> tuple[Boo
     low, high = batch.range_low[here], batch.range_high[here]
     first, last = cover.ring.ranges_touched(low, high)
     is_inside = (first == last) & (low <= high)
+    if cover.ring.shares_references:
+        is_inside &= ~_touch_references(low, high)
     has_one = offsets[1:] - offsets[:-1] == 1
     if has_one.all():
         return is_inside, np.where(is_inside, first, 0)
@@ -187,11 +189,22 @@ def _rows(cover: Cover, batch: Submission, index: I64) -> tuple[NDArray[np.uint8
     is_malformed = count == 0
     is_malformed[message[low > high]] = True
     first, last = cover.ring.ranges_touched(low, high)
+    if cover.ring.shares_references:  # See `SharingCover.mask`.
+        touches = _touch_references(low, high)
+        is_other, extra = ~touches | (low != high), np.full(np.count_nonzero(touches), n_ranges)
+        message = np.concatenate([message[is_other], message[touches]])
+        first, last = (np.concatenate([each[is_other], extra]) for each in (first, last))
+        n_ranges += 1
     edges = np.zeros((len(index), n_ranges + 1), np.int64)
     np.add.at(edges, (message, first), 1)
     np.add.at(edges, (message, last + 1), -1)
     touched = np.cumsum(edges[:, :n_ranges], axis=1) > 0
     return np.packbits(touched, axis=1, bitorder="little"), is_malformed
+
+
+def _touch_references(low: NDArray[np.uint64], high: NDArray[np.uint64]) -> Bool:
+    position = np.uint64(REFERENCE_POSITION)
+    return (low <= position) & (position <= high)
 
 
 def _unknown_tables(catalog: Catalog, table: I64) -> list[int]:

@@ -18,7 +18,7 @@ _PASSES = (
     ("set default", "add identity"),
     ("column constraints",),
     ("primary key", "unique", "check", "foreign key", "index"),
-    ("validate constraint", "alter constraint", "set identity", "restart", "ignored"),
+    ("set placement", "validate constraint", "alter constraint", "set identity", "restart", "ignored"),
     ("rename", "rename column", "rename constraint"),
 )
 PASSES = {key: number for number, keys in enumerate(_PASSES) for key in keys}
@@ -128,6 +128,8 @@ class Alterations(Elements):
             if phrase == "owner to":
                 self.new_owner = word
             return Node("ignored", -1, phrase)
+        if self.key(1) == "(" and self.accept("set"):
+            return self.storage_parameters() or Node("ignored", -1, "storage")
         if self._accept_parameters() or (self.is_postgres and self.accept(*_STORAGE_ACTIONS)):
             return Node("ignored", -1, "storage")
         start, is_known = self.at, self.accept(*_OTHER_ACTIONS)

@@ -152,6 +152,8 @@ class Parser(Alterations):
         self.tolerate("default")
         if "partition" not in node.args and self.tolerate("partition by"):
             node.args["partition"] = self._partition()
+        elif self.key(1) == "(" and self.accept("with"):
+            node.args["placement"] = self.storage_parameters()
         elif self.tolerate(*_MYSQL_OPTIONS):
             self.accept("=")
             if self.peek().kind not in ("word", "string"):

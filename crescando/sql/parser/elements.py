@@ -10,7 +10,7 @@ from crescando.errors import StatementError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import Level
 from crescando.sql.parser.stored import Stored
-from crescando.sql.tree import Node
+from crescando.sql.tree import Node, identifier
 from crescando.sql.type_names import read_array_suffix, read_declared_type, type_name
 
 SCHEMAS = ("public", "main")
@@ -29,6 +29,7 @@ _NUMBERS = {
     "cache": "cache",
 }
 _WIDER = {DataType.INT8: DataType.INT16, DataType.INT16: DataType.INT32, DataType.INT32: DataType.INT64}
+_PLACEMENTS = "partitioned", "reference"
 _BINARY_COLLATIONS = ("binary", "c", "posix", "default", "ucs_basic")
 # fmt: off
 AFTER_DEFAULT = (
@@ -111,6 +112,28 @@ class Elements(Stored):
         elif self.key(1) == "(" and self.accept("with"):
             self.enclosed(self.source)
         return self.at > start
+
+    def storage_parameters(self) -> Node | None:
+        """Read parameters in parentheses. Return those of the placement; the others only tune PostgreSQL."""
+        found = dict(filter(None, self.enclosed(lambda: self.listed(self._storage_parameter))))
+        if not found:
+            return None
+        placement, key = found.get("placement"), found.get("partition_key")
+        if placement is not None and placement.name.lower() not in _PLACEMENTS:
+            raise self.unsupported(f"the placement {placement.name!r:.80}", f"use {' or '.join(_PLACEMENTS)}")
+        node = Node("set placement", -1, placement.name.lower() if placement else "partitioned", this=key)
+        if key is not None and node.value == "reference":
+            raise self.unsupported("a reference table with a partition key", "omit one of the two parameters")
+        return node
+
+    def _storage_parameter(self) -> tuple[str, Node] | None:
+        if name := self.accept("placement =", "partition_key ="):
+            value = (
+                identifier(self.content(self.take())) if self.peek().kind == "string" else self.plain_name()
+            )
+            return name.removesuffix(" ="), value
+        self.source(",")
+        return None
 
     def accept_collation(self) -> bool:
         """Consume COLLATE, which must name the order of code points."""

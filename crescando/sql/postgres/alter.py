@@ -121,6 +121,8 @@ class _Table:
                 require_no_type(action.text("to"), self.binder)
             case "rename constraint" if action.text("to") == name:
                 raise PostgresError("42710", f'constraint "{name}" already exists')
+            case "set placement":
+                pass
             case key if name and not is_rename(action) and not key.endswith(" constraint"):
                 self._alter(self._see(self.types).scope.column("", name, position_of(action.this)), action)
 

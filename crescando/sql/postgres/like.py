@@ -24,8 +24,8 @@ def expanded(node: Node, names: Resolver) -> list[Node]:
     for each in source.columns:
         kind = Node("column type", -1, _column(source, each, included))
         nodes.append(Node("add column", this=identifier(each.name), to=kind, is_required=not each.nullable))
-    if source.primary_key and "indexes" in included:
-        nodes.append(Node("primary key", -1, {}, name="", columns=list(map(identifier, source.primary_key))))
+    if source.unique_key and "indexes" in included:
+        nodes.append(Node("primary key", -1, {}, name="", columns=list(map(identifier, source.unique_key))))
     checks = {
         x.name: replace(x, is_valid=True)
         for x in source.constraints

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import RingChange
@@ -109,6 +109,8 @@ def _close_changes(pending: Sequence[ChangeRecord], ring: Ring, after: Rubberban
     kept = {change.id for change in after.changes}
     gone = [record for record in pending if record.change.id not in kept]
     n_ended = 0
+    if not gone and after.ring.has_references:  # A ring without partitions needs no change for that.
+        ring = replace(ring, has_references=True)
     while ring != after.ring:
         ring = transformed(ring, gone[n_ended].change.transformation)
         n_ended += 1

@@ -130,9 +130,14 @@ class SimulatedCluster(World):
         self._executed: dict[ProcessId, int] = {}  # The position of each engine's last sample.
         # A separate generator, so that sampling does not change the run.
         self._sampling_rng = random.Random(f"{seed}/looking")
-        self.workload = Workload(SCHEMA.with_ids(0))
+        self.workload = Workload(self.schema.with_ids(0))
         self._engine = engine
         self._start()
+
+    @property
+    def schema(self) -> TableSchema:
+        """The workload's table."""
+        return SCHEMA
 
     @property
     def first_config(self) -> Rubberband:
@@ -154,7 +159,7 @@ class SimulatedCluster(World):
 
     def _draw_config(self) -> Rubberband:
         empty, names = self._genesis(), InitialProcesses.of(self.spec)
-        create = encode_message(CreateTable(SCHEMA))
+        create = encode_message(CreateTable(self.schema))
         return empty.apply(Message(names.supers[0], 0, MessageKind.CONFIG, -1, (), 0, create))
 
     def _multicast(self, me: ProcessId, routers: tuple[ProcessId, ...]) -> RecordedMulticast:

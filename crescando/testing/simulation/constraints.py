@@ -43,6 +43,7 @@ from crescando.testing.simulation.constraint_audit import (
     broken_counters,
     broken_definitions,
 )
+from crescando.testing.simulation.references import as_reference, has_references
 from crescando.testing.simulation.session_runs import SessionRun
 from crescando.testing.simulation.sessions import SimulatedBackend
 
@@ -302,7 +303,9 @@ class _ConstraintRun(SessionRun):
         findings = self._findings
         for name in _CLIENTS:
             self._launch(name)
-        tables = list(map(self._running[_CLIENTS[0]].create_table, SCHEMAS))
+        first, *others = SCHEMAS
+        schemas = as_reference(first) if has_references(self.world.seed) else first, *others
+        tables = list(map(self._running[_CLIENTS[0]].create_table, schemas))
         violations = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")
         self._endure(faults)
         findings.is_ending = True

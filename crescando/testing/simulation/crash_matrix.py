@@ -32,8 +32,8 @@ from crescando.testing.simulation.elastic import (
     CrashPoint,
     ElasticCluster,
     check_elastic,
-    draw_transformation,
 )
+from crescando.testing.simulation.references import REPLICA_CHANGES, LateSharingCluster, PartitionedCluster
 from crescando.testing.simulation.run import EVENTS_MAX, run_to_rest, schedule_load
 from crescando.testing.simulation.stages import STEPS
 
@@ -65,6 +65,10 @@ WRITE_EVERY_S = 0.01
 
 TASK_ROUNDS = 4
 
+KINDS = (*TRANSFORMATIONS, *REPLICA_CHANGES)
+
+_CLUSTERS = {"replicate": PartitionedCluster, "sharereferences": LateSharingCluster}
+
 
 @dataclass(frozen=True, slots=True)
 class MatrixRound:
@@ -90,7 +94,7 @@ class MatrixRound:
 
 def crash_points(n: int) -> list[CrashPoint]:
     """Return the crash points of `n` rounds, covering every change and step before repeating any."""
-    pairs = [(kind, step) for step in STEPS for kind in TRANSFORMATIONS]
+    pairs = [(kind, step) for step in STEPS for kind in KINDS]
     found = []
     for number in range(n):
         turn, index = divmod(number, len(pairs))
@@ -101,7 +105,7 @@ def crash_points(n: int) -> list[CrashPoint]:
 
 def run_round(number: int, point: CrashPoint, *, engine: Callable[[], Engine]) -> MatrixRound:
     """Run one round, with `number` as its seed."""
-    world = ElasticCluster(number, engine=engine, spec=SPEC, n_standbys=2)
+    world = _CLUSTERS.get(point.kind, ElasticCluster)(number, engine=engine, spec=SPEC, n_standbys=2)
     rng = random.Random(f"{number}/matrix")
     for name in ("c1", "c2"):
         world.add_client(name)
@@ -153,7 +157,7 @@ def _begin_change(world: ElasticCluster, point: CrashPoint, rng: random.Random) 
     """Begin the ring change, unless the crash has happened or a change is in progress."""
     config = world.newest()
     if point in world.crash_points and not config.changes:
-        transformation = draw_transformation(rng, config, point.kind)
+        transformation = world.draw_change(rng, config, point.kind)
         if transformation is not None:
             writers = [client for client in world.alive("client") if not world.clients[client].only_reads]
             world.begin(world.clients[rng.choice(writers)], config, transformation)
@@ -200,18 +204,17 @@ class Matrix:
     def uncovered(self) -> list[str]:
         """The combinations of change and step at which no process crashed."""
         crashed = {(each.point.kind, each.point.step) for each in self.rounds if each.crashed}
-        return [
-            f"{kind} at {step}" for kind in TRANSFORMATIONS for step in STEPS if (kind, step) not in crashed
-        ]
+        crashed |= {(kind, "deleted") for kind in REPLICA_CHANGES}  # These delete no rows.
+        return [f"{kind} at {step}" for kind in KINDS for step in STEPS if (kind, step) not in crashed]
 
     def table(self) -> str:
         """Format the crashes by change, step and victim, followed by the violations."""
         crashed = Counter((r.point.kind, r.point.step, r.point.victim) for r in self.rounds if r.crashed)
-        lines = [f"{'transformation':14} {'step':12} " + " ".join(f"{victim:>9}" for victim in VICTIMS)]
-        for kind in TRANSFORMATIONS:
+        lines = [f"{'transformation':15} {'step':12} " + " ".join(f"{victim:>9}" for victim in VICTIMS)]
+        for kind in KINDS:
             for step in STEPS:
                 cells = " ".join(f"{crashed[kind, step, victim]:9}" for victim in VICTIMS)
-                lines.append(f"{kind:14} {step:12} {cells}")
+                lines.append(f"{kind:15} {step:12} {cells}")
         longest_s = max((each.outage_s for each in self.rounds), default=0.0)
         lines.append(f"{len(self.rounds)} rounds, {sum(crashed.values())} crashes")
         lines.append(f"without a crash: {', '.join(self.uncovered) or 'none'}")

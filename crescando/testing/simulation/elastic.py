@@ -97,7 +97,7 @@ class CrashPoint:
     victim : str
         One of `VICTIMS`.
     kind : str
-        One of `TRANSFORMATIONS`, or empty for any change.
+        The name of a transformation in lower case, or empty for any change.
     """
 
     step: str
@@ -211,9 +211,13 @@ class ElasticCluster(SimulatedCluster):
         for _ in range(rng.choice((1, 1, 2, 3))):
             if config is None or len(config.changes) >= QUEUED_MAX:
                 return
-            transformation = draw_transformation(rng, config)
+            transformation = self.draw_change(rng, config)
             if transformation is not None:
                 config = self.begin(admin, config, transformation)
+
+    def draw_change(self, rng: random.Random, config: Rubberband, kind: str = "") -> Transformation | None:
+        """See `draw_transformation`."""
+        return draw_transformation(rng, config, kind)
 
     def begin(
         self, admin: ClientScript, config: Rubberband, transformation: Transformation

@@ -253,7 +253,7 @@ def _check_replicas(
     """Check that the live replicas of each range hold the model's rows and have equal digests."""
     violations: Violations = []
     workload = world.workload
-    for key_range in config.ring.key_ranges:
+    for key_range in sorted({each for owner in config.ring.processes for each in config.owned_arcs(owner)}):
         digests: dict[bytes, list[ProcessId]] = {}
         for process in sorted(world.storages()):
             engine = world.nodes[process].engine

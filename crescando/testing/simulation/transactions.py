@@ -23,6 +23,7 @@ from crescando.testing.simulation.applications import (
     Observations,
     WriterApplication,
 )
+from crescando.testing.simulation.references import as_reference, has_references
 from crescando.testing.simulation.session_runs import APPLICATIONS, SessionRun, is_disjoint
 from crescando.testing.simulation.sessions import SimulatedBackend
 from crescando.types import ProcessId, Scope
@@ -64,7 +65,8 @@ class _TransactionRun(SessionRun):
         for name in APPLICATIONS:
             self._launch(name)
         create = self._running[APPLICATIONS[0]].create_table
-        tables = [create(msgspec.structs.replace(SCHEMA, name=name)) for name in TABLES]
+        first, *others = (msgspec.structs.replace(SCHEMA, name=name) for name in TABLES)
+        tables = list(map(create, (as_reference(first) if has_references(world.seed) else first, *others)))
         violations = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")
         self._endure(faults)
         history.is_ending = True

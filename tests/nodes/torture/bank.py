@@ -46,10 +46,10 @@ class Books:
     resyncs: int = 0
 
 
-def open_bank(session: Session) -> None:
+def open_bank(session: Session, partition: str) -> None:
     """Create the tables and the accounts."""
     rows = {"id": list(range(ACCOUNTS)), "balance": [OPENING] * ACCOUNTS}
-    session.create_table(BANK, like=rows, primary_key="id").insert(rows).result()
+    session.create_table(BANK, like=rows, primary_key="id", partition=partition).insert(rows).result()
     like = {"id": [0], "payer": [0], "payee": [0], "amount": [0]}
     session.create_table(RECEIPTS, like=like, primary_key="id")
 

@@ -207,6 +207,8 @@ class Run:
             return str(cluster.replace(choice.choice(placed)).result(60.0))
         if self._episode.wish == "contract" and len(placed) > 3:
             return str(cluster.contract(choice.choice(placed)).result(60.0))
+        if self._episode.wish == "rebalance" and len(placed) > 3 and choice.random() < 0.5:
+            return str(cluster.replicate(7 - config.ring.promised).result(60.0))  # Three or four.
         return str(cluster.rebalance(choice.choice(placed), at=choice.getrandbits(64)).result(60.0))
 
     # Faults.

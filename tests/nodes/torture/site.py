@@ -25,6 +25,7 @@ from crescando.protocol.discovery import ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.session.store import Store
 from crescando.testing.checks.workload import SCHEMA, Workload
+from crescando.testing.simulation.references import as_reference
 from crescando.types import ProcessId
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until
 from tests.nodes.torture import bank, bulk
@@ -129,9 +130,10 @@ class Site:
         self.store = crescando.connect(
             self.url, tls=self.folder / "certs", client="admin", connect_s=PATIENCE_S, timeout_s=PATIENCE_S
         )
-        for schema in (SCHEMA, bulk.SCHEMA):
+        has_references = self._seed % 2 == 1
+        for schema in (SCHEMA, as_reference(bulk.SCHEMA) if has_references else bulk.SCHEMA):
             self.store.cluster.default.create_table(schema).result(PATIENCE_S)
-        bank.open_bank(self.store)
+        bank.open_bank(self.store, "reference" if has_references else "hash")
         for number in range(1, CLIENTS + 1):
             command = [
                 sys.executable,

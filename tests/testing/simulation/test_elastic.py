@@ -12,10 +12,9 @@ from dataclasses import replace
 import pytest
 
 from crescando.engine.kv import KvEngine
-from crescando.testing.simulation.crash_matrix import SPEC, Matrix, crash_points, run_round
+from crescando.testing.simulation.crash_matrix import KINDS, SPEC, Matrix, crash_points, run_round
 from crescando.testing.simulation.elastic import (
     CHANGES_MIN,
-    TRANSFORMATIONS,
     VICTIMS,
     CrashPoint,
     ElasticCluster,
@@ -31,7 +30,7 @@ pytestmark = pytest.mark.simulation
 SEEDS = int(os.environ.get("CRESCANDO_ELASTIC_SEEDS", scaled(3, 20)))
 SEEDS_A_TEST = scaled(3, 10)
 
-ROUNDS = 40
+ROUNDS = 60
 """Of the crash matrix: every step of every transformation once; `make soak-elastic` runs more."""
 
 ROUNDS_A_TEST = 5
@@ -109,8 +108,8 @@ def test_an_elastic_cluster_survives_a_crash_at_any_step(numbers: range) -> None
 
 
 def test_the_elastic_matrix_goes_through_everything() -> None:
-    everything = crash_points(len(TRANSFORMATIONS) * len(STEPS) * len(VICTIMS))
+    everything = crash_points(len(KINDS) * len(STEPS) * len(VICTIMS))
 
     assert len(set(everything)) == len(everything)
-    first = everything[: len(TRANSFORMATIONS) * len(STEPS)]
-    assert {(aim.kind, aim.step) for aim in first} == {(k, s) for k in TRANSFORMATIONS for s in STEPS}
+    first = everything[: len(KINDS) * len(STEPS)]
+    assert {(aim.kind, aim.step) for aim in first} == {(k, s) for k in KINDS for s in STEPS}

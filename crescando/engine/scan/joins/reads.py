@@ -18,13 +18,13 @@ from crescando.engine.join_plan import FilterPlans, JoinPlan
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, decode_copy
+from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_SHARED, decode_copy
 from crescando.engine.statement.shape import Column, JoinShape, Operation
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_scalars
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import DataType, TableSchema
-from crescando.types import FULL_RING, KeyRange, ProcessId
+from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, ProcessId
 
 COPY_BYTES_MAX = 256 << 20
 """The copies of tables that an engine keeps; the least recently used is evicted."""
@@ -112,8 +112,12 @@ class JoinReads:
             raise StatementError("the copies of a join do not match its tables")
         own, sent = operation.parameters[:n_own], operation.parameters[n_own:]
         validate_scalars(shape, plan.parameters, own)
-        if coverage(ranges, FULL_RING) != WHOLE and not plan.placement.remote.issubset(shape.copies):
-            raise JoinRefusedError(NOT_LOCAL)
+        if coverage(ranges, FULL_RING) != WHOLE and (missing := plan.placement.remote - set(shape.copies)):
+            references = plan.placement.references
+            if missing & references and coverage(ranges, REFERENCE_RANGE) != WHOLE:
+                raise JoinRefusedError(NOT_SHARED)
+            if missing - references:
+                raise JoinRefusedError(NOT_LOCAL)
         triples = zip(shape.copies, sent[::2], sent[1::2], strict=True)
         copies = [self._copy(operation.sender, plan.schemas[x], token, data) for x, token, data in triples]
         states = {}

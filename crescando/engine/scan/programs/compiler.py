@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
@@ -31,9 +31,11 @@ from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Code, Scan
 from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.scan.programs.totals import Totals, value_of_total
+from crescando.engine.statement.owned_ranges import WHOLE, coverage
 from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Term
 from crescando.schema import DataType
+from crescando.types import REFERENCE_RANGE
 
 _DROPPED_SHARE = 0.4
 
@@ -44,7 +46,8 @@ _MAP_SIZE = 1 << 14
 class Outline(NamedTuple):
     """What all programs of a shape have in common. `filters` has those of the stored relations.
 
-    Unless it `is_divisible`, the process with the first key range computes the whole result.
+    Unless it `is_divisible`, the process that answers for `REFERENCE_RANGE` computes the whole result.
+    Otherwise, it reads only the rows in its scope from the relations that are `partitioned`.
     """
 
     root: Relation
@@ -52,6 +55,7 @@ class Outline(NamedTuple):
     filters: Mapping[int, Filter]
     methods: Methods
     is_divisible: bool
+    partitioned: Collection[int]
 
 
 @dataclass(slots=True)
@@ -236,7 +240,7 @@ class Compiler:
 
     def _assemble(self, rows: _Input, limit: int | None = None) -> Code:
         outline, source = self._outline, rows.source
-        is_root, is_driving = rows.relation is outline.root, rows.relation is outline.root.driving
+        is_root, is_partitioned = rows.relation is outline.root, rows.relation.number in outline.partitioned
         is_divisible = outline.is_divisible
 
         def head(binding: Binding) -> tuple[int, int, int, int]:
@@ -244,7 +248,7 @@ class Compiler:
                 TILE_ROWS << 8 if limit is None else binding.parameters[limit],
                 binding.request.scope,
             )
-            is_idle = not (is_divisible or (scope and scope[0][0] == 0))
+            is_idle = not (is_divisible or coverage(scope, REFERENCE_RANGE) == WHOLE)
             if not isinstance(source, StoredTable):
                 return (
                     0,
@@ -253,7 +257,7 @@ class Compiler:
                     n_flushed,
                 )
             state = binding.states[source.id]
-            if is_idle or (is_driving and is_divisible and scope != WHOLE_SCOPE):
+            if is_idle or (is_partitioned and scope != WHOLE_SCOPE):
                 return state.restricted(() if is_idle else scope), 0, _MAP_SIZE, n_flushed
             return state.layout, 0, _MAP_SIZE, n_flushed
 

@@ -54,6 +54,7 @@ class Prepared:
         if isinstance(plan, JoinPlan):
             root, output, plans, used = plan.root, plan.output.shape, plan.filters, plan.stored
             keys, is_divisible = _keys_of_states(plan), plan.placement.is_divisible
+            in_place = {number for number in plan.placement.in_place if keys[number] >= 0}
             never_in_place = plan.guarding | {number for number, key in keys.items() if key < 0}
             self.is_supported = True
         else:
@@ -62,11 +63,12 @@ class Prepared:
             # A cycle needs the key to report a row error.
             output, plans, used = shape, {-1: plan}, {shape.table: {*plan.used, *table.key_ids}}
             keys, is_divisible, never_in_place = {-1: shape.table}, True, set()
+            in_place = {-1}
             self.is_supported = not names_keys(plan, table) and min(plan.used, default=0) >= 0
         self.is_valid = scalar_checker(shape, plan.parameters)
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
-        self._outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible)
+        self._outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
         self.facts, self.work, self.team_work = Facts(), 0, 0
         self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
         self.programs: list[Program] = []

@@ -395,8 +395,8 @@ class QueryCompiler:
                     if owner is scan and name in scan.used
                 }
                 spelled = {name for (owner, name), each in origins if owner is scan and each.sql in replaced}
-                if scan.schema.primary_key and all(
-                    used.get(name) in keys or name in spelled for name in scan.schema.primary_key
+                if scan.schema.unique_key and all(
+                    used.get(name) in keys or name in spelled for name in scan.schema.unique_key
                 ):
                     keys += (each for name, each in used.items() if name not in spelled)
         return ", ".join(dict.fromkeys(keys))

@@ -23,6 +23,7 @@ from crescando.engine.statement.relations import (
 )
 from crescando.engine.statement.shape import Apply, FirstGroups, JoinShape, Kind, Projection, Sort, Term
 from crescando.errors import TypeMismatchError
+from crescando.expressions.binder.key_ranges import RangeResolver, Ranges
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
 from crescando.expressions.parameters import Rebind, Slot, fill
@@ -33,7 +34,7 @@ from crescando.query.execute.joins.query import JoinQuery, UnshareableError
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.select import rows_needed
-from crescando.schema import TableSchema
+from crescando.schema import ReferencePartition, TableSchema
 
 _LIMIT = Placeholder("\0limit")
 
@@ -114,6 +115,21 @@ class BoundJoin:
     def floating(self) -> JoinShape:
         """The shape that may read a later state."""
         return replace(self.shape, floats=True)
+
+    def ranges(self, parameters: tuple[Any, ...]) -> Ranges:
+        """Return the key ranges from which the result of one execution can come."""
+        return self._resolver.fixed_ranges or self._resolver.ranges_of(parameters)
+
+    @cached_property
+    def _resolver(self) -> RangeResolver:
+        plan = self.plan
+        if not plan.placement.is_divisible:
+            # One process computes all of it, so it counts as a read of a reference table.
+            return RangeResolver(
+                replace(self.schemas[self.shape.table], partition=ReferencePartition()), None
+            )
+        own = plan.filters.get(plan.root.driving.number)
+        return RangeResolver(self.schemas[self.shape.table], None if own is None else own.shape.where)
 
     def validate(self) -> None:
         """Raise the error of `plan`. A join that has a fallback can leave that to storage."""

@@ -7,6 +7,7 @@ copies only the rows that it can use; see `selections`.
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from collections import OrderedDict
@@ -23,6 +24,7 @@ from crescando.engine.statement.relations import encode_copy
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.selections import KeyBounds, key_bounds, selected_rows, whole_table
+from crescando.sql.printer import quoted_name
 
 CACHE_BYTES = 128 << 20
 """The size of the copies that a session keeps, to send them again to a process that lacks one."""
@@ -40,6 +42,11 @@ COPYING_ROUNDS = 4
 """The rounds of a session that read copies at a time, or whose large copies are in use."""
 
 LARGE_BYTES = 1 << 20
+
+WARNED_ROWS = 100_000
+"""A join that needs a copy of a table with this many rows has a warning."""
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True, eq=False)
@@ -70,6 +77,23 @@ class Copies:
         self._versions: dict[int, _Version] = {}
         self.turnstile = Turnstile(COPYING_ROUNDS)
         self._lock = threading.Lock()
+        self._logged: set[int] = set()
+
+    def warnings(self, plan: JoinPlan, sizes: Mapping[int, int]) -> tuple[str, ...]:
+        """Return a warning for each large table in `sizes`. The first one for a table is also logged."""
+        warnings = []
+        for table, size in sizes.items():
+            if size >= WARNED_ROWS:
+                name = plan.schemas[table].name
+                warnings.append(
+                    f"the join copies table {name!r} ({size:,} rows) to the storage processes; "
+                    "partition the tables by the column that joins them, or run: "
+                    f"ALTER TABLE {quoted_name(name)} SET (placement = reference)"
+                )
+                if table not in self._logged:
+                    self._logged.add(table)
+                    _log.warning("%s", warnings[-1])
+        return tuple(warnings)
 
     def current(
         self, reader: Reader, plan: JoinPlan, sizes: Mapping[int, int], executions: Sequence[Sequence[Any]]

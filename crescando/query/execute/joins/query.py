@@ -306,7 +306,7 @@ class JoinQuery(Select):
         """See `Select.primary_key`."""
         assert isinstance(column, JoinColumn)
         source = self.all_tables[column.table].source
-        stored = map(source.column, source.primary_key) if isinstance(source, TableSchema) else ()
+        stored = map(source.column, source.unique_key) if isinstance(source, TableSchema) else ()
         return [JoinColumn(column.table, each.id, each.name, each) for each in stored]
 
     def comparison_key(self, term: Expr) -> Expr:

@@ -11,13 +11,16 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec.structs import replace
+
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import Finish, count_answer
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_STORED
+from crescando.engine.statement.ranges import ranges_of_table
+from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_SHARED, NOT_STORED
 from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, encode_parameters
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.protocol.requests import Request
@@ -37,6 +40,9 @@ RENEWAL_S = 0.5
 
 ATTEMPTS = 4
 """Batches with copies after which a join runs in DuckDB. Each may reach other replicas."""
+
+_LACKS = NOT_LOCAL, NOT_SHARED, NOT_STORED
+"""The refusals that ask for copies, from the fewest tables to the most."""
 
 _COUNT = (Aggregate("count", None, "n"),)
 
@@ -63,7 +69,7 @@ class Statistics:
         unknown = [each for each in schemas if each.id not in known or now_s >= known[each.id][1]]
         shapes = [Shape(Kind.READ, each.id, each.version, aggregates=_COUNT) for each in unknown]
         sent = yield from reader.read(
-            [Request(x, (), (FULL_RING,), schema=y) for x, y in zip(shapes, unknown, strict=True)]
+            [Request(x, (), ranges_of_table(y), schema=y) for x, y in zip(shapes, unknown, strict=True)]
         )
         if sent:
             for schema, each in zip(unknown, sent, strict=True):
@@ -97,9 +103,10 @@ class Statistics:
         reason, _ = self._refusal
         if not self.expects_copies:
             return set()
-        return (
-            bound.plan.placement.remote if reason == NOT_LOCAL else set(bound.schemas) - {bound.shape.table}
-        )
+        if reason == NOT_STORED:
+            return set(bound.schemas) - {bound.shape.table}
+        placement = bound.plan.placement
+        return placement.remote if reason == NOT_SHARED else placement.remote - placement.references
 
 
 @dataclass(eq=False, slots=True)
@@ -118,6 +125,7 @@ class _Read:
     parameters: tuple[Any, ...]
     statements: list[tuple[JoinStatement, Finish[Answer]]] = field(default_factory=list)
     sent: Pending | None = None
+    warnings: tuple[str, ...] = ()
 
     @property
     def is_wanted(self) -> bool:
@@ -179,10 +187,10 @@ class JoinRound:
             yield from reversed(sent)
             refusals = {str(each.exception()) for each in sent}
             is_repeated = COPY_MISSING in refusals
-            for reason in refusals & {NOT_LOCAL, NOT_STORED}:
+            for reason in filter(refusals.__contains__, _LACKS):
                 self._statistics.note_refusal(reason)
             for read, pending in zip(reads, sent, strict=True):
-                if str(pending.exception()) not in (NOT_LOCAL, NOT_STORED, COPY_MISSING):
+                if str(pending.exception()) not in (*_LACKS, COPY_MISSING):
                     _finish(read, pending)
 
     def _bind(self, sizes: dict[int, int]) -> None:
@@ -208,6 +216,7 @@ class JoinRound:
     ) -> Steps[list[Request]]:
         """Return the request of each read. The first of a shape carries the copies that may be missing."""
         requests, n_bytes, bytes_max = [], 0, self._reader.backend.request_bytes_max
+        is_divided = bool(self._reader.backend.borders())
         shapes: dict[BoundJoin, tuple[JoinShape, tuple[Any, ...]]] = {}
         for each in reads:
             schemas, sent = each.bound.schemas, list[Any]()
@@ -216,7 +225,11 @@ class JoinRound:
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._begin_copying()
                     wanted = {table: sizes[table] for table in remote}
-                    executions = [other.parameters for other in reads if other.bound is each.bound]
+                    alike = [other for other in reads if other.bound is each.bound]
+                    warnings = self._statistics.copies.warnings(each.bound.plan, wanted)
+                    for other in alike:
+                        other.warnings = warnings
+                    executions = [other.parameters for other in alike]
                     copies = self._statistics.copies.current(
                         self._reader, each.bound.plan, wanted, executions
                     )
@@ -229,7 +242,8 @@ class JoinRound:
                     shapes[each.bound] = each.bound.with_copies(remote), tokens
             shape, tokens = shapes[each.bound]
             parameters = *each.parameters, *(sent or tokens)
-            request = Request(shape, parameters, (FULL_RING,), schema=schemas[shape.table])
+            ranges = each.bound.ranges(each.parameters) if is_divided else (FULL_RING,)
+            request = Request(shape, parameters, ranges, schema=schemas[shape.table])
             requests.append(request if are_short(parameters) else checked_size(request, bytes_max))
         if n_bytes < LARGE_BYTES:
             self._end_copying()
@@ -252,6 +266,7 @@ def _finish(read: _Read, sent: Pending) -> None:
     for statement, finish in read.statements:
         if statement.outcome is None:
             try:
-                statement.outcome = finish(sent.result())
+                answer = finish(sent.result())
+                statement.outcome = replace(answer, warnings=read.warnings) if read.warnings else answer
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 statement.outcome = error

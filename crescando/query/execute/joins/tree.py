@@ -223,7 +223,7 @@ def _is_unique(table: JoinTable, keys: Sequence[Key]) -> bool:
     names = {key.name for _, key in keys if isinstance(key, JoinColumn) and key.table == table.number}
     if isinstance(source, Body):
         return source.is_grouped and names >= {each.name for each in source.keys}
-    return bool(source.primary_key) and names.issuperset(source.primary_key)
+    return bool(source.unique_key) and names.issuperset(source.unique_key)
 
 
 def _factored(condition: Expr, inner: set[int]) -> list[Expr]:

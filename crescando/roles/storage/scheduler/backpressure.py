@@ -89,6 +89,11 @@ class MemoryGauge:
         """Whether the process is above its watermark."""
         return self.n_bytes > self.watermark * self.limit_bytes
 
+    @property
+    def room(self) -> int | None:
+        """The bytes that can be added before it is full; None without a limit."""
+        return max(int(self.watermark * self.limit_bytes) - self.n_bytes, 0) if self.is_limited else None
+
     def headroom(self, queued_bytes: int, *, is_restoring: bool = False) -> int | None:
         """Return the size of the largest growing write to accept; None for any size.
 

@@ -179,5 +179,16 @@ def _omissions(session: SessionState) -> Iterator[Row]:
             yield {"publication": each.publication, "kind": kind, "name": name, "reason": shown}
 
 
+@rows_of("crescando_placements", "session")
+def _placements(session: SessionState) -> Iterator[Row]:
+    for each in session.store.schemas().values():
+        if each.is_listed and not each.view and each.namespace.database == session.path.database:
+            yield {
+                "schemaname": each.namespace.schema,
+                "tablename": each.local_name,
+                "placement": each.placement,
+            }
+
+
 FUNCTIONS.add("pg_postmaster_start_time", "-> timestamptz", lambda x: _timestamp(x.backends.started_s))
 FUNCTIONS.add("pg_stat_clear_snapshot", "-> text", lambda _: "")  # Each statement reads the views anew.

@@ -192,6 +192,7 @@ VIEWS = {
     "crescando_followers": """publication:text state:text lag_seconds:float8 lag_bytes:int8 position:text
         problem:text copied_rows:int8 transactions:int8""",
     "crescando_omissions": "publication:text kind:text name:text reason:text",
+    "crescando_placements": "schemaname:name tablename:name placement:text",
     "pg_stat_wal_receiver": """pid:int4 status:text receive_start_lsn:text receive_start_tli:int4
         written_lsn:text flushed_lsn:text received_tli:int4 last_msg_send_time:timestamptz
         last_msg_receipt_time:timestamptz latest_end_lsn:text latest_end_time:timestamptz slot_name:text

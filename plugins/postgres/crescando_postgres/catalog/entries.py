@@ -90,7 +90,7 @@ def _parts(table: TableSchema) -> Iterator[tuple[PartKind, object, Any]]:
     elif table.kind == "type" and first.enum:
         yield from (("label", each, each) for each in first.enum.labels)
     elif table.kind == "table":
-        declared[:0] = [Unique(table.primary_key, table.key_name)] if table.primary_key else []
+        declared[:0] = [Unique(table.unique_key, table.key_name)] if table.unique_key else []
         yield from (("default", x.id, x) for x in table.columns if x.default or x.generated or x.is_serial)
     yield from (("sequence", each.column.id, each) for each in sequences_of([table]))
     ids = {each.name: str(each.id) for each in table.columns}

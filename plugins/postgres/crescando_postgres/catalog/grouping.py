@@ -17,8 +17,8 @@ def grouped_by_key(view: TableSchema, schemas: Mapping[str, TableSchema]) -> Ite
         table = schemas.get(name)
         if (
             table
-            and table.primary_key
-            and grouped >= {*table.primary_key}
+            and table.unique_key
+            and grouped >= {*table.unique_key}
             and others & {"*", *table.column_names}
         ):
             yield table

@@ -16,6 +16,11 @@ from crescando_postgres.passwords import Password
 
 PASSWORD_VARIABLE = "CRESCANDO_SOURCE_PASSWORD"
 
+_NEED_SOURCE = [
+    *("publication", "source_password_file", "slot", "as_text"),
+    *("partition_by", "reference", "recopy", "stop_all"),
+]
+
 
 class Parser(argparse.ArgumentParser):
     """Does not repeat a misplaced URL or password in its errors."""
@@ -39,6 +44,13 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--as-text", metavar="SCHEMA.TABLE.COLUMN", action="append", help="store a column as text; repeatable"
     )
+    add(
+        "--partition-by",
+        metavar="[SCHEMA.TABLE.]COLUMN",
+        action="append",
+        help="partition the large tables, or one table, by this column; repeatable",
+    )
+    add("--reference", metavar="SCHEMA.TABLE", action="append", help="keep a table on every node; repeatable")
     add("--recopy", action="store_true", help="copy the tables again if the slot is lost")
     add("--stop-all", action="store_true", help="let a problem of one table stop all tables")
     add(
@@ -56,7 +68,7 @@ class Following:
         if args.verify and (args.follow is None or args.unfollow or args.recopy):
             raise SpecError("--verify needs --follow URL, and excludes --unfollow and --recopy")
         if args.follow is None and not args.unfollow:
-            for name in ("publication", "source_password_file", "slot", "as_text", "recopy", "stop_all"):
+            for name in _NEED_SOURCE:
                 if getattr(args, name):
                     raise SpecError(f"--{name.replace('_', '-')} needs --follow URL")
         elif args.publication is None:
@@ -86,6 +98,8 @@ class Following:
             recopy=args.recopy,
             progress=True,
             stop_all=args.stop_all,
+            partition_by=args.partition_by or (),
+            reference=args.reference or (),
         )
         with follower:
             yield

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import re
 import threading
@@ -17,9 +18,11 @@ from crescando.mirror import DivergedError, Mirror, end_mirror, mirrors
 from crescando_postgres.follow import source
 from crescando_postgres.follow.driver import Address, Link
 from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.placement import Advice
 from crescando_postgres.follow.problems import (
     FollowError,
     StoppedError,
+    TransientError,
     cannot_resume,
     is_transient,
     retry_delay_s,
@@ -66,6 +69,10 @@ class Follower:
         Whether to show a progress bar if standard error is a terminal.
     stop_all : bool
         Whether a problem of one followed table stops all tables, so that they always have one state.
+    partition_by : iterable of str
+        Partition keys, each as ``column`` for all large tables that have it, or as ``schema.table.column``.
+    reference : iterable of str
+        Tables that every storage process holds whatever their size, each as ``schema.table``.
 
     Raises
     ------
@@ -85,13 +92,16 @@ class Follower:
         recopy: bool = False,
         progress: bool = False,
         stop_all: bool = False,
+        partition_by: Iterable[str] = (),
+        reference: Iterable[str] = (),
     ) -> None:
         address, note = Address(url, password), _note(store, publication)
-        columns = frozenset([as_text] if isinstance(as_text, str) else as_text)
+        columns = frozenset(_listed(as_text))
         self._options = Options(
             address, publication, _slot(publication, slot, note), columns, recopy, progress, stop_all
         )
-        self._store, self._mapper = store, Mapper(store, columns)
+        advice = Advice(_listed(partition_by), frozenset(_listed(reference)))
+        self._store, self._mapper = store, Mapper(store, columns, advice)
         self._tracker, self._stop = Tracker(publication), threading.Event()
         if note is None:
             self._register()
@@ -102,7 +112,9 @@ class Follower:
     @property
     def status(self) -> Status:
         """The state, the lag and any problem."""
-        return self._tracker.status()
+        status, tables = self._tracker.status(), self._store.schemas().values()
+        own = [each for each in tables if each.followed == status.publication and each.is_listed]
+        return dataclasses.replace(status, placements={x.name: x.placement for x in own if not x.view})
 
     def wait(self, timeout: float | None = None) -> None:
         """Wait until this follower has applied all that the source has durably committed by now.
@@ -147,6 +159,7 @@ class Follower:
             raise FollowError(
                 f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN"
             )
+        self._mapper.advice.check(tables)
         self._mapper.check(tables, frozenset())
         with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
             if not mirror.note:
@@ -216,6 +229,7 @@ class Follower:
             if loss and not options.may_recopy:
                 raise loss
             is_new = bool(loss) or not mirror.position
+            self._warn_of_advice(link)
             replication = Replication(mirror, self._mapper, link, options, self._tracker, self._stop)
             replication.copy(suspects, wait_s, needs_slot=is_new)
             try:
@@ -224,6 +238,16 @@ class Follower:
                 if not options.may_recopy:
                     raise cannot_resume(str(error)) from None
                 raise OutdatedError(*Note.decode(mirror.note).tables) from None
+
+    def _warn_of_advice(self, link: Link) -> None:
+        """After the first start, advice that no longer fits the source must not stop the follower."""
+        if self._mapper.advice != Advice():
+            try:
+                self._mapper.advice.check(describe(link, self._options.publication).values())
+            except TransientError:
+                raise
+            except FollowError as error:
+                self._mapper.notice(str(error))
 
 
 def unfollow(
@@ -262,6 +286,10 @@ def followed_note(store: crescando.Session, publication: str) -> Note:
             f'the store does not follow a publication "{publication}"; check the name and the store'
         )
     return note
+
+
+def _listed(names: Iterable[str]) -> tuple[str, ...]:
+    return (names,) if isinstance(names, str) else tuple(names)
 
 
 def _note(store: crescando.Session, publication: str) -> Note | None:

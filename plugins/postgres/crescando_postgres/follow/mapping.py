@@ -19,6 +19,7 @@ from crescando.sql.postgres.reader import column_type_of
 from crescando.sql.postgres.types import WITH_PRECISION, Type
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.collations import Collations
+from crescando_postgres.follow.placement import Advice
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Base, Column, Enum, Table
 
@@ -33,8 +34,13 @@ _KEPT_LETTERS = 12
 class Mapper:
     """Derives definitions."""
 
-    def __init__(self, session: Session, as_text: Set[str], *, is_quiet: bool = False) -> None:
+    def __init__(
+        self, session: Session, as_text: Set[str], advice: Advice | None = None, *, is_quiet: bool = False
+    ) -> None:
         self.session, self._as_text, self._is_quiet = session, as_text, is_quiet
+        self.advice = advice or Advice()
+        self.small_tables: Set[int] = frozenset()
+        """The tables that become reference tables unless the advice differs, by OID."""
         self._noticed: set[str] = set()
         self.collations = Collations()
 
@@ -100,13 +106,14 @@ class Mapper:
         if table.has_children:
             self.notice(f"table {table} lacks the rows of its child tables; combine them in a view")
         columns = tuple(self.column(table, each) for each in table.columns)
-        return TableSchema(
+        schema = TableSchema(
             table.stored_name,
             columns,
             "".join(table.key[:1]),
             table.key,
             options=((COLLATION, self.collations.name(table.collation)),),
         )
+        return self.advice.placed(schema, table, is_small=table.oid in self.small_tables)
 
     def column(self, table: Table, column: Column) -> ColumnDef:
         """Return a column, after the `prerequisites` have run."""

@@ -59,7 +59,7 @@ class Objects:
         stored, key_name, constraints, omitted = catalog[name], "", list[Constraint](), []
         for key in relation.keys:
             target = catalog.get(current[key.target].stored_name) if key.target in current else None
-            if key.kind != "f" and key.columns == stored.primary_key and not key_name:
+            if key.kind != "f" and key.columns == stored.unique_key and not key_name:
                 key_name = key.name
             elif (constraint := _recorded(key, stored, target)) is not None:
                 constraints.append(constraint)

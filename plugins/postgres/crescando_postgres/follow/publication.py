@@ -67,6 +67,7 @@ class Column(Struct, frozen=True, array_like=True):
     is_readable: bool
     base: Base
     collation: Collation | None = None
+    is_required: bool = False
 
 
 class Table(Struct, frozen=True):
@@ -257,7 +258,7 @@ def _query(version: int, publication: str) -> str:
                     attnum, attname, atttypid::int8, atttypmod, format_type(atttypid, atttypmod),
                     a.xmin::text, array_to_string(attmissingval, ''),
                     (has_column_privilege(c.oid, attnum, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE'))
-                        IS NOT FALSE, {_BASE}, {_COLLATION})
+                        IS NOT FALSE, {_BASE}, {_COLLATION}, attnotnull)
                 FROM {attributes} AND {is_sent} ORDER BY attnum),
             'generated', ARRAY(SELECT attname FROM {attributes} AND attgenerated <> '' AND NOT ({is_sent})),
             'index', {_INDEX},

@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from collections.abc import Set
+from collections.abc import Mapping, Set
 from contextlib import closing
 from functools import partial
 from math import inf
@@ -27,6 +27,7 @@ from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.objects import Objects
 from crescando_postgres.follow.partitions import began_empty
+from crescando_postgres.follow.placement import read_sizes, small_tables
 from crescando_postgres.follow.problems import (
     FollowError,
     LockedError,
@@ -159,7 +160,7 @@ class Replication:
             copied += tables.added()
         is_same_source = not tables.note.is_foreign
         stops_all = self._options.stops_all or not is_same_source
-        replacement = Replacement(self._mirror, self._mapper, tables.names(old), copied, stops_all=stops_all)
+        replacement = self._replacement(tables.names(old), copied, stops_all=stops_all)
         self._tracker.state = "copying"
         replacement.stage(keeps_grants=is_same_source)
         if needs_slot:
@@ -178,6 +179,14 @@ class Replication:
         if self._start() == self._horizon:
             self._flush(self._horizon)
             self._update_objects(frozenset())
+
+    def _replacement(
+        self, leaving: Mapping[int, str], arriving: list[Table], *, stops_all: bool
+    ) -> Replacement:
+        if arriving:
+            sizes = read_sizes(self._link, self._tables.published.values())
+            self._mapper.small_tables = small_tables(sizes, self._mirror.room())
+        return Replacement(self._mirror, self._mapper, leaving, arriving, stops_all=stops_all)
 
     def _copied(self, replacement: Replacement, *, keeps_slot: bool, wait_s: int | None) -> int:
         targets = list(replacement.targets.items())
@@ -424,7 +433,7 @@ class Replication:
         tables, self._added_s = self._tables, self._described_s
         leaving, added = tables.names(tables.note.stalled), tables.added()
         try:
-            replacement = Replacement(self._mirror, self._mapper, leaving, added, stops_all=False)
+            replacement = self._replacement(leaving, added, stops_all=False)
         except FollowError as error:
             self._fail_addition({*leaving, *(each.oid for each in added)}, error)
             return

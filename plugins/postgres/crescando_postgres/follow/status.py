@@ -43,6 +43,8 @@ class Status:
         the store. The lag and the position do not cover these tables.
     omissions : tuple of Omission
         The other objects of the source that do not arrive, or arrive in part.
+    placements : mapping of str to str
+        For each followed table, ``reference`` or how it is partitioned.
     """
 
     publication: str
@@ -55,6 +57,7 @@ class Status:
     transactions: int = 0
     table_problems: Mapping[str, str] = field(default_factory=dict, hash=False)
     omissions: tuple[Omission, ...] = ()
+    placements: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
 running: dict[Callable[[], Status], object] = {}

@@ -81,6 +81,9 @@ class Tables:
             for oid in self.since
             if oid not in self.published
             or not self.note.tables[oid].leads_to(self.published[oid], self._mapper)
+            or not self._mapper.advice.is_met(
+                self._mirror.tables[self.note.tables[oid].name], self.published[oid]
+            )
             or any(
                 has_reused_name(x, self.note) for x in enums_of(self.published[oid], self._mapper).values()
             )

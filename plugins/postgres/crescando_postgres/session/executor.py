@@ -204,7 +204,7 @@ class Executor:
             return self._complete(plan, parameters, replan, started)
         if transaction.is_open:
             self._locking.active_s = monotonic()
-        return _result(plan, started, self.activity.counts)
+        return self._result(plan, started)
 
     async def _complete(
         self, plan: Plan, parameters: tuple[Any, ...], replan: Replan | None, started: Any
@@ -235,7 +235,7 @@ class Executor:
                         await self._apply_effects(session)
                 finally:
                     self._locking.active_s, started = monotonic(), None
-                return _result(plan, outcome, self.activity.counts)
+                return self._result(plan, outcome)
             except TableChangedError:
                 pass
             except CrescandoError as error:
@@ -248,6 +248,17 @@ class Executor:
                     raise report from None
             plan, parameters = await self._renewed(plan, parameters, replan)
         raise concurrent_ddl()
+
+    def _result(self, plan: Plan, outcome: Any) -> Result:
+        kind = plan.translated.kind
+        if kind not in _WRITES:
+            for message in outcome.warnings:
+                self._warn(PgError("01000", message, severity="WARNING"))
+            return Result(plan.translated.tag, plan.fields, outcome, range(len(outcome)), kind == "query")
+        self.activity.counts[kind] += outcome.affected
+        verb, rows = "INSERT 0" if kind == "insert" else plan.translated.tag, outcome.returned
+        tag = f"{verb} {outcome.affected}"
+        return Result(tag) if rows is None else Result(tag, plan.fields, rows, range(len(rows)))
 
     async def _renewed(
         self, plan: Plan, parameters: tuple[Any, ...], replan: Replan | None
@@ -575,18 +586,6 @@ class Executor:
         return Result(
             "FETCH", portal.result.fields, portal.result.rows, indexes, True, portal.formats == (1,)
         )
-
-
-def _result(plan: Plan, outcome: Any, counts: dict[str, int]) -> Result:
-    kind = plan.translated.kind
-    if kind not in _WRITES:
-        return Result(plan.translated.tag, plan.fields, outcome, range(len(outcome)), kind == "query")
-    counts[kind] += outcome.affected
-    tag, rows = (
-        f"{'INSERT 0' if kind == 'insert' else plan.translated.tag} {outcome.affected}",
-        outcome.returned,
-    )
-    return Result(tag) if rows is None else Result(tag, plan.fields, rows, range(len(rows)))
 
 
 def _creates_rows(plan: Plan) -> bool:

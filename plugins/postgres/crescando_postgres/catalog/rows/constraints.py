@@ -59,7 +59,7 @@ def referenced(snapshot: Snapshot, key: ForeignKey) -> Row:
     """Return the columns that describe a foreign key's target. The store lets the key precede that table."""
     if (target := snapshot.entries.get(key.table)) is None or not {*key.references} <= target.numbers.keys():
         return {}
-    names = key.references or target.table.primary_key
+    names = key.references or target.table.unique_key
     indexes = (
         x
         for x, y in target.each("index")

@@ -1,0 +1,84 @@
+"""``add-node``: add a storage node to the cluster file, have it started, and give it rows."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from contextlib import chdir
+from typing import TYPE_CHECKING, Any
+
+from crescando.cli.clusters import connected, find_file
+from crescando.cli.elastic import POLL_S, add_move_command, await_move
+from crescando.errors import DeadlineError, SpecError
+
+if TYPE_CHECKING:
+    from crescando.cluster.remote import RemoteCluster
+    from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+
+LAUNCH_S = 120.0
+"""How long a node that the launcher starts may take to join."""
+
+
+def register(commands: Any) -> None:
+    command = add_move_command(commands, "add-node", "add a storage node to the cluster file and to the ring")
+    command.add_argument(
+        "--as",
+        dest="purpose",
+        choices=("replica", "partition", "standby"),
+        required=True,
+        help="a replica adds read capacity, a partition adds room for rows, and a standby awaits a failure",
+    )
+    command.add_argument(
+        "--address", metavar="HOST:PORT", help="where it listens (default: the next port of [storages])"
+    )
+    command.set_defaults(run=_add_node)
+
+
+def _add_node(args: argparse.Namespace) -> int:
+    from crescando.nodes.launch.additions import add_storage
+
+    file, folder = find_file(args.file)
+    with connected(file, folder) as store, chdir(folder):
+        cluster = store.cluster
+        cluster.config()  # A cluster that does not respond must not get a changed file.
+        file, entry = add_storage(file, args.address)
+        print(f"added {entry.node} at {entry.address} to {file.path}", file=sys.stderr, flush=True)
+        _await_member(cluster, entry, _have_started(file, entry, args.timeout))
+        if args.purpose == "standby":
+            print(f'{{"standby": "{entry.node}"}}' if args.json else f"{entry.node} is on standby")
+            return 0
+        before = cluster.plan("expand", entry.node).before
+        replication = before.replication + 1 if args.purpose == "replica" else None
+        if refusal := cluster.plan("expand", entry.node, replication=replication).refusal:
+            raise SpecError(f"{entry.node} remains on standby: {refusal}")
+        await_move(cluster.expand(entry.node, replication=replication), args)
+    return 0
+
+
+def _have_started(file: ClusterFile, entry: NodeEntry, timeout_s: float) -> float:
+    """Print how to start the node, unless the launcher does; return how long to wait for it."""
+    from crescando.nodes.credentials import certificate_for
+    from crescando.nodes.launch.additions import is_local
+    from crescando.nodes.launch.run_directory import find_running
+
+    if is_local(entry) and find_running(file.name) is not None:
+        return min(timeout_s, LAUNCH_S)
+    print(
+        f"copy {file.path} and {certificate_for(file, entry)} to {entry.host}, and run there: "
+        f"crescando up -f {file.path.name} --node {entry.node}",
+        file=sys.stderr,
+        flush=True,
+    )
+    return timeout_s
+
+
+def _await_member(cluster: RemoteCluster, entry: NodeEntry, timeout_s: float) -> None:
+    deadline_s = time.monotonic() + timeout_s
+    while all(each.node != entry.node for each in cluster.config().storages):
+        if time.monotonic() > deadline_s:
+            raise DeadlineError(
+                f"{entry.node} has not joined within {timeout_s:g} s; see: crescando status, and once it is "
+                f"on standby, run: crescando expand {entry.node}"
+            )
+        time.sleep(POLL_S)

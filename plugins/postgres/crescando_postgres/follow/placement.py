@@ -1,0 +1,113 @@
+"""Decide which followed tables are partitioned, and by which column. The others become reference tables."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from crescando import ReferencePartition, TableSchema
+from crescando.catalog.names import EXTENDED_KEY
+from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.problems import FollowError, LockedError
+from crescando_postgres.follow.publication import Column, Table
+
+SMALL_BYTES, REFERENCE_SHARE = 32 << 20, 0.25
+"""The reference tables can together have this size on the source, or this share of all published tables."""
+
+ROOM_SHARE = 0.5
+"""They can also have at most this share of the free memory of any storage process."""
+
+
+@dataclass(frozen=True, slots=True)
+class Advice:
+    """What the user has asked for.
+
+    Attributes
+    ----------
+    columns : tuple of str
+        Partition keys in order of preference: ``column`` for the large tables, or ``schema.table.column``.
+    references : frozenset of str
+        Reference tables, each as ``schema.table``.
+    """
+
+    columns: tuple[str, ...] = ()
+    references: frozenset[str] = frozenset()
+
+    def check(self, tables: Collection[Table]) -> None:
+        """Raise `FollowError` unless all of it can be followed."""
+        if unknown := self.references - set(map(str, tables)):
+            raise FollowError(f"--reference {min(unknown)} names no published table; write SCHEMA.TABLE")
+        for name in self.columns:
+            named = [(x, y) for x in tables for y in x.columns if name in (y.name, f"{x}.{y.name}")]
+            if not named:
+                raise FollowError(
+                    f"--partition-by {name} names no published column; write COLUMN or SCHEMA.TABLE.COLUMN"
+                )
+            if not any(_can_partition(table, column) for table, column in named):
+                raise FollowError(
+                    f"--partition-by {name} names a column that can be NULL or is a float; "
+                    "run ALTER TABLE ... SET NOT NULL on the source, or name another column"
+                )
+
+    def _key(self, table: Table, *, is_large: bool) -> str | None:
+        """Return the partition key that is asked for, if any."""
+        usable = [each.name for each in table.columns if _can_partition(table, each)]
+        own = (name for wanted in self.columns for name in usable if wanted == f"{table}.{name}")
+        general = (name for name in self.columns if is_large and name in usable)
+        return next(own, None) or next(general, None)
+
+    def placed(self, schema: TableSchema, table: Table, *, is_small: bool) -> TableSchema:
+        """Return the definition of a table with its placement."""
+        key = self._key(table, is_large=not is_small)
+        if str(table) in self.references or (is_small and key is None):
+            return replace(schema, partition=ReferencePartition())
+        if key is None:
+            return schema
+        columns = tuple(replace(x, nullable=False) if x.name == key else x for x in schema.columns)
+        schema = replace(schema, columns=columns, partition_key=key)
+        if schema.primary_key and key not in schema.primary_key:
+            options = (*schema.options, (EXTENDED_KEY, "true"))
+            return replace(schema, primary_key=(*schema.primary_key, key), options=options)
+        return schema
+
+    def is_met(self, stored: TableSchema, table: Table) -> bool:
+        """Return whether a followed table can keep its placement. Its size alone never changes that."""
+        if str(table) in self.references:
+            return stored.is_reference
+        if (key := self._key(table, is_large=not stored.is_reference)) is not None:
+            return not stored.is_reference and key == stored.partition_key
+        column = next((each for each in table.columns if each.name == stored.partition_key), None)
+        return column is None or column.is_required or column.name in table.key
+
+
+def _can_partition(table: Table, column: Column) -> bool:
+    return (column.is_required or column.name in table.key) and column.base.name not in ("float4", "float8")
+
+
+def small_tables(sizes: Mapping[int, int], room: int | None) -> set[int]:
+    """Return the smallest tables, as many as every storage process should hold."""
+    budget = max(SMALL_BYTES, REFERENCE_SHARE * sum(sizes.values()))
+    budget = budget if room is None else min(budget, ROOM_SHARE * room)
+    found = set()
+    for oid in sorted(sizes, key=sizes.__getitem__):
+        if (budget := budget - sizes[oid]) >= 0:
+            found.add(oid)
+    return found
+
+
+def read_sizes(link: Link, tables: Collection[Table]) -> dict[int, int]:
+    """Return the bytes of each table's rows on the source; for a locked one, those at its last VACUUM."""
+    files = [oid for table in tables for oid, _ in table.files]
+    sizes = _sizes(link, files, "relpages * current_setting('block_size')::int8")
+    with suppress(LockedError):
+        sizes |= _sizes(link, files, "coalesce(pg_relation_size(oid), 0)")
+    return {table.oid: sum(sizes.get(oid, 0) for oid, _ in table.files) for table in tables}
+
+
+def _sizes(link: Link, oids: Iterable[int], size: str) -> dict[int, int]:
+    listed = ",".join(map(str, oids))
+    rows = link.run(f"SELECT oid, greatest({size}, 0) FROM pg_class WHERE oid = ANY ('{{{listed}}}')")
+    return {int(oid): int(n_bytes) for oid, n_bytes in rows}

@@ -1,0 +1,119 @@
+"""A follower places its tables on several storage processes."""
+
+from random import Random
+
+import pytest
+from crescando_postgres import ServerThread
+from crescando_postgres.follow import FollowError, placement, replication, verify
+from postgres_pair import Pair, rows, warnings_of
+
+import crescando
+from crescando.query.execute.joins import copies
+
+SCRIPT = """
+    CREATE TABLE plans (id int PRIMARY KEY, name text);
+    CREATE TABLE events (id int PRIMARY KEY, tenant int NOT NULL, plan int, body text);
+    CREATE TABLE visits (tenant int NOT NULL, event int);
+    ALTER TABLE events ALTER body SET STORAGE EXTERNAL; ALTER TABLE visits REPLICA IDENTITY FULL;
+    INSERT INTO plans SELECT g, 'plan ' || g FROM generate_series(0, 4) g;
+    INSERT INTO events SELECT g, g % 17, g % 5, repeat(g::text, CASE WHEN g < 30 THEN 3000 ELSE 1 END)
+        FROM generate_series(0, 9999) g;
+    INSERT INTO visits SELECT g % 17, g FROM generate_series(0, 9999) g
+"""
+TABLES = "plans", "events", "visits"
+
+
+@pytest.fixture
+def pair(source, monkeypatch):
+    monkeypatch.setattr(replication, "BATCH_S", 0.01)
+    monkeypatch.setattr(placement, "SMALL_BYTES", 100_000)
+    with crescando.open(storages=3, timeout_s=120) as store, ServerThread(store, "127.0.0.1:0") as server:
+        found = Pair(source, server)
+        yield found
+        found.stop()
+
+
+def test_large_tables_are_partitioned_and_the_status_shows_it(pair):
+    pair.start(SCRIPT)
+    pair.check(*TABLES)
+    expected = {"plans": "reference", "events": "partitioned by id", "visits": "partitioned at random"}
+
+    assert pair.follower.status.placements == expected
+    listed = rows(pair.server.url, "SELECT tablename, placement FROM crescando_placements")[1]
+    assert {name.decode(): each.decode() for name, each in listed} == expected
+
+
+def test_the_reference_tables_fit_into_the_fullest_process():
+    sizes = {1: 10 << 20, 2: 200 << 20, 3: 900 << 20}
+
+    assert placement.small_tables(sizes, None) == {1, 2}
+    assert placement.small_tables(sizes, 300 << 20) == {1}
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_rows_follow_a_partition_key_outside_their_identity(pair, seed):
+    pair.start(SCRIPT, partition_by="tenant")
+    pair.check("plans")
+    rng = Random(seed)
+    for _ in range(6):
+        changes = [
+            rng.choice(
+                [
+                    "UPDATE events SET tenant = tenant + 1 WHERE id = {0}",
+                    "UPDATE events SET plan = 4 - plan WHERE id BETWEEN {0} AND {0} + 3",
+                    "UPDATE events SET id = (SELECT min(id) - 1 FROM events), tenant = 3 WHERE id = {0}",
+                    "DELETE FROM events WHERE id = {0}",
+                    "INSERT INTO events VALUES ({0}, 99, 1, 'new') ON CONFLICT DO NOTHING",
+                    "UPDATE visits SET tenant = tenant + 2 WHERE event = {0}",
+                ]
+            ).format(rng.randrange(40))
+            for _ in range(12)
+        ]
+        assert pair.change("; ".join(changes), "events", "visits") == 0
+
+    assert pair.follower.status.placements["events"] == "partitioned by tenant"
+    assert [each.problem for each in verify(pair.store, pair.source.url, "p")] == [None] * 3
+    for query in (
+        "SELECT e.id, e.plan, count(*) FROM events e JOIN visits v USING (tenant) "
+        "WHERE e.id < 9 GROUP BY e.id",
+        "SELECT conkey FROM pg_constraint WHERE conname = 'events_pkey'",
+    ):
+        assert rows(pair.server.url, query) == rows(pair.source.url, query)
+
+
+def test_new_options_and_a_nullable_key_place_a_table_again(pair):
+    pair.start(SCRIPT)
+    pair.check("plans")
+    pair.start(partition_by=["public.events.tenant", "public.plans.id"], reference="public.visits")
+    pair.check(*TABLES)
+    expected = {"plans": "partitioned by id", "events": "partitioned by tenant", "visits": "reference"}
+    assert pair.follower.status.placements == expected
+
+    pair.change(
+        "ALTER TABLE events ALTER tenant DROP NOT NULL; UPDATE events SET tenant = NULL WHERE id = 5", *TABLES
+    )
+    assert pair.follower.status.placements["events"] == "partitioned by id"
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"partition_by": "tennant"}, "names no published column"),
+        ({"partition_by": "public.events.plan"}, "can be NULL"),
+        ({"reference": "plans"}, "names no published table; write SCHEMA.TABLE"),
+    ],
+)
+def test_bad_advice_is_refused_at_the_first_start(pair, options, message):
+    with pytest.raises(FollowError, match=message):
+        pair.start(SCRIPT, **options)
+
+
+def test_a_join_that_copies_a_large_table_has_a_warning(pair, monkeypatch):
+    monkeypatch.setattr(copies, "WARNED_ROWS", 5_000)
+    pair.start(SCRIPT)
+    pair.check("plans")
+
+    (warning,) = warnings_of(pair, "SELECT count(*) FROM visits JOIN events e ON e.id = event")
+    assert "the join copies table" in warning
+    assert "placement = reference" in warning
+    assert warnings_of(pair, "SELECT count(*) FROM events JOIN plans p ON p.id = plan") == []

@@ -1,0 +1,112 @@
+"""Storage nodes are added to a running cluster of real processes."""
+
+import json
+import shutil
+import subprocess
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from crescando.certificates import Authority
+from crescando.cli.clusters import connected
+from crescando.cli.main import main
+from crescando.errors import SpecError
+from crescando.nodes.clusterfile import read_cluster_file
+from crescando.nodes.credentials import client_credentials
+from crescando.nodes.launch.additions import add_storage
+from crescando.nodes.launch.run_directory import find_running, is_alive
+from crescando.nodes.monitor.health import fetch_health
+from crescando.runtime.children import python_command
+from tests.nodes.clusters import PATIENCE_S, free_ports, until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Authority.create(tmp_path / "certs", cluster="crescando")
+
+
+def write_file(settings=""):
+    lines = [
+        f"# One node of each role.\n[cluster]\nreplication = 1\n{settings}",
+        "[routers]\ncount = 1\n[storages]\ncount = 1  # To begin with.\n[supers]\ncount = 1",
+        "[supervision]\nsuspicion_s = 60\n[network]\nhandshake_s = 60\n[addresses]",
+        *(
+            f"{node} = '127.0.0.1:{port}'"
+            for node, port in zip(("r1", "s1", "u1"), free_ports(3), strict=True)
+        ),
+    ]
+    Path("cluster.toml").write_text("\n".join(lines))
+    return read_cluster_file("cluster.toml")
+
+
+@contextmanager
+def running():
+    assert main(["up", "-d", "--timeout", str(PATIENCE_S)]) == 0
+    try:
+        with connected(read_cluster_file("cluster.toml"), Path()) as store:
+            yield store
+    finally:
+        assert main(["down"]) == 0
+
+
+def free_address():
+    return f"127.0.0.1:{free_ports(1)[0]}"
+
+
+def fill(store):
+    store.create_table("t", like={"id": [1]}, primary_key="id").insert({"id": range(500)}).result(PATIENCE_S)
+
+
+def test_one_command_adds_a_node_that_running_clients_find_and_that_restarts(capsys):
+    write_file("data_dir = 'data'")
+    with running() as store:
+        fill(store)
+        assert main(["add-node", "--as", "replica", "--address", free_address()]) == 0
+        assert main(["add-node", "--as", "partition", "--address", free_address()]) == 0
+        assert main(["contract", "s1"]) == 0
+
+        assert store.table("t").count() == 500
+        assert main(["status", "--wait"]) == 0
+        pids = find_running().nodes.values()
+    assert not any(map(is_alive, pids))
+    assert "# To begin with." in Path("cluster.toml").read_text()
+    with running() as store:
+        assert store.table("t").count() == 500
+        capsys.readouterr()
+        main(["status", "--json"])
+        assert json.loads(capsys.readouterr().out)["replication"] == 2
+
+
+def test_a_node_is_found_although_only_its_own_file_lists_it():
+    before = write_file()
+    shutil.copy("cluster.toml", "other.toml")
+    file, _ = add_storage(read_cluster_file("other.toml"), free_address())
+    credentials = client_credentials("certs", "admin")
+    with running() as store:
+        fill(store)
+        with subprocess.Popen(python_command("crescando", "up", "-f", "other.toml", "--node", "s2")) as node:
+            try:
+                until(lambda: store.cluster.status().standbys, "the node has joined")
+                store.cluster.replace("s1").result(PATIENCE_S)
+
+                assert store.table("t").count() == 500
+                assert fetch_health(file, credentials).is_healthy
+                moved = replace(file, entries=(*before.entries, replace(file.entry("s2"), port=1)))
+                assert "unknown_address" in [x.kind for x in fetch_health(moved, credentials).problems]
+            finally:
+                node.kill()
+
+
+@pytest.mark.parametrize("address", ["nowhere", "127.0.0.1:99999", "taken", "a\n[b]:1"])
+def test_a_bad_address_leaves_the_file_unchanged(address):
+    file, text = write_file(), Path("cluster.toml").read_text()
+    with pytest.raises(SpecError, match="s2 cannot be added"):
+        add_storage(file, file.entry("r1").address if address == "taken" else address)
+
+    assert Path("cluster.toml").read_text() == text
+    assert {each.name for each in Path().iterdir()} == {"certs", "cluster.toml"}
