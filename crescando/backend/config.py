@@ -20,7 +20,7 @@ from crescando.routing.control import Follow, Pin, SetLock, encode_message
 from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig, decode_config
-from crescando.types import ProcessId
+from crescando.types import FULL_RING, ProcessId
 
 POLL_INTERVAL_S = 0.02
 """Pause before another lookup of a configuration that does not show a change yet."""
@@ -61,6 +61,15 @@ class ConfigRequests(ClientDriver):
     def holders(self) -> Future[tuple[ProcessId, ...]]:
         """Fetch the list of storage processes."""
         return then(self.layout(), lambda state: tuple(sorted(state[1].storages)))
+
+    def ring_members(self) -> Future[tuple[ProcessId, ...]]:
+        """Fetch the storage processes that own key ranges."""
+
+        def members(state: tuple[int, StoreConfig]) -> tuple[ProcessId, ...]:
+            _, config = state
+            return tuple(sorted(config.holders((FULL_RING,)) & config.storages))
+
+        return then(self.layout(), members)
 
     def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
         """Make the storage processes retain a table's changes for a feed."""

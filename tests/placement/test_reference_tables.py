@@ -260,3 +260,15 @@ def test_bad_parameters(statement, message, dialect):
         store.sql("CREATE TABLE t (a int PRIMARY KEY, b int)")
         with pytest.raises(CrescandoError, match=message):
             store.sql(statement)
+
+
+def test_an_unchanged_table_is_not_copied_again_for_other_replicas(oracle, copied):
+    query = [shop.OTHERS[3]]
+    with opened(storages=4, replication=3) as store:
+        shop.create(store)
+        for _ in range(2):
+            for _ in range(20):
+                assert shop.answers(store, query) == shop.answers(oracle, query)
+            apply([["UPDATE orders SET region = 1 WHERE id = 3"]], store, oracle)
+
+    assert 2 <= copied.count("orders") <= 12

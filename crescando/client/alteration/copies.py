@@ -32,7 +32,7 @@ from crescando.expressions.expression import Expr, col
 from crescando.expressions.values.fitting import checked_column, normalised_column
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.clock import current_time
-from crescando.types import FULL_RING, HIDDEN, NAMELESS, ProcessId
+from crescando.types import HIDDEN, NAMELESS, ProcessId
 
 LEASE_S = 600.0
 
@@ -46,8 +46,7 @@ def create_copy(change: SchemaChange, old: TableSchema, new: TableSchema) -> Tab
 
 def rooms(change: SchemaChange) -> dict[ProcessId, int]:
     """Return the bytes of rows that each storage process on the ring can still take, if it has a limit."""
-    _, config = change.result(change.backend.layout())
-    processes = sorted(config.holders((FULL_RING,)) & config.storages)
+    processes = change.result(change.backend.ring_members())
     found = {each: change.result(change.backend.ask_room(each)) for each in processes}
     return {process: room for process, room in found.items() if room is not None}
 

@@ -14,7 +14,6 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Shape
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
-from crescando.routing.store import StoreConfig
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId
 
@@ -295,8 +294,8 @@ class Backend(Protocol):
         """Release the result of one `take_snapshot`, without waiting; safe to call from a finalizer."""
         ...
 
-    def layout(self) -> Future[tuple[int, StoreConfig]]:
-        """Fetch the leader's log position and configuration."""
+    def ring_members(self) -> Future[tuple[ProcessId, ...]]:
+        """Fetch the storage processes that own key ranges from the leader."""
         ...
 
     def holders(self) -> Future[tuple[ProcessId, ...]]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -25,6 +25,7 @@ from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.selections import KeyBounds, key_bounds, selected_rows, whole_table
 from crescando.sql.printer import quoted_name
+from crescando.types import Scope
 
 CACHE_BYTES = 128 << 20
 """The size of the copies that a session keeps, to send them again to a process that lacks one."""
@@ -49,11 +50,32 @@ WARNED_ROWS = 100_000
 _log = logging.getLogger(__name__)
 
 
+_STAMPS_KEPT = 256
+
+
+class _Version(NamedTuple):
+    """The state of a table in a snapshot.
+
+    Each replica has its own stamps, so those of one state depend on which replicas are asked.
+    """
+
+    position: int
+    stamps: Stamps
+    earlier: Stamps
+    """The stamps that were seen up to `position`. One that is seen later has held in between."""
+
+    def equals(self, other: _Version) -> bool:
+        """Return whether the table is known to have the same rows in another snapshot."""
+        return other.stamps == self.stamps or (
+            other.position >= self.position and other.stamps <= self.earlier
+        )
+
+
 @dataclass(slots=True, eq=False)
 class Copy:
     """Some columns of a table, encoded. Storage processes know it by its `token`."""
 
-    stamps: Stamps
+    version: _Version
     token: int
     data: bytes
     is_sent: bool = False
@@ -64,9 +86,20 @@ def _encoded(outcome: ReadOutcome) -> bytes:
     return encode_copy(list(map(int, answer.names)), answer._columns)
 
 
-class _Version(NamedTuple):
-    stamps: Stamps
-    quiet_from_s: float
+class _History:
+    """The latest stamps of a table, with the positions at which they were first seen."""
+
+    def __init__(self) -> None:
+        self._seen: dict[tuple[Scope, int], int] = {}
+        self.quiet_from_s = 0.0
+
+    def version(self, stamps: Stamps, position: int) -> _Version:
+        """Record the stamps of a snapshot."""
+        if new := stamps - self._seen.keys():
+            self.quiet_from_s = time.monotonic() + QUIET_S if self._seen else 0.0
+            self._seen = dict(list(self._seen.items())[-_STAMPS_KEPT:]) | dict.fromkeys(new, position)
+        earlier = frozenset(stamp for stamp, seen in self._seen.items() if seen <= position)
+        return _Version(position, stamps, earlier)
 
 
 class Copies:
@@ -74,7 +107,7 @@ class Copies:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, Copy] = OrderedDict()
-        self._versions: dict[int, _Version] = {}
+        self._histories: defaultdict[int, _History] = defaultdict(_History)
         self.turnstile = Turnstile(COPYING_ROUNDS)
         self._lock = threading.Lock()
         self._logged: set[int] = set()
@@ -103,13 +136,16 @@ class Copies:
         `executions` has the parameters of all joins that will use these copies.
         """
         sent = yield from reader.read([stamp_request(plan.schemas[table], reader.nonce()) for table in sizes])
-        stamps = {table: stamps_of(each.result()) for table, each in zip(sizes, sent, strict=True)}
+        versions = {
+            table: self._histories[table].version(stamps_of(each.result()), each.result().position)
+            for table, each in zip(sizes, sent, strict=True)
+        }
         keys = {table: (plan.schemas[table], frozenset(plan.stored[table])) for table in sizes}
         found: dict[int, Copy] = {}
         selections: dict[int, Request] = {}
         for table, size in sizes.items():
-            is_volatile = size >= FILTERED_ROWS_MIN and self._is_changing(table, stamps[table])
-            if (copy := self._entries.get(keys[table])) is not None and copy.stamps == stamps[table]:
+            is_volatile = size >= FILTERED_ROWS_MIN and time.monotonic() < self._histories[table].quiet_from_s
+            if (copy := self._entries.get(keys[table])) is not None and copy.version.equals(versions[table]):
                 found[table] = self._kept(keys[table], copy)
             elif is_volatile:
                 bounds: dict[int, KeyBounds] = {}
@@ -122,17 +158,9 @@ class Copies:
             for table, each in zip(missing, sent, strict=True):
                 is_whole = selections.pop(table, None) is None
                 if is_whole or each.exception() is None:  # A failing filter must fail only its own join.
-                    copy = Copy(stamps[table], reader.nonce(), _encoded(each.result()))
+                    copy = Copy(versions[table], reader.nonce(), _encoded(each.result()))
                     found[table] = self._kept(keys[table], copy) if is_whole else copy
         return [found[table] for table in sizes]
-
-    def _is_changing(self, table: int, stamps: Stamps) -> bool:
-        """Record a table's stamps, and return whether they have changed recently."""
-        now_s = time.monotonic()
-        version = self._versions.setdefault(table, _Version(stamps, now_s))
-        if version.stamps != stamps:
-            version = self._versions[table] = _Version(stamps, now_s + QUIET_S)
-        return now_s < version.quiet_from_s
 
     def _kept(self, key: Hashable, copy: Copy) -> Copy:
         with self._lock:
