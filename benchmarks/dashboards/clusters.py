@@ -101,11 +101,11 @@ def loaded(workload: Workload, options: Sequence[str]) -> Iterator[tuple[Source,
         with duckdb.connect() as link:
             workload.tables.generate(link)
             copy_tables(link, source.link, workload.columns)
+        for index in workload.indexes:  # The follower chooses partition keys by them.
+            source.link.execute(f"CREATE INDEX ON {index}")
+        source.link.execute("VACUUM ANALYZE")
         cluster = Cluster(group)
         with server_in(group, "server", ["crescando_postgres", *options], source, cluster.url) as server:
-            for index in workload.indexes:
-                source.link.execute(f"CREATE INDEX ON {index}")
-            source.link.execute("VACUUM ANALYZE")
             server.catch_up(source)
             yield source, cluster, server
 

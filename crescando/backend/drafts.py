@@ -130,14 +130,14 @@ class DraftRequests(CatalogRequests):
         *,
         is_mirror: bool = False,
     ) -> Request:
-        """See `Backend.publication`."""
+        """See `Backend.publication`. A mirror's first write is its state, which needs no free memory."""
         message = Publish(
             owner,
             tuple(tables),
             tuple(dropped),
             tuple(sorted({each.shape.table for each in writes})),
             encode_writes((each.shape, each.parameters) for each in writes),
-            any(each.shape.may_grow for each in writes),
+            any(each.shape.may_grow for each in (writes[1:] if is_mirror else writes)),
             is_mirror,
         )
         return Request(writes[0].shape, (), (FULL_RING,), entry=encode_message(message), is_config=True)

@@ -60,13 +60,25 @@ STALLED = "stalled"
 """Among the `options` of a followed table that is left behind, with the source position of its rows."""
 
 SUSPENDED = "suspended"
-"""Among the `options` of a view that would not give its source's answers, with the reason."""
+"""Among the `options` of a view or table that would not return its source's answers, with the reason."""
 
 SOURCE_VIEW, SOURCE_VERSION = "source view", "source version"
 """Among the `options` of a view that a mirror keeps like its source's: the mirror's name, and a digest."""
 
 SOURCE_KEY = "source key"
 """Among the `options` of the view of a partitioned table, with the positions of its key's columns."""
+
+SOURCE_DESCRIPTION = "source description"
+"""Among the `options` of a mirror's table or view, with what only the catalog shows, such as its comments."""
+
+INVOKER = "security_invoker", "true"
+"""Among the `options` of a view whose tables are read with the privileges of the current role."""
+
+RESTORED = "restored"
+"""Among the `options` of a table that was followed when its backup was taken, with the mirror's name."""
+
+GENERATED_VIEW = "$generated"
+"""Follows a table's name in that of the view that adds the generated columns which its source omits."""
 
 Kind = Literal["table", "view", "mirror", "roles", "type", "sequence", "schema", "database", "tombstone"]
 

@@ -7,8 +7,10 @@ from collections.abc import Iterable, Mapping
 from crescando.catalog.names import (
     BUILT_IN_DATABASES,
     DATABASE,
+    GENERATED_VIEW,
     MIRROR_ENTRY,
     SOURCE_KEY,
+    SOURCE_VIEW,
     SUSPENDED,
     has_database,
 )
@@ -18,8 +20,11 @@ from crescando.schema import TableSchema
 SETTING = "source."
 """Begins each of the `options` of a mirror's entry that is a setting of its source."""
 
-DATABASE_SETTING, FORMATS_SETTING = "database", "formats"
-"""The settings that are not those of a session: the source's name, and its encoded `Formats`."""
+DATABASE_SETTING, FORMATS_SETTING, DOMAINS_SETTING = OWN_SETTINGS = "database", "formats", "domains"
+"""The settings that are not those of a session: the source's name, its `Formats`, and its domains' types."""
+
+AS_TEXT = " (as text)"
+"""Ends the source type of a column that the user has asked for as text. Only the source's views heed it."""
 
 READERS_ZONE = "<READER>0<READER>0,J1,J2"
 """A view that is created in this time zone has the zone of each session that reads it.
@@ -66,10 +71,22 @@ def source_key(relation: TableSchema) -> tuple[str, ...]:
     return relation.unique_key or tuple(relation.columns[int(each)].name for each in positions)
 
 
-def require_current(view: TableSchema) -> None:
-    """Refuse a view whose definition on the source could not be followed."""
-    if reason := dict(view.options).get(SUSPENDED):
-        raise StatementError(f"view {view.name!r} is behind its source: {reason}", sqlstate="55000")
+def generated_view(catalog: Mapping[str, TableSchema], table: TableSchema) -> TableSchema | None:
+    """Return the view that adds a followed table's generated columns, if it has a usable one."""
+    view = catalog.get(table.name + GENERATED_VIEW)
+    return view if view and is_generated_view(view) and SUSPENDED not in dict(view.options) else None
+
+
+def is_generated_view(entry: TableSchema) -> bool:
+    """Return whether a view stands in for the table whose name begins its own."""
+    return entry.name.endswith(GENERATED_VIEW) and SOURCE_VIEW in dict(entry.options)
+
+
+def require_current(relation: TableSchema) -> None:
+    """Refuse a view whose definition could not be followed, or a table whose rows have been freed."""
+    if reason := dict(relation.options).get(SUSPENDED):
+        message = f"{relation.kind} {relation.name!r} is behind its source: {reason}"
+        raise StatementError(message, sqlstate="55000")
 
 
 def require_one_state(tables: Iterable[TableSchema]) -> None:

@@ -1,25 +1,33 @@
 """Collations of the C library and of ICU, which sort strings, change their case and classify characters.
 
 A collation is named ``libc:COLLATE:CTYPE``, ``icu:LOCALE``, ``icu-loose:LOCALE`` if strings that sort alike
-are equal, ``unicode`` for the store's own rules, or ``unicode:CTYPE`` for those with a locale's classes.
+are equal, ``builtin:LOCALE``, ``bytes:CODEC:CTYPE`` for the byte order of an encoding, ``unicode`` for the
+store's own rules, or ``unicode:CTYPE`` for those with a locale's classes.
 Libraries differ between hosts and versions, so nothing that is logged may depend on a result.
 """
 
 from __future__ import annotations
 
+import codecs
 import ctypes
 import re
 import sys
+import unicodedata
 import weakref
 from collections.abc import Callable
 from ctypes import byref, c_bool, c_char_p, c_int, c_int32, c_size_t, c_uint32, c_void_p
 from functools import cache, lru_cache, partial
+from itertools import groupby
 from typing import Any, NamedTuple
+
+from crescando.datatypes.comparison_keys import comparison_key
 
 UNICODE = "unicode"
 """Code point order, and the full case mappings of Unicode."""
 
 ASCII = "libc:C:C"
+
+LOOSE = "icu-loose"
 
 APPROXIMATE = "approximate:"
 """Precedes a name if this library has given other results than the source of the data."""
@@ -64,6 +72,8 @@ class Collation(NamedTuple):
         Whether i and I are different letters. Otherwise ASCII strings change their case as usual.
     characters : Characters or None
         None means the store's own classes and cases.
+    version : str
+        The version of an ICU collator, as PostgreSQL records it.
     """
 
     key: Callable[[str], bytes] | None
@@ -71,6 +81,7 @@ class Collation(NamedTuple):
     is_loose: bool = False
     is_turkic: bool = False
     characters: Characters | None = None
+    version: str = ""
 
 
 @lru_cache(maxsize=_OPEN_MAX)
@@ -87,9 +98,15 @@ def collation_named(name: str) -> Collation | None:
                 return Collation(None, {}, characters=_Locale(ctype).characters())
             case "libc", [order, ctype]:
                 return _of_libc(order, ctype)
+            case "bytes", [codec, ctype]:
+                return _of_libc("C", ctype)._replace(
+                    key=partial(str.encode, encoding=codecs.lookup(codec).name, errors="replace")
+                )
+            case "builtin", [locale]:
+                return _built_in(is_full=locale == "PG_UNICODE_FAST")
             case "icu" | "icu-loose", [locale]:
-                return _of_icu(locale)._replace(is_loose=provider == "icu-loose")
-    except (AttributeError, OSError):
+                return _of_icu(locale)._replace(is_loose=provider == LOOSE)
+    except (AttributeError, LookupError, OSError):
         pass
     return None
 
@@ -141,6 +158,11 @@ class _Locale:
         weakref.finalize(self, _function(library, "freelocale", None, c_void_p), self._handle).atexit = False
         self._transform = _function(library, "strxfrm_l", c_size_t, c_char_p, c_char_p, c_size_t, c_void_p)
 
+        self._compare = _function(library, "strcoll_l", c_int, c_char_p, c_char_p, c_void_p)
+
+    def compare(self, first: str, second: str) -> int:
+        return int(self._compare(first.encode(), second.encode(), self._handle))
+
     def key(self, string: str) -> bytes:
         encoded = string.encode()
         size = 8 * len(encoded) + 16
@@ -180,8 +202,50 @@ def _ascii_upper(point: int) -> int:
     return ord(chr(point).upper()) if point < _ASCII_END else point
 
 
+def _built_in(*, is_full: bool) -> Collation:
+    """Return PostgreSQL's own provider. Unless it `is_full`, it has POSIX's classes and the simple cases."""
+    simple = _Locale("C")
+    characters, cases = simple.characters(), simple.cases()
+
+    def category(point: int) -> str:
+        return unicodedata.category(chr(point))
+
+    def is_alpha(point: int) -> bool:
+        return bool(characters.tests["alpha"](point)) and category(point) != "Nd"
+
+    def is_digit(point: int) -> bool:
+        return category(point) == "Nd" and (is_full or point < _ASCII_END)
+
+    def is_space(point: int) -> bool:
+        return chr(point).isspace() and chr(point) not in "\x1c\x1d\x1e\x1f"
+
+    def is_graph(point: int) -> bool:
+        return category(point) not in ("Cc", "Cs", "Cn") and not is_space(point)
+
+    tests: dict[str, Callable[[int], object]] = {
+        "alnum": lambda point: is_alpha(point) or is_digit(point),
+        "alpha": is_alpha,
+        "digit": is_digit,
+        "graph": is_graph,
+        "lower": lambda point: chr(point).islower(),
+        "print": lambda point: is_graph(point) or category(point) == "Zs",
+        "punct": lambda point: category(point)[0] in ("P" if is_full else "PS") and not is_alpha(point),
+        "space": is_space,
+        "upper": lambda point: chr(point).isupper(),
+    }
+    lower, first = (str.lower, str.title) if is_full else (cases["lower"], cases["upper"])
+
+    def capitalized(string: str) -> str:
+        words = ("".join(word) for _, word in groupby(string, lambda each: tests["alnum"](ord(each))))
+        return "".join(first(word[0]) + lower(word)[len(lower(word[0])) :] for word in words)
+
+    own = {"lower": lower, "upper": str.upper if is_full else cases["upper"], "initcap": capitalized}
+    return Collation(None, own, characters=characters._replace(tests=tests))
+
+
 def _of_libc(order: str, ctype: str) -> Collation:
-    key = None if order.partition(".")[0] in _PLAIN_LOCALES else _Locale(order).key
+    ordering = None if order.partition(".")[0] in _PLAIN_LOCALES else _Locale(order)
+    key = None if ordering is None else comparison_key(ordering.key, ordering.compare)
     if ctype not in _PLAIN_LOCALES:
         locale, is_turkic = _Locale(ctype), bool(_TURKIC.match(ctype))
         return Collation(key, locale.cases(), is_turkic=is_turkic, characters=locale.characters())
@@ -224,6 +288,12 @@ class _Collator:
             "ucol_getSortKey", c_int32, c_void_p, c_char_p, c_int32, c_char_p, c_int32
         )
 
+    def version(self) -> str:
+        numbers, string = ctypes.create_string_buffer(4), ctypes.create_string_buffer(20)
+        _icu_function("ucol_getVersion", None, c_void_p, c_char_p)(self._handle, numbers)
+        _icu_function("u_versionToString", None, c_char_p, c_char_p)(numbers, string)
+        return string.value.decode()
+
     def key(self, string: str) -> bytes:
         encoded = string.encode(_UTF16)
         size = 2 * len(encoded) + 16
@@ -259,5 +329,7 @@ def _of_icu(locale: str) -> Collation:
         _icu_function("u_tolower", c_int32, c_int32),
         _icu_function("u_toupper", c_int32, c_int32),
     )
-    is_turkic = bool(_TURKIC.match(locale))
-    return Collation(_Collator(locale).key, cases, is_turkic=is_turkic, characters=characters)
+    is_turkic, collator = bool(_TURKIC.match(locale)), _Collator(locale)
+    return Collation(
+        collator.key, cases, is_turkic=is_turkic, characters=characters, version=collator.version()
+    )

@@ -26,7 +26,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Constraint, ForeignKey
-from crescando.catalog.names import ENTRY_KINDS, marker_of
+from crescando.catalog.names import ENTRY_KINDS, RESTORED, marker_of
 from crescando.catalog.sequences import counter_key, sequences_of
 from crescando.client.alteration import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
@@ -128,7 +128,11 @@ def _result(store: Session, future: Future[T], what: str) -> T:
 def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], tuple[int, bool]]) -> State:
     schemas = sorted(pinned.ticket.tables, key=lambda schema: schema.id)
     # A source discards its log, so followed tables are restored as ordinary ones.
-    kept = (replace(x, options=()) if x.followed else x for x in schemas if x.kind != "mirror")
+    kept = (
+        replace(x, options=((RESTORED, x.followed),)) if x.followed else x
+        for x in schemas
+        if x.kind != "mirror"
+    )
     tables = tuple(table_of(each, max(column.id for column in each.columns) + 1) for each in kept)
     keys = (each.key for each in sequences_of(schemas))
     saved = tuple(Counter(*key, counters[key][0], 1, counters[key][1]) for key in keys if key in counters)

@@ -9,7 +9,7 @@ from crescando.mirror.changes import UNCHANGED, DivergedError, RawRow
 from crescando.mirror.comparison import PinnedMirror
 from crescando.mirror.copies import HiddenCopy
 from crescando.mirror.sink import Mirror
-from crescando.mirror.state import State, SupersededError, end_mirror, is_copying, mirrors
+from crescando.mirror.state import State, SupersededError, end_mirror, is_copying, mirror_times, mirrors
 
 __all__ = [
     "UNCHANGED",
@@ -22,5 +22,6 @@ __all__ = [
     "SupersededError",
     "end_mirror",
     "is_copying",
+    "mirror_times",
     "mirrors",
 ]

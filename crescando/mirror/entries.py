@@ -9,7 +9,14 @@ from msgspec.structs import replace
 
 from crescando.catalog.access import EVERYONE, OWN, OWNER, acl_of, with_acl
 from crescando.catalog.constraints import Constraint
-from crescando.catalog.names import SOURCE_KEY, SOURCE_VERSION, SOURCE_VIEW, SUSPENDED
+from crescando.catalog.names import (
+    INVOKER,
+    SOURCE_DESCRIPTION,
+    SOURCE_KEY,
+    SOURCE_VERSION,
+    SOURCE_VIEW,
+    SUSPENDED,
+)
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
 from crescando.errors import Refused, RefusedError
@@ -56,7 +63,14 @@ class Entries:
         return {x: own[SOURCE_VERSION] for x, own in options.items() if own.get(SOURCE_VIEW) == self._name}
 
     def adopt_view(
-        self, draft: str, name: str, version: str, *, is_parent: bool, key: Sequence[str] = ()
+        self,
+        draft: str,
+        name: str,
+        version: str,
+        *,
+        is_parent: bool,
+        key: Sequence[str] = (),
+        is_invoker: bool = False,
     ) -> None:
         """Rename the view `draft`, which replaces the mirror's own view of that name.
 
@@ -67,7 +81,7 @@ class Entries:
             new, options = table_of(catalog, draft), {SOURCE_VIEW: self._name, SOURCE_VERSION: version}
             if key:
                 options[SOURCE_KEY] = " ".join(str(new.column_names.index(each)) for each in key)
-            new = replace(new, name=name, options=tuple(options.items()))
+            new = replace(new, name=name, options=(*options.items(), *[INVOKER] * is_invoker))
             if (old := catalog.get(name)) is None:
                 return Change([_without_wider_grants(new, catalog)])
             if name not in self.views():
@@ -100,10 +114,17 @@ class Entries:
             lambda catalog: Change(dropped=[table_of(catalog, name), *_expendable(catalog, name, None)])
         )
 
-    def record_keys(self, table: str, key_name: str, constraints: Sequence[Constraint]) -> None:
-        """Set the name of a followed table's primary key, and its constraints, of which none is enforced."""
-        keys = {"primary_key_name": key_name, "constraints": tuple(constraints)}
-        self.commit(lambda catalog: Change([replace(table_of(catalog, table), **keys)]))
+    def describe(self, name: str, description: str, key_name: str, constraints: Sequence[Constraint]) -> None:
+        """Set the `SOURCE_DESCRIPTION` of a table or view, and its keys, of which none is enforced."""
+
+        def change_of(catalog: Catalog) -> Change:
+            old = table_of(catalog, name)
+            options = tuple({**dict(old.options), SOURCE_DESCRIPTION: description}.items())
+            return Change(
+                [replace(old, options=options, primary_key_name=key_name, constraints=tuple(constraints))]
+            )
+
+        self.commit(change_of)
 
 
 def _expendable(catalog: Catalog, name: str, new: TableSchema | None) -> list[TableSchema]:

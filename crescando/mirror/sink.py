@@ -15,7 +15,15 @@ from typing import Any, Self
 from msgspec.structs import replace
 
 from crescando.catalog.access import with_initial_access
-from crescando.catalog.names import COLLATION, EXTENDED_KEY, FOLLOWED, STALLED
+from crescando.catalog.names import (
+    COLLATION,
+    EXTENDED_KEY,
+    FOLLOWED,
+    RESTORED,
+    SOURCE_DESCRIPTION,
+    STALLED,
+    SUSPENDED,
+)
 from crescando.catalog.namespaces import located
 from crescando.catalog.sources import settings_of
 from crescando.catalog.user_types import TYPE_ENTRY, EnumType
@@ -39,6 +47,7 @@ from crescando.session.store import Session
 from crescando.transactions.commit import STEP_BYTES
 
 _KEPT_OPTIONS = COLLATION, EXTENDED_KEY
+_FREED = "its rows were freed to make room for a new copy; see the follower's status"
 
 
 class Mirror:
@@ -81,6 +90,7 @@ class Mirror:
         self._staged: set[HiddenCopy] = set()
         self._dropped: set[str] = set()
         self._stalling: set[str] = set()
+        self._freeing: set[str] = set()
         self._respellings: list[tuple[EnumType, Mapping[str, str]]] = []
         self.pending = self._n_bytes = 0
         self.tables = self._own_tables()
@@ -112,6 +122,10 @@ class Mirror:
         """Return the bytes of rows that the fullest storage process can still take; None for any number."""
         change = SchemaChange(self._link.dispatcher, None, WHAT)
         return min(rooms(change).values(), default=None)
+
+    def n_processes(self) -> int:
+        """Return the number of storage processes that hold rows."""
+        return len(self._link.result(self._link.backend.ring_members()))
 
     # Rows.
 
@@ -175,7 +189,7 @@ class Mirror:
         return copy
 
     def adopt(self, copy: HiddenCopy) -> None:
-        """Follow a staged table. It replaces the rows and columns of a followed one of the same name."""
+        """Follow a staged table. It replaces a followed or restored one of the same name."""
         self._forget_table(name := copy.schema.name)
         self._staged.remove(copy)
         self._copies[name], self.tables[name] = copy, copy.schema
@@ -201,6 +215,17 @@ class Mirror:
         self.tables[table] = stored = table_of(self._link.backend.catalog(), table)
         if not stored.stalled_at:
             self._stalling.add(table)
+
+    def free(self, table: str) -> None:
+        """Like `stall`, but also remove the rows. Reads of the table are refused until it is replaced."""
+        self.stall(table)
+        if SUSPENDED not in dict(self.tables[table].options):
+            self._copies[table] = HiddenCopy(self._link, self.tables[table])
+            self._freeing.add(table)
+
+    def record_time(self, time_s: float) -> None:
+        """Store at once the Unix time at which the source had the state of the latest `flush`."""
+        self._row.record_time(time_s)
 
     def views_in_the_way(self, table: str, new: TableSchema | None) -> list[TableSchema]:
         """Return the views that prevent a table from being replaced, or dropped if `new` is None."""
@@ -241,13 +266,15 @@ class Mirror:
 
     def _forget_table(self, table: str) -> None:
         self._stalling.discard(table)
+        self._freeing.discard(table)
         self._forget_changes(table)
         if copy := self._copies.pop(table, None):
             copy.discard()
         self.pending += 1
 
     def _existing(self, catalog: Catalog, table: str) -> TableSchema | None:
-        if (found := catalog.get(table)) and found.followed != self._name:
+        found = catalog.get(table)
+        if found and found.followed != self._name and (RESTORED, self._name) not in found.options:
             raise RefusedError(f"{Refused.TABLE_EXISTS(table=table)}; drop or rename it")
         return found
 
@@ -255,6 +282,9 @@ class Mirror:
         """Return the next definition of a table, with its present comments and privileges."""
         new, old = self.tables[table], self._existing(catalog, table)
         options = ((FOLLOWED, self._name), *(each for each in new.options if each[0] in _KEPT_OPTIONS))
+        options += tuple(each for each in (old.options if old else ()) if each[0] == SOURCE_DESCRIPTION)
+        if table in self._freeing:
+            options += (STALLED, str(self.position)), (SUSPENDED, _FREED)
         if (copy := self._copies.get(table)) is None:
             assert old is not None
             if table in self._stalling:
@@ -289,7 +319,7 @@ class Mirror:
             self._fail(error)
             raise
         self._changes, self._copies, self._dropped, self._stalling = {}, {}, set(), set()
-        self.pending, self._n_bytes, self._respellings = 0, 0, []
+        self.pending, self._n_bytes, self._respellings, self._freeing = 0, 0, [], set()
 
     def _commit(self, state: State, catalog: Catalog) -> None:
         if self._is_closed:

@@ -1,7 +1,8 @@
 """The stored state of a mirror: one row in an unlisted table.
 
 The row has a random *stamp*. Every commit of the mirror requires the previous stamp and writes a new one, so
-a commit applies at most once, and never after another instance has taken over.
+a commit applies at most once, and never after another instance has taken over. A second row has the time at
+which the source last had the state of the tables, so that every client can tell how old they are.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.catalog.names import FOLLOWED, MIRROR_ENTRY, SOURCE_VIEW
-from crescando.catalog.sources import COPYING, SETTING, settings_of
+from crescando.catalog.names import FOLLOWED, INVOKER, MIRROR_ENTRY, SOURCE_VIEW
+from crescando.catalog.sources import COPYING, SETTING, is_generated_view, settings_of
 from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.shape import Kind, Row
@@ -20,12 +21,12 @@ from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, R
 from crescando.mirror.copies import HiddenCopy
 from crescando.mirror.link import Link
 from crescando.protocol.requests import Request
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
 from crescando.session.store import Session
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.layout import Values, layout_of
 
-_KEY = (0,)
+_KEY, _TIME_KEY = (0,), (1,)
 _COLUMNS = (
     *(ColumnDef(name, DataType.INT64, False) for name in ("key", "stamp", "position")),
     ColumnDef("note", DataType.STRING),
@@ -109,6 +110,20 @@ class StateRow:
             raise RefusedError(OUTDATED) from None  # The votes were late.
         self.state, self._stamp = state, stamp
 
+    def record_time(self, time_s: float) -> None:
+        """Store the Unix time at which the source had the committed state."""
+
+        def attempt(catalog: Catalog) -> None:
+            table = self.table(catalog)
+            layout, values = layout_of(self._link.dispatcher, table), (*_TIME_KEY, 0, round(time_s * 1e6))
+            shape = layout.shared_shape(Kind.UPSERT, None, columns=layout.ids[:3])
+            write = Request(
+                shape, Row(layout.types[:3], values), layout.read_key(_TIME_KEY).ranges, schema=table
+            )
+            self.commit(catalog, self.state, [write])
+
+        self._link.retrying(attempt)
+
     def publish(
         self,
         owner: int,
@@ -149,6 +164,19 @@ def mirrors(store: Session) -> dict[str, State]:
     return found
 
 
+def mirror_times(store: Session) -> dict[str, float]:
+    """Return, by name, the Unix time at which each mirror's source had its state, if that is known."""
+    link, found = Link(store), dict[str, float]()
+
+    def attempt(catalog: Catalog) -> None:
+        for table in (each for each in catalog.values() if each.kind == "mirror"):
+            for _, _, time_us, _ in link.read(layout_of(link.dispatcher, table).read_key(_TIME_KEY)):
+                found[table.followed] = time_us / 1e6
+
+    link.retrying(attempt)
+    return found
+
+
 def end_mirror(store: Session, name: str) -> None:
     """Make the tables and views of a mirror ordinary ones, and drop its state, if it exists."""
     link = Link(store)
@@ -157,7 +185,13 @@ def end_mirror(store: Session, name: str) -> None:
         if state := catalog.get(MIRROR_ENTRY + name):
             tables = [x for x in catalog.values() if x.followed == name and x is not state]
             tables += (x for x in catalog.values() if (SOURCE_VIEW, name) in x.options)
+            dropped = [
+                x for x in tables if is_generated_view(x) and not dependent_views(catalog.values(), x.name)
+            ]
+            kept = [
+                replace(x, options=(INVOKER,) * (INVOKER in x.options)) for x in tables if x not in dropped
+            ]
             with link.locking([state, *tables]) as owner:
-                link.publish(owner, [replace(each, options=()) for each in tables], [state.id], [])
+                link.publish(owner, kept, sorted(each.id for each in (state, *dropped)), [])
 
     link.retrying(attempt)

@@ -79,11 +79,13 @@ class Name(NamedTuple):
 
 
 class SearchPath(Struct, frozen=True, cache_hash=True):
-    """A session's database, and the items of its ``search_path``.
+    """A session's database, the items of its ``search_path``, and what else gives its statements a meaning.
 
     `temporary` is its temporary schema. It is empty until that is needed, so that sessions share their plans.
     `role` is the OID of `user`, who owns new objects; it is 0 for a built-in login.
     `database_id` distinguishes the database from a later one of its name; it is -1 for a built-in one.
+    `alias` is the name of a source, if the session has connected to the followed tables by it.
+    `date_order` is that of its ``DateStyle``.
     """
 
     database: str = DATABASE
@@ -92,6 +94,8 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
     temporary: str = ""
     role: int = 0
     database_id: int = -1
+    alias: str = ""
+    date_order: str = "MDY"
 
     def with_setting(self, setting: str) -> SearchPath:
         """Return the path for a value of ``search_path``."""

@@ -129,9 +129,12 @@ def mark_ready(directory: Path, n_modules: int | None = None) -> None:
 def _key() -> str:
     from llvmlite import binding
 
-    processor = [binding.get_host_cpu_name(), *map(os.environ.get, ("NUMBA_CPU_NAME", "NUMBA_CPU_FEATURES"))]
-    with suppress(RuntimeError):  # LLVM cannot list the features on every platform.
-        processor += [binding.get_host_cpu_features().flatten(), os.environ.get("NUMBA_ENABLE_AVX")]
+    name, features = map(os.environ.get, ("NUMBA_CPU_NAME", "NUMBA_CPU_FEATURES"))
+    processor = [name or binding.get_host_cpu_name(), name, features]
+    # numba takes the host's features unless they are set, or the processor is generic.
+    if features is None and (name or "").lower() != "generic":
+        with suppress(RuntimeError):  # LLVM cannot list the features on every platform.
+            processor += [binding.get_host_cpu_features().flatten(), os.environ.get("NUMBA_ENABLE_AVX")]
     return (
         f"{sys.implementation.cache_tag}-{platform.machine()}-{zlib.crc32(repr(processor).encode()):08x}"
         f"-numba-{importlib.metadata.version('numba')}-{source_digest(*compiled_modules())}"

@@ -1,4 +1,4 @@
-"""Parses dates, times and timestamps as with ``DateStyle = 'ISO, MDY'``, and formats instants."""
+"""Parses dates, times and timestamps as PostgreSQL does, and formats instants."""
 
 from __future__ import annotations
 
@@ -34,6 +34,12 @@ ISO = re.compile(
 )
 """The spellings that `datetime.fromisoformat` reads as PostgreSQL does."""
 
+_ORDERS = {
+    **dict.fromkeys(("mdy", "us", "noneuro", "noneuropean"), "MDY"),
+    **dict.fromkeys(("dmy", "euro", "european"), "DMY"),
+    "ymd": "YMD",
+}
+
 _LENGTH_MAX = 128
 _MONTHS = {x.lower(): n for n, name in enumerate(MONTH_NAMES, 1) for x in (name, name[:3])} | {"sept": 9}
 _WEEKDAYS = {x.lower() for name in DAY_NAMES for x in (name, name[:3])} | {"tues", "weds", "thur", "thurs"}
@@ -57,13 +63,22 @@ class Host(NamedTuple):
     zone: Callable[[str], Zone | None]
 
 
-def parse_datetime(string: str, name: str, zone: Zone, host: Host | None = None) -> int:
+def date_order(style: str, current: str) -> str | None:
+    """Return the order of fields after a value of ``DateStyle``, or None unless its format is ISO."""
+    items = {each.strip().strip('"') for each in style.lower().split(",")}
+    orders = {_ORDERS[each] for each in items & _ORDERS.keys()}
+    if items - _ORDERS.keys() - {"iso", "default"} or len(orders) > 1:
+        return None
+    return next(iter(orders), current)
+
+
+def parse_datetime(string: str, name: str, zone: Zone, host: Host | None = None, order: str = "MDY") -> int:
     """Return the stored form of the type `name`: date, time, timestamp or timestamptz."""
     try:
         if name != "time" and ISO.fullmatch(string):
             stored = _from_iso(string, name, zone)
         else:
-            stored = _Reader(string, name, zone, host).value()
+            stored = _Reader(string, name, zone, host, order).value()
         if not STORED_AS[name].descriptor.admits(stored):
             raise OverflowError
     except DataError:
@@ -97,11 +112,11 @@ def _from_iso(string: str, name: str, zone: Zone) -> int:
 class _Reader:
     """Assigns tokens to fields. ValueError means bad syntax, and OverflowError a field out of range."""
 
-    def __init__(self, string: str, name: str, zone: Zone, host: Host | None) -> None:
+    def __init__(self, string: str, name: str, zone: Zone, host: Host | None, order: str) -> None:
         self._string, self._name, self._zone, self._host = string, name, zone, host
         self._fields: dict[str, int] = {}
         self._has_month_name = self._has_short_year = self._has_zone_name = False
-        self._prefix = ""
+        self._order, self._prefix = order, ""
 
     def value(self) -> int:
         if len(self._string.strip(" ")) > _LENGTH_MAX or not self._string.isascii():
@@ -263,13 +278,19 @@ class _Reader:
 
     def _date_field(self, digits: str) -> None:
         known, value, is_long = self._known(), int(digits), len(digits) > 2
+        is_first = not known or (known == "m" and self._has_month_name)
         if known == "ymd":
             self._compact_clock(digits)
         elif known == "y" and len(digits) == 3 and 1 <= value <= 366:
             self._set(month=1, day=1, doy=value)
-        elif known == "md" or (is_long and (not known or (known == "m" and self._has_month_name))):
+        elif known == "md" or (is_first and (is_long or self._order == "YMD")):
             self._set(year=value)
             self._has_short_year = not is_long
+        elif known == "ym" and is_long and self._has_month_name and self._has_short_year:
+            self._fields |= {"day": self._fields["year"], "year": value}
+            self._has_short_year = False
+        elif not known and self._order == "DMY":
+            self._set(day=value)
         else:
             self._set(**{"day" if "m" in known else "month": value})
 

@@ -211,6 +211,14 @@ for _name in ("date", "time", "timestamp"):
 _define("parse_instant", "cast: text zone -> timestamptz")(partial(_parse, "timestamptz"))
 
 
+def _parse_in_order(name: str, string: str, zone: str, order: str) -> int:
+    return parse_datetime(string, name, zone_of(zone), None, order)
+
+
+for _name in ("date", "timestamp", "timestamptz"):
+    _define(f"ordered_{_name}", f"_: text text text -> {_name}")(partial(_parse_in_order, _name))
+
+
 @_define("local_string", "_: timestamptz zone -> text")
 def _local_string(instant: int, zone: str) -> str:
     """An instant as a local time with its offset."""

@@ -24,6 +24,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando.catalog.sources import require_current
 from crescando.datatypes.precisions import ROUNDING
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX
@@ -141,6 +142,8 @@ class Binder:
         self, schema: TableSchema | None, values: Mapping[int | str, Value], row_key: Sequence[ColumnDef] = ()
     ) -> None:
         self._schema = schema or _NO_TABLE
+        if self._schema.options:
+            require_current(self._schema)
         self._columns: dict[int, ColumnDef] = {}
         """The columns that have been bound, by id."""
         self._row_key = row_key

@@ -337,6 +337,8 @@ class QueryBinder:
             scan = SubqueryScan(names.fields, common.query, range(len(names.fields)), common=common)
             return _linked(scan), names
         schema = relation.value if relation else named_table(self._parsed, node, self._catalog)
+        if schema.options and not schema.view:
+            require_current(schema)
         columns = visible_names(schema, self._catalog)
         query = self._view(schema) if schema.view and self._expands_views else None
         names = self._names(columns, alias, label_of(schema), schema.name)

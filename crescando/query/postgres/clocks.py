@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.errors import PostgresError
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.dialects import POSTGRES
@@ -69,6 +70,36 @@ class SetPath(NamedTuple):
         return cls(setting, verb == "set local")
 
 
+class SetDateOrder(NamedTuple):
+    """SET of a ``DateStyle`` with the format ISO and an order, or its RESET."""
+
+    setting: str
+    is_local: bool
+
+    @classmethod
+    def parse(cls, text: str) -> SetDateOrder | None:
+        """Return the command, or None if the statement is another one."""
+        cursor = Cursor.of(text, POSTGRES)
+        verb = cursor.accept("set local", "set session", "set", "reset")
+        if not cursor.accept(*(["datestyle"] if verb == "reset" else ["datestyle to", "datestyle ="])):
+            return None
+        order: str | None = "MDY"
+        if verb != "reset" and not cursor.accept("default"):
+            order = date_order(
+                ",".join(cursor.listed(lambda: cursor.value_of("word", "quoted", "string"))), ""
+            )
+        cursor.finish()
+        return cls(order, verb == "set local") if order else None
+
+
+SetClock = SetZone | SetPath | SetDateOrder
+
+
+def parse_setting(text: str) -> SetClock | None:
+    """Return a command that changes a clock, or None if the statement is another one."""
+    return SetZone.parse(text) or SetPath.parse(text) or SetDateOrder.parse(text)
+
+
 class Clocks:
     """The clocks of the sessions and transactions of one store."""
 
@@ -84,13 +115,15 @@ class Clocks:
             dispatcher, self.of(dispatcher.home)._replace(start_s=time())
         )
 
-    def apply(self, dispatcher: Dispatcher, command: SetZone | SetPath) -> None:
-        """Change a zone or a path. A rollback does not undo the change to the session."""
+    def apply(self, dispatcher: Dispatcher, command: SetClock) -> None:
+        """Change a setting. A rollback does not undo the change to the session."""
         dispatcher.check_usable()
         for each in _owners(dispatcher, command.is_local):
             old = self.of(each)
             if isinstance(command, SetZone):
                 self._clocks[each] = old._replace(zone=command.setting)
+            elif isinstance(command, SetDateOrder):
+                self._clocks[each] = old._replace(path=replace(old.path, date_order=command.setting))
             else:
                 self._clocks[each] = old._replace(path=old.path.with_setting(command.setting))
 

@@ -32,7 +32,7 @@ from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError
-from crescando.query.postgres.clocks import Clocks, SetPath, SetZone
+from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.sql.bound import Source
@@ -54,7 +54,7 @@ _COMMANDS = frozenset(
 )
 
 
-def command_of(text: str) -> Control | SetZone | SetPath | str | None:
+def command_of(text: str) -> Control | SetClock | str | None:
     """Return a parsed command, or a setting for the store; None for a statement to translate."""
     if not isinstance(text, str):
         raise StatementError(f"a statement must be a str, not {type(text).__name__}")
@@ -62,7 +62,7 @@ def command_of(text: str) -> Control | SetZone | SetPath | str | None:
     if first is None or first.kind != "word" or first.value not in _COMMANDS:
         return None
     # Leading comments are dropped, because the store's do not nest.
-    return parse_control(text, POSTGRES) or SetZone.parse(text) or SetPath.parse(text) or text[first.start :]
+    return parse_control(text, POSTGRES) or parse_setting(text) or text[first.start :]
 
 
 def _may_create_temporary(text: str) -> bool:
@@ -121,7 +121,7 @@ class PostgresExecutor:
             if command.constraints:  # They are looked up on the search path.
                 return self._clock(text).run(self._executor.run_control, command, params, timeout_s)
             return self._executor.run_control(command, params, timeout_s)
-        if isinstance(command, SetZone | SetPath):
+        if isinstance(command, SetClock):
             return self._dialect.clocks.apply(self._executor.dispatcher, command)
         if command is not None:
             return self._executor.run(command, params, timeout_s)
@@ -146,7 +146,7 @@ class PostgresExecutor:
             if command.constraints:
                 return self._clock(text).run(executor.submit_control, command, params)
             return executor.submit_control(command, params)
-        if isinstance(command, SetZone | SetPath):
+        if isinstance(command, SetClock):
             self._dialect.clocks.apply(executor.dispatcher, command)
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:

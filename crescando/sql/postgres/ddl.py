@@ -203,6 +203,7 @@ def _reads_temporary(query: Node, binder: Binder) -> bool:
     if not binder.names.path.temporary:
         return False
     trial = Binder(binder.text, binder.schemas, (), binder.inputs.n_parameters, binder.system)
+    trial.body = binder.body
     trial.query(query.copy())
     return any(each and each.namespace.is_temporary for each in trial.used.values())
 

@@ -8,7 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from crescando.datatypes.collations import ASCII
+from crescando.datatypes.collations import ASCII, LOOSE
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES
@@ -63,6 +63,8 @@ class Expressions(ABC):
         self.used: dict[str, TableSchema | None] = {}
         self.is_check = False
         self.collation, self.collations_used = "", set[str]()
+        self.body: Node | None = None
+        """The whole statement."""
         self.collated: Mapping[Node, str] = {}
         self._operands: list[Value] = []
         declared = {i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid and oid in BY_OID}
@@ -116,6 +118,9 @@ class Expressions(ABC):
     def _with_meaning(self, value: Value, node: Node, operands: Sequence[Value]) -> Value:
         if meanings.depends_on_collation(node) and (used := meanings.common(operands)):
             self.collations_used.add(used.collation)
+        if value.meaning and LOOSE in value.meaning.collation:  # Even equality depends on it.
+            self.collations_used.add(value.meaning.collation)
+        meanings.require_known_use(value, node, operands)
         # The expressions of a write are logged, unless they have a column of a followed table.
         is_read = any(each.is_query for each in self.scope.levels())
         default = Meaning(self.collation, Strength.DEFAULT) if is_read else None
@@ -347,6 +352,12 @@ class Expressions(ABC):
                 formats = locales.source_formats(self.schemas)
                 result = locales.cast_to_source_type(value, target.this, self.collation, formats)
                 is_weak = value.is_name_weak or not value.name
+                return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak)
+            if self.collation and (base := locales.source_domain(target, self.names)):
+                is_weak = value.is_name_weak or not value.name
+                result = replace(
+                    values.explicitly(value, base), meaning=meanings.typed(value.meaning), literal=None
+                )
                 return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak)
             return replace(cast_to_defined(value, target, self), meaning=meanings.typed(value.meaning))
         kind = target.value or BPCHAR  # A national string has a type that was not written.

@@ -7,9 +7,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
+import msgspec
 from msgspec.structs import replace
 
-from crescando.catalog.sources import FORMATS_SETTING, source_settings
+from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings
 from crescando.datatypes.formats import PLAIN, Formats, formats_of
 from crescando.engine.functions.localized import OF_NUMBERS, OF_TIMES
 from crescando.errors import PostgresError
@@ -17,7 +18,7 @@ from crescando.schema import TableSchema, sources_of
 from crescando.sql.postgres import meanings
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.resolver import Resolver
-from crescando.sql.postgres.types import TEXT
+from crescando.sql.postgres.types import TEXT, Type
 from crescando.sql.postgres.values import Value, converted, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, function, literal
@@ -50,6 +51,21 @@ def source_formats(schemas: Mapping[str, TableSchema]) -> Formats:
     """Return the formats of the database that the store follows."""
     constant = source_settings(schemas, "").get(FORMATS_SETTING)
     return formats_of(constant) if constant else PLAIN
+
+
+def source_domain(target: Node, names: Resolver) -> Type | None:
+    """Return the base type of one of the source's domains, unless the store has a type of that name."""
+    name = Name.of(target)
+    if names.type(name) is not None:
+        return None
+    for entry in (each for each in names.schemas.values() if each.kind == "mirror"):
+        domains = msgspec.json.decode(settings_of(entry).get(DOMAINS_SETTING, "{}"))
+        for schema in [name.schema] if name.schema else names.path.items:
+            if found := domains.get(schema, {}).get(name.local):
+                names.used[entry.name] = entry
+                base, length, scale, is_array = found
+                return Type(base, length, scale, is_array=is_array or target.args["is_array"])
+    return None
 
 
 def _has_keys(keys: re.Pattern[str], pattern: str) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from crescando.catalog.sources import AS_TEXT
 from crescando.datatypes.collations import UNICODE, Collation, collation_named
 from crescando.engine.functions.regexes import SEARCHES
 from crescando.errors import PostgresError
@@ -41,6 +42,14 @@ _CHOICES = {
 
 _ON_RECORDS = {"array_length", "array_lower", "array_to_string", "array_upper", "cardinality", "count"}
 
+_ON_ANY_TYPE = {
+    *("column", "paren", "subquery", "exists", "tuple", "field", "case", "is", "in"),
+    *("eq", "neq", "nullsafeeq", "nullsafeneq"),
+    *(_CHOICES - {*EXTREMES, "mode", "percentile_disc"}),
+    *("count", "concat", "concat_ws", "format", "num_nulls", "num_nonnulls", "grouping", "array_agg"),
+}
+"""The nodes and functions whose result is the same for a value of any type as for its string."""
+
 _ORDERED = {"lt", "lte", "gt", "gte", "between", "ilike"}
 _MATCHES = ("~", "~*", "!~", "!~*")
 _STORE_RULES = Collation(None, {})
@@ -56,13 +65,14 @@ def has_meaning(kind: Type) -> bool:
     return has_strings(kind) or kind.name == "jsonb"
 
 
-def of_column(column: ColumnDef, default: str) -> Meaning | None:
+def of_column(column: ColumnDef, default: str, *, is_source_view: bool = False) -> Meaning | None:
     """Return the meaning of a column. `default` is its source's collation, or empty for a local table."""
     if not default:
         return Meaning(UNICODE, Strength.COLUMN) if has_strings(type_of(column)) else None
+    kind = column.source_type if is_source_view or not column.source_type.endswith(AS_TEXT) else ""
     if column.collation:
-        return Meaning(column.collation, Strength.COLUMN, column.source_type)
-    return Meaning(default, Strength.DEFAULT, column.source_type)
+        return Meaning(column.collation, Strength.COLUMN, kind)
+    return Meaning(default, Strength.DEFAULT, kind)
 
 
 def common(values: Sequence[Value]) -> Meaning | None:
@@ -105,6 +115,20 @@ def derived(
         return value
     is_choice = node.key == "function" and node.this in _CHOICES
     return replace(value, meaning=meaning if is_choice else meaning._replace(source_type=""))
+
+
+def require_known_use(value: Value, node: Node, operands: Sequence[Value]) -> None:
+    """Refuse a node with an operand whose type the store lacks, unless its result is known to be right."""
+    name = node.this if node.key == "function" else node.key
+    if name in _ON_ANY_TYPE or (name == "cast" and value.type.category == "string"):
+        return
+    # Only the arguments count: a window or a FILTER has rules of its own.
+    for each in operands[: len(node.expressions)] if node.key == "function" else operands:
+        kind = source_type(each)
+        if kind not in ("", CITEXT, MONEY, FOREIGN_MONEY) and not kind.startswith(RECORD):
+            if node.key == "cast":
+                raise refusal(kind, f"a cast to {value.type}")
+            raise refusal(kind, name if node.key == "function" else "this operator")
 
 
 def depends_on_collation(node: Node) -> bool:

@@ -76,7 +76,10 @@ class Resolver:
     def check_database(self, name: Name) -> None:
         """Raise if a name is qualified with another database."""
         own = self.path.database
-        if name.database not in ("", own) and database_named(self.schemas, name.database) != own:
+        if (
+            name.database not in ("", own, self.path.alias)
+            and database_named(self.schemas, name.database) != own
+        ):
             message = f'cross-database references are not implemented: "{name.database}.{name}"'
             raise PostgresError("0A000", message, position=name.position)
 

@@ -306,8 +306,11 @@ _qualified_table = lru_cache(maxsize=_TABLES_MAX)(_qualified)
 
 
 @lru_cache(maxsize=_TABLES_MAX)
-def columns_of(schema: TableSchema, collation: str = "") -> tuple[Value, ...]:
-    """Return the columns of a table or view, for `Scope.add`. `collation` is the default of its source."""
+def columns_of(schema: TableSchema, collation: str = "", is_source_view: bool = False) -> tuple[Value, ...]:
+    """Return the columns of a table or view, for `Scope.add`. `collation` is the default of its source.
+
+    `is_source_view` is set in the definition of a view that a follower takes from its source.
+    """
     is_table, oid = not schema.view, table_oid(schema)
     return tuple(
         Value(
@@ -316,7 +319,9 @@ def columns_of(schema: TableSchema, collation: str = "") -> tuple[Value, ...]:
             name=x.name,
             is_required=is_table and not x.nullable,
             origin=(oid, n),
-            meaning=meanings.of_column(x, collation) if meanings.has_meaning(type_of(x)) else None,
+            meaning=meanings.of_column(x, collation, is_source_view=is_source_view)
+            if meanings.has_meaning(type_of(x))
+            else None,
         )
         for n, x in enumerate(schema.columns, 1)
     )

@@ -9,10 +9,11 @@ from itertools import groupby
 from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA
-from crescando.catalog.sources import source_key
+from crescando.catalog.sources import READERS_ZONE, generated_view, source_key
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
+from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import functions, json_records, locales, meanings, operators, rules
 from crescando.sql.postgres.calls import Calls
@@ -216,10 +217,16 @@ class Sources(Calls, ABC):
             if found.kind == "sequence":
                 return label, *sequence_row(found.stored_name)
             table = self.schema_of(found.stored_name, name.position)
+            if table.options and (view := generated_view(self.schemas, table)) and self._may_use(view, table):
+                table = self.schema_of(view.name)
             is_shadowed = any(table.name in (*each.queries, *each.declared) for each in self.scope.levels())
             item = Node("table", this=node.this.copy(this=table.name))
             item.args["db"] = identifier(SCHEMA) if is_shadowed else None
-            return label, item, columns_of(table, self._source_collation(table))
+            return (
+                label,
+                item,
+                columns_of(table, self._source_collation(table), CLOCK.get().zone == READERS_ZONE),
+            )
         is_listed = information_schema.NAME in names.path.items
         is_declared = self.system and f"pg_catalog.{name.local}" in self.system.relations
         schema = name.schema or (
@@ -235,6 +242,18 @@ class Sources(Calls, ABC):
             raise needs_server(str(name))
         item = Node("table", this=node.this, db=identifier(schema))
         return name.local, item, columns_of(information_schema.TABLES[name.local])
+
+    def _may_use(self, view: TableSchema, table: TableSchema) -> bool:
+        """Return whether the statement can mean one of the columns that a view adds to a table."""
+        added = set(view.column_names) - set(table.column_names)
+        nodes = list(self.body.walk()) if self.body else []
+        counted = {x for each in nodes if each.key == "function" for x in each.expressions if x.key == "star"}
+        return any(
+            (each.is_star and each not in counted)
+            or (each.key == "column" and each.name in added)
+            or any(x.name in added for x in each.args.get("using", ()) if each.key == "join")
+            for each in nodes
+        )
 
     def _source_collation(self, relation: TableSchema) -> str:
         """Return the default collation of a followed table, or of those below a view."""

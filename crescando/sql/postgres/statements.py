@@ -227,6 +227,7 @@ class Statement:
             return Translated(self.kind, self.tag), None
         binder = Binder(self.text, schemas, oids, self.reader.n_parameters, system)
         body, inputs, binder.collated = self._body, binder.inputs, self.reader.collated
+        binder.body = body
         binder.collation = locales.default_collation(body, schemas, is_query=self.kind == "query")
         binder.names.require_own_database(is_used=self.kind == "ddl")
         try:

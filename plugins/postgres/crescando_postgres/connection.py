@@ -220,14 +220,14 @@ class Connection(asyncio.BufferedProtocol):
             parameters = await self._reader.run(self._read_startup())
             if parameters is not None:
                 await self._reader.run(self._authenticate(parameters["user"]))
-                parameters["database"], inherited = await self._server.shared.databases.resolve(
-                    parameters["database"]
-                )
+                name = parameters["database"]
+                parameters["database"], inherited = await self._server.shared.databases.resolve(name)
                 session = self._open_session(parameters)
                 await session.start(
                     self._server.defaults
                     | inherited
-                    | await self._server.shared.databases.enter(parameters["database"], self.terminate)
+                    | await self._server.shared.databases.enter(parameters["database"], self.terminate),
+                    name,
                 )
                 session.register(self.terminate)
                 await self._reader.run(self._serve(session))

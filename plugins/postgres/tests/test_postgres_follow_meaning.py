@@ -2,11 +2,12 @@
 
 import re
 from contextlib import ExitStack
+from random import Random
 
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import Follower, collations, unfollow, verify
+from crescando_postgres.follow import Follower, collations, source_settings, unfollow, verify
 from postgres_pair import PARTED, WAIT_S, Pair, rows, warnings_of
 from postgres_source_strings import Queries, dashboard_statements, schema, shop
 
@@ -347,3 +348,148 @@ def test_other_types_can_be_read_and_cast_but_not_mistaken_for_strings(follow):
         for rest in ("ORDER BY nights", "WHERE nights = '[9,11]'", "WHERE lower(nights) = '9'"):
             with pytest.raises(psycopg.NotSupportedError, match="int4range"):
                 connection.execute(f"SELECT * FROM stays {rest}")
+
+
+@pytest.mark.parametrize("locale", [ICU, "LOCALE 'en_US.UTF-8'", "LOCALE 'de_DE.UTF-8'"])
+def test_words_digits_and_punctuation_sort_as_on_the_source(follow, locale):
+    rng, words = Random(1), ["Q", "q", "Sales", "Main", "St", "a", "Ä", "é", "ß", "ss", "1", "2", "12", "007"]
+    strings = set()
+    while len(strings) < 10_000:  # Many differ only in their punctuation.
+        parts = rng.choices(words, k=rng.randint(1, 4))
+        for _ in range(20):
+            marks = rng.choices(["", "", " ", " ", " - ", "-", ".", "_", ", ", "/", "#", "(", "$"], k=5)
+            strings.add(marks[-1] + "".join(x + y for x, y in zip(parts, marks, strict=False)))
+    listed = ",".join(f"('{each}')" for each in sorted(strings))
+    pair = follow(f"CREATE TABLE words (s text); INSERT INTO words VALUES {listed}", locale)
+
+    assert_same(
+        pair, "SELECT s FROM words ORDER BY s", "SELECT count(*), min(s) FROM words WHERE s > 'Q1 Sales'"
+    )
+    assert pair.follower.status.omissions == ()
+
+
+def assert_same(pair, *queries, database=None):
+    options = {"dbname": database} if database else {}
+    with (
+        pair.source.connect() as theirs,
+        psycopg.connect(pair.server.url, autocommit=True, **options) as ours,
+    ):
+        for query in queries:
+            assert answer(ours, query) == answer(theirs, query), query
+
+
+@pytest.mark.parametrize("order", ["DMY", "YMD", "MDY"])
+def test_dates_are_read_in_the_order_of_the_source(follow, order):
+    rng, fields = Random(order), ["01", "02", "13", "31", "99", "2024", "1", "Feb", "oct"]
+    strings = sorted({rng.choice("-/. ").join(rng.choices(fields, k=3)) for _ in range(120)})
+    pair = follow(f"""
+        ALTER DATABASE $DATABASE SET datestyle = 'ISO, {order}';
+        CREATE TABLE days (s text); INSERT INTO days VALUES ('01.02.03'), ('03/02/01 10:00');
+        CREATE VIEW parsed AS SELECT s::date AS day FROM days""")
+    with pair.source.connect() as theirs, psycopg.connect(pair.server.url, autocommit=True) as ours:
+        for each in strings:
+            expected, given = (answer(x, f"SELECT '{each}'::date") for x in (theirs, ours))
+            assert given == expected or (isinstance(given, str) and isinstance(expected, str)), each
+        query = "SELECT %s::date, %s::timestamptz"
+        assert (
+            ours.execute(query, ["01.02.03"] * 2).fetchall()
+            == theirs.execute(query, ["01.02.03"] * 2).fetchall()
+        )
+    assert_same(
+        pair,
+        "SET datestyle = 'ISO'",
+        "SHOW datestyle",
+        "SELECT s::date, s::timestamp, s::timestamptz FROM days ORDER BY s",
+        "SELECT * FROM parsed ORDER BY day",
+    )
+
+
+def test_the_settings_are_those_of_the_database(follow, monkeypatch):
+    monkeypatch.setenv("PGTZ", "Asia/Tokyo")
+    pair = follow(f"{NEW_YORK}; ALTER DATABASE $DATABASE SET datestyle = 'German'; {TOWNS}")
+    monkeypatch.delenv("PGTZ")
+    assert rows(pair.server.url, "SHOW datestyle")[1] == [[b"ISO, DMY"]]
+    assert [each[:2] for each in pair.follower.status.omissions] == [("setting", "datestyle")]
+
+    pair.start()
+    pair.change(f"ALTER DATABASE {pair.source.name} RESET ALL")
+    assert_same(pair, "SHOW timezone", "SHOW datestyle")
+
+
+def test_other_rules_of_a_zone_or_a_collation_are_reported(follow, monkeypatch):
+    monkeypatch.setattr(source_settings.zones, "setting_of", lambda name: "America/Phoenix")
+    monkeypatch.setattr(collations, "_version", lambda *_: "1.0")
+    pair = follow(f"{NEW_YORK}; {TOWNS}")
+
+    assert {each.kind for each in pair.follower.status.omissions} == {"time zone", "collation"}
+
+
+def test_a_value_that_arrives_as_text_allows_only_known_operations(follow):
+    pair = follow(
+        """CREATE TABLE t (id int PRIMARY KEY, flags bit(4), price numeric(8, 2));
+        INSERT INTO t VALUES (1, '0101', 9), (2, NULL, 100), (3, '0101', 'NaN');
+        CREATE VIEW best AS SELECT min(price) FROM t; CREATE VIEW prices AS SELECT price FROM t""",
+        as_text="public.t.price",
+    )
+    assert_same(
+        pair,
+        "SELECT flags::text, count(flags), concat(flags, 'x') FROM t GROUP BY flags ORDER BY 2",
+        "SELECT coalesce(flags, flags), flags IS NULL, lag(flags) OVER (ORDER BY id) FROM t ORDER BY id",
+        "SELECT sum(id) OVER (PARTITION BY flags), count(flags) OVER () FROM t ORDER BY id",
+        "SELECT price FROM prices WHERE price = 'NaN'",
+    )
+    with psycopg.connect(pair.server.url, autocommit=True) as ours:
+        for use in (
+            "flags::int",
+            "octet_length(flags)",
+            "substring(flags, 2)",
+            "to_json(flags)",
+            "flags LIKE '0%'",
+        ):
+            assert answer(ours, f"SELECT {use} FROM t") == "0A000", use
+    assert ("view", "public.best") in [each[:2] for each in pair.follower.status.omissions]
+
+
+def test_the_catalog_describes_the_source(follow):
+    pair = follow("""
+        CREATE DOMAIN code AS varchar(3);
+        CREATE TABLE items (id int PRIMARY KEY, tag code NOT NULL, n int,
+            total int GENERATED ALWAYS AS (2 * n) STORED);
+        CREATE UNIQUE INDEX by_tag ON items (tag); ALTER TABLE items REPLICA IDENTITY USING INDEX by_tag;
+        INSERT INTO items VALUES (1, 'abc', 2); COMMENT ON TABLE items IS 'Stock';
+        COMMENT ON COLUMN items.n IS 'N';
+        CREATE VIEW days AS SELECT generate_series(1, 2) AS day; COMMENT ON VIEW days IS 'Calendar';
+        CREATE VIEW daily AS SELECT day, sum(total) FROM days LEFT JOIN items ON id = day
+            AND tag = 'abc'::code GROUP BY day""")
+    queries = [
+        "SELECT * FROM items",
+        "SELECT * FROM daily ORDER BY day",
+        "SELECT 'abcdef'::code, current_database()",
+        f"SELECT {pair.source.name}.public.items.n FROM items",
+        "SELECT table_catalog, column_name, is_nullable FROM information_schema.columns "
+        "WHERE table_name = 'items' ORDER BY ordinal_position",
+        "SELECT obj_description('items'::regclass), col_description('items'::regclass, 3), "
+        "obj_description('days'::regclass)",
+        "SELECT conname, conkey FROM pg_constraint WHERE contype = 'p' AND conrelid = 'items'::regclass",
+        "SELECT count(*) FROM pg_database WHERE datname = current_database()",
+    ]
+    assert_same(pair, *queries, database=pair.source.name)
+    catalog = dict(pair.store.schemas())
+    assert pair.change("UPDATE items SET n = 5") == 0
+    assert dict(pair.store.schemas()) == catalog
+
+    pair.change("COMMENT ON TABLE items IS NULL; ALTER TABLE items ALTER n SET NOT NULL")
+    assert_same(pair, *queries, database=pair.source.name)
+
+
+def test_an_invoker_view_and_generated_columns_need_the_privileges_of_their_table(follow):
+    pair = follow("""
+        CREATE TABLE pay (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * id) STORED);
+        CREATE VIEW own WITH (security_invoker) AS SELECT id FROM pay;
+        CREATE VIEW shared AS SELECT id FROM pay""")
+    queries = [f"SELECT * FROM {each}" for each in ("pay", "own", "shared")]
+    with psycopg.connect(pair.server.url, autocommit=True) as ours:
+        ours.execute("CREATE ROLE dash; GRANT SELECT ON ALL TABLES IN SCHEMA public TO dash; SET ROLE dash")
+        assert [answer(ours, each) for each in queries] == [[], [], []]
+        ours.execute("RESET ROLE; REVOKE SELECT ON pay FROM dash; SET ROLE dash")
+        assert [answer(ours, each) for each in queries] == ["42501", "42501", []]

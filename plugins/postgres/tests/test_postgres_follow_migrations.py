@@ -9,6 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 from crescando_postgres.follow import Follower, FollowError, verify
+from crescando_postgres.follow.driver import Address, Link
+from crescando_postgres.follow.publication import describe
 from crescando_postgres.follow.values import convert
 from postgres_killable import serving
 from postgres_pair import PARTED, TABLES, WAIT_S, rows, served, warnings_of
@@ -356,3 +358,48 @@ def test_random_migrations_under_writes_and_kills(source, tmp_path, monkeypatch,
             print(log.read_text())
     writer.result()
     assert "Traceback" not in log.read_text()
+
+
+IDENTITY = "CREATE UNIQUE INDEX by_code ON t (code); ALTER TABLE t REPLICA IDENTITY USING INDEX by_code"
+SHORT_LIVED = "CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2); INSERT INTO t VALUES (2, 'open');"
+LISTED = """CREATE TYPE state AS ENUM ('open');
+    CREATE TABLE t (id int PRIMARY KEY, s state) PARTITION BY LIST (id);
+    CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1)"""
+
+
+@pytest.mark.parametrize(
+    ("script", "change"),
+    [
+        (LISTED, f"{SHORT_LIVED} DROP TABLE t2"),
+        (LISTED, f"{SHORT_LIVED} ALTER TABLE t DETACH PARTITION t2"),
+        (
+            f"CREATE TABLE t (code int NOT NULL, n int); INSERT INTO t VALUES (1, 1); {IDENTITY}",
+            "ALTER TABLE t REPLICA IDENTITY FULL; DROP INDEX by_code; INSERT INTO t VALUES (1, 2);"
+            f"DELETE FROM t WHERE n = 2; {IDENTITY}",
+        ),
+        (
+            "CREATE TYPE unit AS ENUM ('kilo'); CREATE TYPE weight AS (n int, units unit[]);"
+            "CREATE TABLE t (id int PRIMARY KEY, w weight); INSERT INTO t VALUES (1, (2, '{kilo}'))",
+            "ALTER TYPE unit RENAME VALUE 'kilo' TO 'kg'",
+        ),
+    ],
+    ids=["dropped partition", "detached partition", "rebuilt identity", "label in a composite"],
+)
+def test_changes_that_leave_no_trace_in_the_definition(pair, script, change):
+    pair.start(script, "ALL TABLES WITH (publish_via_partition_root)")
+    pair.check("t")
+    pair.stop()
+    for statement in change.split(";"):
+        pair.source.execute(statement)
+    pair.start()
+    pair.check("t")
+
+
+def test_excluded_tables_are_not_published(source):
+    """A temporary view gives the catalog the column of version 19."""
+    source.execute(f"{LISTED}; CREATE TABLE kept (n int); CREATE PUBLICATION p FOR ALL TABLES")
+    with Link(Address(source.url, None), threading.Event()) as link:
+        link.run("""CREATE TEMPORARY VIEW pg_publication_rel AS
+            SELECT 1::oid AS oid, oid AS prpubid, 'public.t'::regclass::oid AS prrelid, true AS prexcept,
+                NULL::text AS prqual, NULL::int2[] AS prattrs FROM pg_publication""")
+        assert [each.name for each in describe(link, "p").values()] == ["kept"]

@@ -117,3 +117,24 @@ def test_a_join_that_copies_a_large_table_has_a_warning(pair, monkeypatch):
     assert "the join copies table" in warning
     assert "placement = reference" in warning
     assert warnings_of(pair, "SELECT count(*) FROM events JOIN plans p ON p.id = plan") == []
+
+
+def test_references_on_the_source_choose_the_partition_keys(pair):
+    pair.start("""
+        CREATE TABLE accounts AS SELECT generate_series(1, 200) AS id;
+        ALTER TABLE accounts ADD PRIMARY KEY (id);
+        CREATE TABLE kinds (id int PRIMARY KEY); INSERT INTO kinds VALUES (1);
+        CREATE TABLE orders (id int PRIMARY KEY, account_id int NOT NULL);
+        CREATE TABLE items (id int PRIMARY KEY, sale int NOT NULL REFERENCES orders);
+        CREATE TABLE clicks (id int PRIMARY KEY, kind_id int NOT NULL, account_id int NOT NULL);
+        CREATE INDEX ON orders (account_id, id); CREATE INDEX ON items (sale);
+        CREATE INDEX ON clicks (kind_id, id); CREATE INDEX ON clicks (account_id, id);
+        INSERT INTO orders SELECT g, g % 200 FROM generate_series(1, 9000) g;
+        INSERT INTO items SELECT id, 1 + id / 2 FROM orders;
+        INSERT INTO clicks SELECT id, 1, account_id FROM orders;
+        ANALYZE""")
+    pair.check("items", "clicks")
+
+    assert [pair.follower.status.placements[each] for each in ("orders", "items", "clicks")] == [
+        f"partitioned by {each}" for each in ("id", "sale", "account_id")
+    ]

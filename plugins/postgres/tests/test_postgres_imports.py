@@ -12,7 +12,7 @@ CATALOG = "access constraints names namespaces originals sequences sources user_
 DEFINITIONS = "errors schema"
 SERVICES = (
     "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
-    "memory.host_memory memory.pool "
+    "cluster.embedded memory.host_memory memory.pool "
     "nodes.server.systemd query.usage runtime.interpreter transactions.load_locks transactions.lock_listing"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}

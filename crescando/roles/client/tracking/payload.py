@@ -15,6 +15,7 @@ from typing import Any, overload
 
 import numpy as np
 
+from crescando.catalog.names import MIRROR_ENTRY
 from crescando.engine.statement.shape import (
     CallPayload,
     Kind,
@@ -190,12 +191,15 @@ class SubmissionBuilder:
         return n
 
     def _calls(self, steps: Sequence[BatchStep]) -> tuple[tuple[CallPayload, ...], bool]:
-        """Encode the steps of a message; return them, and whether any may add data."""
+        """Encode the steps of a message; return them, and whether any may add data.
+
+        The state of a mirror is exempt, since the mirror must write it to free memory.
+        """
         calls, any_grows = [], False
         for step in steps:
             code, _, _, grows = self._headers.get(id(step.shape)) or self._header(step.shape)
             calls.append(CallPayload(code, encode_parameters(step.shape, step.parameters)))
-            any_grows |= grows
+            any_grows |= grows and not (step.schema and step.schema.name.startswith(MIRROR_ENTRY))
         return tuple(calls), any_grows
 
     def _header(self, shape: Shape) -> _Header:

@@ -16,6 +16,7 @@ from crescando.engine.functions import OVERLOADS
 from crescando.engine.functions.formatting import quote_ident
 from crescando.sql.postgres.deparse.constants import constant, number, type_name
 from crescando.sql.postgres.deparse.tracer import Tracer
+from crescando.sql.postgres.locales import source_domain
 from crescando.sql.postgres.meanings import source_type
 from crescando.sql.postgres.operators import ignores_spaces
 from crescando.sql.postgres.types import BPCHAR, FLOAT8, NUMERIC, TEXT, UNKNOWN, Type
@@ -233,7 +234,8 @@ class Expressions(ABC):
             return self._converted(self._sql(operand), name)
         kind = target.value if isinstance(target.value, Type) else self._type(node)
         kind = kind.base if node.args.get("is_prefix") and not target.args["is_sized"] else kind
-        if target.args.get("is_defined") and (domain := column_of(target, self.tracer).domain):
+        is_own = target.args.get("is_defined") and not source_domain(target, self.tracer.names)
+        if is_own and (domain := column_of(target, self.tracer).domain):
             return self._converted(self._sql(operand), str(Mention("type", str(domain.oid))))
         name = f"interval {target.args['fields']}" if target.args.get("fields") else type_name(kind)
         if operand.key == "string":

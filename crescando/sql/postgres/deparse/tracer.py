@@ -68,7 +68,7 @@ class Tracer(Binder):
     def like(binder: Binder) -> Tracer:
         """Return a tracer that sees the same names as a binder."""
         tracer = Tracer(binder.text, binder.schemas, binder.system)
-        tracer.scope = binder.scope
+        tracer.scope, tracer.body = binder.scope, binder.body
         return tracer
 
     def expression(self, node: Node) -> Value:

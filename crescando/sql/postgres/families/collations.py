@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from crescando.sql.postgres import meanings, rules
 from crescando.sql.postgres.bound_values import Meaning
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.meanings import CITEXT, FOREIGN_MONEY, MONEY, source_type
 from crescando.sql.postgres.overloads import bound, overloaded
 from crescando.sql.postgres.types import FLOAT8, INT8, TEXT, UNKNOWN, Type
@@ -24,6 +25,14 @@ def _refuse_other_type(name: str, arguments: Sequence[Value], _call: rules.Call)
     for each in arguments:
         if source_type(each) not in ("", CITEXT, MONEY):
             raise meanings.refusal(source_type(each), name)
+
+
+@rules.CALLS.on("strpos", "position", "replace", "split_part", "starts_with", "string_to_array")
+def _refuse_loose_search(name: str, arguments: Sequence[Value], _call: rules.Call) -> None:
+    if meanings.rules_of(meanings.common(arguments)).is_loose:
+        raise unsupported(
+            f"{name} with a nondeterministic collation", 'Add COLLATE "C" to search for the exact string.'
+        )
 
 
 def _citext_of(arguments: Sequence[Value]) -> Meaning | None:

@@ -157,6 +157,10 @@ def _parsed(value: Value, kind: Type) -> Value | None:
             return converted(Value(function("now"), TIMESTAMPTZ) if is_now else string(written), kind)
     elif value.parameter and value.type != UNKNOWN:
         return _derived(*value.parameter, parser(kind.oid), kind)
+    elif (
+        (order := CLOCK.get().path.date_order) != "MDY" and kind.category == "time" and value.type != UNKNOWN
+    ):
+        return Value(function(f"ordered_{kind.name}", value.node, session_zone().node, literal(order)), kind)
     return None
 
 

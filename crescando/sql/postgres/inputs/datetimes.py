@@ -9,7 +9,7 @@ from crescando.datatypes.datetimes import microseconds
 from crescando.datatypes.temporal import datetime_strings
 from crescando.datatypes.temporal.datetime_strings import Host
 from crescando.engine.expressions.python_values import python_value
-from crescando.sql.clock import current_time
+from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.postgres import oids, zones
 
 _HOST = Host(lambda: microseconds(current_time()), zones.named)
@@ -17,7 +17,8 @@ _HOST = Host(lambda: microseconds(current_time()), zones.named)
 
 def parse_stored(string: str, oid: int) -> int:
     """Parse a ``date``, ``time``, ``timestamp`` or ``timestamptz``. Only the last applies a zone."""
-    return datetime_strings.parse_datetime(string, oids.TYPES[oid].name, zones.current(), _HOST)
+    name, order = oids.TYPES[oid].name, CLOCK.get().path.date_order
+    return datetime_strings.parse_datetime(string, name, zones.current(), _HOST, order)
 
 
 def parse_datetime(string: str, oid: int) -> Any:

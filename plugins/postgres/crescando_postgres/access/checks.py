@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from crescando.catalog.names import Namespace, namespace_of
+from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace, namespace_of
 from crescando.catalog.sequences import Sequence, calls_in, find_sequence, sequence_name
+from crescando.catalog.sources import is_generated_view
 from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.query.usage import (
     Action,
@@ -99,10 +100,13 @@ class Check:
         """Check a table, or a view and, with its owner's privileges, whatever that reads."""
         if (entry := self._entry(name)) is None:
             raise PgError("42P01", f'relation "{name}" does not exist')
+        if is_generated_view(entry):
+            self._relation(name.removesuffix(GENERATED_VIEW), letters, rights)
+            return
         (rights or self._rights).require(target := of_entry(entry), letters)
         if entry.view and (name, letters) not in self._opened:
             self._opened.add((name, letters))
-            owner = Rights(self._catalog, target.owner)
+            owner = self._rights if INVOKER in entry.options else Rights(self._catalog, target.owner)
             locked = locked_by_view(entry, self._catalog)
             for source in entry.view_sources:
                 self._relation(source.table, letters, owner)

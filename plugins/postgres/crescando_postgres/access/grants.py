@@ -9,6 +9,7 @@ from typing import NamedTuple
 from crescando.catalog.access import OWNER, PRIVILEGES, Acl, acl_of, defaults_key, merged, with_acl
 from crescando.catalog.namespaces import require_database
 from crescando.catalog.sequences import find_sequence
+from crescando.catalog.sources import database_named
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres.resolver import Resolver
@@ -133,8 +134,8 @@ def _targets(edit: Edit, kind: str, is_all: bool, name: Name) -> Iterator[Secura
     elif kind == "schema":
         yield _schema(edit, name.local)
     elif kind == "database":
-        require_database(edit.catalog, name.local)
-        yield of_database(edit.catalog, name.local)
+        require_database(edit.catalog, database := database_named(edit.catalog, name.local))
+        yield of_database(edit.catalog, database)
     else:
         names = Resolver({x: y for x, y in edit.catalog.items() if not y.is_hidden}, path=edit.path)
         if name.schema in SYSTEM_SCHEMAS or (name.local.startswith("pg_") and not names.relation(name)):

@@ -14,8 +14,9 @@ import crescando
 from crescando.cluster.service_monitor import Family, Figure, Service, ServiceMonitor
 from crescando_postgres.activity.backends import ACTIVE, STATES, Backends
 from crescando_postgres.activity.views import wait_event
+from crescando_postgres.follow.freshness import all_statuses
 from crescando_postgres.follow.gate import is_copying
-from crescando_postgres.follow.status import State, statuses
+from crescando_postgres.follow.status import State
 
 STALL_S = 10.0
 
@@ -73,7 +74,7 @@ class Monitor(ServiceMonitor):
                 f"postgres_{name}", description, ("database",), {(x,): y[key] for x, y in totals.items()}
             )
         # Of two followers of one publication, the active one comes last and replaces the other.
-        followers = sorted(statuses(self._store), key=lambda each: each.state != "standby")
+        followers = sorted(all_statuses(self._store), key=lambda each: each.state != "standby")
         yield Family(
             "follower_state",
             "Whether the follower is in this state.",
@@ -110,7 +111,7 @@ class Monitor(ServiceMonitor):
             Figure("Statement time", mean_us, "duration", f"mean; {n_slow:,} logged as slow"),
         ]
         warnings = [f"The server is not ready: {problem}"] if (problem := self._readiness()) else []
-        for each in statuses(self._store):
+        for each in all_statuses(self._store):
             name, applied = each.publication, f"{each.transactions:,} transactions applied"
             figures.append(Figure(f"Lag of {name}", each.lag_s and 1e6 * each.lag_s, "duration", each.state))
             figures.append(Figure(f"Backlog of {name}", each.lag_bytes, "bytes", applied))

@@ -13,6 +13,7 @@ from crescando_postgres.activity.backends import ABORTED, ACTIVE, IDLE, Backend
 from crescando_postgres.auth import USER, without_password
 from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
+from crescando_postgres.follow.freshness import all_statuses
 from crescando_postgres.follow.status import statuses
 from crescando_postgres.session.state import SessionState
 from crescando_postgres.types import table_oid
@@ -162,7 +163,7 @@ def _databases(session: SessionState) -> Iterator[Row]:
 def _followers(session: SessionState) -> Iterator[Row]:
     # A problem can quote the source's address or a row.
     is_trusted = roles_of(session.store.schemas()).may_see(session.path.user, USER)
-    for each in statuses(session.backends.store):
+    for each in all_statuses(session.backends.store):
         yield asdict(each) | {
             "lag_seconds": each.lag_s,
             "position": "{:X}/{:X}".format(*divmod(each.position, 1 << 32)),

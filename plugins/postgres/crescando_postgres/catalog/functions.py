@@ -53,7 +53,11 @@ _constant(
 FUNCTIONS.add("current_user, current_role, user", "-> name", lambda session: session.path.user)
 FUNCTIONS.add("session_user", "-> name", lambda session: session.user)
 FUNCTIONS.add("pg_backend_pid", "-> int4", lambda session: session.pid)
-FUNCTIONS.add("current_database, current_catalog", "-> name", lambda session: session.path.database)
+FUNCTIONS.add(
+    "current_database, current_catalog",
+    "-> name",
+    lambda session: session.path.alias or session.path.database,
+)
 FUNCTIONS.add("pg_encoding_to_char", "int4 -> name", lambda _, code: "UTF8" if code == builtin.UTF8 else "")
 FUNCTIONS.add(
     "pg_char_to_encoding", "text -> int4", lambda _, x: builtin.UTF8 if x.upper() in ("UTF8", "UTF-8") else -1

@@ -9,6 +9,7 @@ from functools import partial
 from crescando.catalog.access import EVERYONE, OWNER, PRIVILEGES, Acl, acl_of
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import SCHEMA, Namespace
+from crescando.catalog.sources import database_named
 from crescando.schema import TableSchema
 from crescando_postgres.access.privileges import (
     LETTERS,
@@ -142,6 +143,7 @@ def _target(session: Session, kind: str, name: str) -> Securable | str | None:
         return "XU"
     if kind in ("schema", "database"):
         oids = snapshot.namespaces if kind == "schema" else snapshot.databases
+        name = name if kind == "schema" else database_named(snapshot.schemas, name)
         if name not in oids and not _is_oid(name):
             raise PgError("3F000" if kind == "schema" else "3D000", f'{kind} "{name:.100}" does not exist')
         if not (name := name if name in oids else next((x for x, y in oids.items() if y == int(name)), "")):

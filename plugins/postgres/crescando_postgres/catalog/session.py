@@ -102,10 +102,16 @@ class Session(SystemSession):
     ) -> list[list[Any]]:
         """See `SystemSession.columns`."""
         own = RELATIONS[relation.name.partition(".")[2]]
-        rows = self._gathered(own)
+        rows = self._with_alias(own, self._gathered(own)) if self.path.alias else self._gathered(own)
         for name, wanted in equal.items():
             rows = [x for x in rows if (value := x.get(name)) == wanted or type(value) is not type(wanted)]
         return [self._values(own, rows, name) for name in names]
+
+    def _with_alias(self, relation: Relation, rows: list[Row]) -> list[Row]:
+        """Show the database under the name by which the session has connected."""
+        names = [x for x in relation.columns if x in ("datname", "catalog_name") or x.endswith("_catalog")]
+        own, alias = self.path.database, self.path.alias
+        return [row | {x: alias for x in names if row.get(x) == own} for row in rows] if names else rows
 
     def _values(self, own: Relation, rows: list[Row], name: str) -> list[Any]:
         default = own.defaults[name]

@@ -9,10 +9,12 @@ from functools import cached_property
 
 from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, SCHEMA, Namespace
 from crescando.catalog.namespaces import databases_of, namespaces_of
+from crescando.catalog.sources import is_generated_view
 from crescando.schema import TableSchema
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.entries import Entry, Part
 from crescando_postgres.catalog.relations import RELATIONS, Relation, Row
+from crescando_postgres.follow.description import as_described
 from crescando_postgres.types import table_oid
 
 _SNAPSHOTS_MAX = 8
@@ -55,10 +57,11 @@ class Snapshot:
         self.parts: dict[int, Part] = {}
         self._rows: dict[str, list[Row]] = {}
         for table in sorted(schemas.values(), key=lambda each: each.stable_id):
-            if table.namespace.database == database and (
-                table.is_listed or table.kind in ("type", "sequence")
-            ):
-                self._add(table, earlier.get(table.name))
+            is_shown = (table.is_listed or table.kind in ("type", "sequence")) and not is_generated_view(
+                table
+            )
+            if table.namespace.database == database and is_shown:
+                self._add(as_described(table, schemas) if table.options else table, earlier.get(table.name))
         self.by_oid = {each.oid: each for each in self.entries.values()}
 
     def _add(self, table: TableSchema, entry: Entry | None) -> None:

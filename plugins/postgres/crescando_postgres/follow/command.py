@@ -51,7 +51,11 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         help="partition the large tables, or one table, by this column; repeatable",
     )
     add("--reference", metavar="SCHEMA.TABLE", action="append", help="keep a table on every node; repeatable")
-    add("--recopy", action="store_true", help="copy the tables again if the slot is lost")
+    add(
+        "--recopy",
+        action="store_true",
+        help="copy the tables again after a lost slot, a failover or a restore",
+    )
     add("--stop-all", action="store_true", help="let a problem of one table stop all tables")
     add(
         "--verify", action="store_true", help="compare the tables with the source; exit with 1 if one differs"
@@ -79,7 +83,7 @@ class Following:
             and not Path(args.db).expanduser().is_dir()
         ):
             raise SpecError(f"there is no data directory {args.db}")
-        self._args, self._password = args, Password(args.source_password_file, PASSWORD_VARIABLE).initial
+        self._args, self._password = args, Password(args.source_password_file, PASSWORD_VARIABLE).current
 
     @contextmanager
     def running(self, store: crescando.Session) -> Iterator[None]:

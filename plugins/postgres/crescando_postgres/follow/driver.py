@@ -5,14 +5,17 @@ from __future__ import annotations
 import re
 import selectors
 import threading
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Self
+from time import monotonic
+from typing import Any, NamedTuple, Self
 
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from crescando.errors import SpecError
 from crescando_postgres.follow.problems import (
     FollowError,
     LockedError,
@@ -25,6 +28,10 @@ VERSION_MIN = 14
 
 _POLL_S, _IDLE_S = 0.1, 0.02
 _LOCK_RETRIES = 10
+
+SILENCE_S = 15.0
+"""After this long without an answer, a second connection checks whether the source is still working on it."""
+
 _DEFAULTS = {
     "fallback_application_name": "crescando",
     "connect_timeout": "10",
@@ -55,11 +62,33 @@ _LOGIN_FIXES = {
 _TRANSIENT = ("08", "40", "55006", "57")
 
 
+_CLOSED_MAX = 16
+_START = "extract(epoch FROM backend_start)"
+
+Secret = str | Callable[[], str | None] | None
+"""A password, or a function that returns it for each new connection."""
+
+
+class Backend(NamedTuple):
+    """The source's process for a connection. Its start distinguishes it from a later one with that ID."""
+
+    pid: int
+    start: str
+
+    @property
+    def source(self) -> str:
+        """The FROM clause for its row, as long as it exists."""
+        return f"FROM pg_stat_activity WHERE pid = {self.pid} AND {_START} = {self.start}"
+
+
 class Address:
     """The connection parameters. No message repeats the URL, since it can contain the password."""
 
-    def __init__(self, url: str, password: str | None) -> None:
-        given = {}
+    def __init__(self, url: str, password: Secret) -> None:
+        self._read_password = password if callable(password) else None
+        self.closed: deque[Backend] = deque(maxlen=_CLOSED_MAX)
+        """The latest backends of closed connections. Behind a proxy, one can survive and keep its locks."""
+        given, password = {}, password() if callable(password) else password
         with suppress(psycopg.Error, UnicodeError):
             given = conninfo_to_dict(url) | ({} if password is None else {"password": password})
         # Part of a password with an unescaped @ or / lands in another parameter, which libpq would print.
@@ -75,32 +104,41 @@ class Address:
             )
         if re.search("[\0\ud800-\udfff]", password or ""):
             raise FollowError("the source's password must be UTF-8 without NUL characters")
-        self.parameters = {**_DEFAULTS, **given, "client_encoding": "UTF8"}
+        self._parameters = {**_DEFAULTS, **given, "client_encoding": "UTF8"}
+
+    def connect(self, *, is_replication: bool) -> psycopg.Connection[Any]:
+        """Open a connection, with the password as it is now."""
+        parameters = self._parameters | {"replication": "database" if is_replication else "false"}
+        try:
+            if self._read_password and (password := self._read_password()) is not None:
+                parameters["password"] = password
+            return psycopg.connect(make_conninfo("", **parameters), autocommit=True)
+        except SpecError as error:
+            raise FollowError(str(error)) from None
+        except psycopg.Error as error:
+            raise _login_error(error) from None
 
 
 class Link:
     """One connection. It raises `StoppedError` once ``stop`` is set."""
 
     def __init__(self, address: Address, stop: threading.Event, *, is_replication: bool = False) -> None:
-        mode = {"replication": "database" if is_replication else "false"}
-        try:
-            self._connection = psycopg.connect(
-                make_conninfo("", **address.parameters | mode), autocommit=True
-            )
-        except psycopg.Error as error:
-            raise _login_error(error) from None
-        self._pq, self._stop = self._connection.pgconn, stop
-        self._selector = selectors.DefaultSelector()
-        self._selector.register(self._pq.socket, selectors.EVENT_READ)
-        self._lock, self._is_waiting = threading.RLock(), False
-        self.version = self._pq.server_version // 10_000
-        self.is_copying = False
+        self._address, self._stop, self._lock = address, stop, threading.RLock()
+        self._backend: Backend | None = None
+        self._open(is_replication=is_replication)
         try:
             if self.version < VERSION_MIN:
                 raise FollowError(
                     f"the source is PostgreSQL {self.version}; upgrade it to {VERSION_MIN} or later"
                 )
+            if self.run("SELECT pg_backend_pid()") != [[str(self._pq.backend_pid)]]:
+                self._leave_pool(is_replication=is_replication)
+            self.origins = {x: y for [x, y] in self.run("SELECT lower(name), source FROM pg_settings")}
+            """Where each setting came from, before this connection changed any."""
             self.run(_SETTINGS)
+            own = f"SELECT pid, {_START} FROM pg_stat_activity WHERE pid = pg_backend_pid()"
+            [[pid, start]] = self.run(own)
+            self._backend = Backend(int(pid), start) if start else None
             if is_replication and self._pq.parameter_status(b"server_encoding") == b"SQL_ASCII":
                 # Otherwise one invalid string would end the stream of all tables, at every attempt.
                 self.run("SET client_encoding = SQL_ASCII")
@@ -108,9 +146,37 @@ class Link:
             self.close()
             raise
 
+    def _open(self, *, is_replication: bool) -> None:
+        self._connection = self._address.connect(is_replication=is_replication)
+        self._pq, self._selector = self._connection.pgconn, selectors.DefaultSelector()
+        self._selector.register(self._pq.socket, selectors.EVENT_READ)
+        self.version = self._pq.server_version // 10_000
+        self.is_copying = self._is_waiting = False
+        self._heard_s = monotonic()
+
+    def _leave_pool(self, *, is_replication: bool) -> None:
+        """A pooler passes a session's settings and locks to others, except on a replication connection."""
+        if not is_replication:
+            self.close()
+            self._open(is_replication=True)
+        try:
+            self.run("IDENTIFY_SYSTEM")
+        except SourceError:
+            raise FollowError(
+                "the source's URL names a pooler without replication; connect to PostgreSQL directly"
+            ) from None
+
+    def end_survivors(self) -> None:
+        """Terminate the backends whose connections this follower has closed."""
+        for backend in list(self._address.closed):
+            with suppress(SourceError):
+                self.run(f"SELECT pg_terminate_backend(pid) {backend.source}")
+            self._address.closed.remove(backend)
+
     def run(self, sql: str) -> list[list[str]]:
         """Return the rows of the last statement, with empty strings for NULL, or begin a COPY."""
         with self._using():
+            self._heard_s = monotonic()
             self._pq.send_query(sql.encode())
             while self._pq.flush():
                 self.wait(0.001)
@@ -146,21 +212,43 @@ class Link:
                 else:
                     self._pq.consume_input()
                     has_read = True
-        if self.is_copying and not messages:
+        if messages:
+            self._heard_s = monotonic()
+        elif self.is_copying:
             self.wait(_IDLE_S)
         return messages
 
-    def send(self, message: bytes) -> None:
-        """Send a COPY message. Any thread may call this."""
+    def send(self, *messages: bytes) -> None:
+        """Send COPY messages together. Any thread may call this."""
         with self._using():
-            self._pq.put_copy_data(message)
+            for each in messages:
+                self._pq.put_copy_data(each)
             self._pq.flush()
 
     def wait(self, timeout_s: float = _POLL_S) -> None:
         """Wait until input arrives."""
-        self._selector.select(timeout_s)
+        has_input = bool(self._selector.select(timeout_s))
         if self._stop.is_set():
             raise StoppedError
+        if has_input or not (self._is_waiting or self.is_copying):
+            self._heard_s = monotonic()
+        elif monotonic() > self._heard_s + SILENCE_S:
+            self._check_silence()
+
+    def _check_silence(self) -> None:
+        """Raise unless the backend is at work. One that waits for its client has lost the connection."""
+        is_working = False
+        if self._backend is not None:
+            with Link(self._address, self._stop) as other:
+                backend, other._backend = self._backend, None
+                waits = other.run(f"SELECT wait_event_type, wait_event {backend.source}")
+            is_working = any(kind != "Client" or "Standby" in event for kind, event in waits)
+        if not (is_working or self._selector.select(1.0)):
+            self._is_waiting = False
+            raise TransientError(
+                f"the source has not answered for {SILENCE_S:g} s; check the network and any proxy"
+            )
+        self._heard_s = monotonic()
 
     def close(self) -> None:
         """Disconnect."""
@@ -168,6 +256,8 @@ class Link:
             if self._is_waiting:  # A backend that waits for a lock would not notice.
                 with suppress(psycopg.Error):
                     self._connection.cancel_safe(timeout=1)
+            if self._backend is not None:
+                self._address.closed.append(self._backend)
             self._selector.close()
             self._connection.close()
 

@@ -14,13 +14,17 @@ from typing import NoReturn, Self
 from msgspec.structs import replace
 
 import crescando
-from crescando.mirror import DivergedError, Mirror, end_mirror, mirrors
+from crescando.catalog.names import RESTORED
+from crescando.errors import MemoryFullError
+from crescando.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
 from crescando_postgres.follow import source
-from crescando_postgres.follow.driver import Address, Link
+from crescando_postgres.follow.acknowledgments import lacks_standby
+from crescando_postgres.follow.driver import Address, Link, Secret
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.placement import Advice
 from crescando_postgres.follow.problems import (
     FollowError,
+    StaleLinkError,
     StoppedError,
     TransientError,
     cannot_resume,
@@ -31,8 +35,10 @@ from crescando_postgres.follow.publication import describe
 from crescando_postgres.follow.records import Note
 from crescando_postgres.follow.replication import Replication
 from crescando_postgres.follow.source import Options, Slot
+from crescando_postgres.follow.source_settings import read_settings
 from crescando_postgres.follow.status import Status, running
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError
+from crescando_postgres.follow.timelines import has_forked, read_timelines
 from crescando_postgres.follow.tracker import Tracker
 from crescando_postgres.follow.values import convert_changed
 
@@ -59,12 +65,12 @@ class Follower:
         The name of the publication.
     slot : str, optional
         The replication slot to create; by default ``crescando_`` and the publication's name.
-    password : str, optional
-        The source's password, unless libpq finds it.
+    password : str or callable, optional
+        The source's password, unless libpq finds it. A function is called for each new connection.
     as_text : iterable of str
         Columns to store as text, each as ``schema.table.column``.
     recopy : bool
-        Whether to copy the tables again if the slot cannot continue them.
+        Whether to copy the tables again if the slot cannot continue them, or after a restore.
     progress : bool
         Whether to show a progress bar if standard error is a terminal.
     stop_all : bool
@@ -87,7 +93,7 @@ class Follower:
         publication: str,
         *,
         slot: str | None = None,
-        password: str | None = None,
+        password: Secret = None,
         as_text: Iterable[str] = (),
         recopy: bool = False,
         progress: bool = False,
@@ -102,9 +108,15 @@ class Follower:
         )
         advice = Advice(_listed(partition_by), frozenset(_listed(reference)))
         self._store, self._mapper = store, Mapper(store, columns, advice)
-        self._tracker, self._stop = Tracker(publication), threading.Event()
+        self._tracker, self._stop = Tracker(publication, store), threading.Event()
+        if recopy:
+            tables = store.schemas().values()
+            self._mapper.restored = {each.name for each in tables if (RESTORED, publication) in each.options}
+        self._is_full = False
+        """Whether the last attempt has run out of memory."""
         if note is None:
             self._register()
+        self._tracker.activate(mirror_times(store).get(publication))
         running[self._tracker.status] = store
         self._thread = threading.Thread(target=self._run, name="crescando-follow", daemon=True)
         self._thread.start()
@@ -148,7 +160,9 @@ class Follower:
             Link(options.address, self._stop, is_replication=True).close()
             tables = describe(link, options.publication).values()
             slot, note = Slot(link, options.slot), Note(source.identify(link), options.slot)
-            is_taken, settings = slot.exists(), source.session_settings(link)
+            is_taken, settings = slot.exists(), read_settings(link).values
+            if problem := lacks_standby(link):
+                raise FollowError(problem)
         if _note(self._store, options.publication) is not None:  # Another server was faster.
             return
         if is_taken:
@@ -175,9 +189,12 @@ class Follower:
                     self._attempt()
                 except StoppedError:
                     return
+                except StaleLinkError:
+                    continue
                 except Exception as error:  # noqa: BLE001 - the tracker logs it
                     wasted_s = monotonic() - max(started_s, tracker.progressed_s)
                     tracker.state = "connecting" if is_transient(error) else "blocked"
+                    self._is_full = isinstance(error, MemoryFullError)
                     tracker.fail(error, started_s)
                     delay_s = retry_delay_s(error, wasted_s)
                     tracker.wake.wait(delay_s)
@@ -188,10 +205,14 @@ class Follower:
 
     def _attempt(self) -> NoReturn:
         with Link(self._options.address, self._stop) as link:
+            link.end_survivors()
             while not Slot(link, self._options.slot).try_lock():
                 self._tracker.stand_by()
                 link.wait(_STANDBY_S)
+            self._tracker.activate(mirror_times(self._store).get(self._options.publication))
             source.check_settings(link)
+            if problem := lacks_standby(link):
+                self._mapper.notice(problem)
             suspects: set[int] = set()
             wait_s: int | None = COPY_WAIT_S
             while True:
@@ -216,14 +237,18 @@ class Follower:
         is_other = identity != note.source
         if is_other and slot.exists():
             raise slot.taken()  # This store has created no slot in that database.
+        with Link(options.address, self._stop, is_replication=True) as other:
+            timelines = read_timelines(other)
         with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
-            end = source.probe(link)[0]
+            end, note = source.probe(link)[0], Note.decode(mirror.note)
+            mirror.note = replace(note, timelines=timelines).encode()
+            is_rewound = end < mirror.position or has_forked(note.timelines, mirror.position, timelines)
             if is_other:
                 # As at the first start, the slot is recorded before it exists.
-                mirror.note = replace(note, source=identity, is_foreign=True).encode()
+                mirror.note = replace(note, source=identity, is_foreign=True, timelines=timelines).encode()
                 mirror.flush(mirror.position and source.REWOUND)
-            elif end < mirror.position and (options.may_recopy or slot.exists()):
-                mirror.flush(source.REWOUND)
+            elif is_rewound and (options.may_recopy or slot.exists()):
+                mirror.flush(mirror.position and source.REWOUND)
             self._tracker.position, self._tracker.end = mirror.position, end
             loss = slot.loss(mirror.position) if mirror.position else None
             if loss and not options.may_recopy:
@@ -231,6 +256,9 @@ class Follower:
             is_new = bool(loss) or not mirror.position
             self._warn_of_advice(link)
             replication = Replication(mirror, self._mapper, link, options, self._tracker, self._stop)
+            is_full, self._is_full = self._is_full, False
+            if is_full:
+                replication.make_room(needs_slot=is_new)
             replication.copy(suspects, wait_s, needs_slot=is_new)
             try:
                 replication.follow()
@@ -250,9 +278,7 @@ class Follower:
                 self._mapper.notice(str(error))
 
 
-def unfollow(
-    store: crescando.Session, url: str | None, publication: str, *, password: str | None = None
-) -> None:
+def unfollow(store: crescando.Session, url: str | None, publication: str, *, password: Secret = None) -> None:
     """Drop a publication's slot, and make its tables ordinary ones. Close its followers first.
 
     If the source no longer exists, pass None as ``url``, which changes only the store.

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 
 from crescando.datatypes.formats import Formats
+from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.driver import Link
 
 # The year 2023 began on a Sunday.
@@ -27,7 +30,8 @@ _QUERY = """
 """
 
 
-def read_formats(link: Link) -> Formats:
-    """Return the formats of the connection's session."""
-    [[found]] = link.run(_QUERY)
+def read_formats(link: Link, locales: Mapping[str, str]) -> Formats:
+    """Return the formats under some settings, such as ``lc_time``."""
+    settings = ", ".join(f"set_config({literal(x)}, {literal(y)}, true)" for x, y in locales.items())
+    [[found]] = link.run(f"SELECT {settings}; {_QUERY}")
     return msgspec.json.decode(found, type=Formats)

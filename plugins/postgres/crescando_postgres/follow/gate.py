@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from typing import NamedTuple
 
 import crescando
 from crescando import mirror
 from crescando.catalog.names import DATABASE
-from crescando.catalog.sources import DATABASE_SETTING, FORMATS_SETTING, database_named, source_settings
+from crescando.catalog.sources import OWN_SETTINGS, database_named, source_settings
 from crescando.schema import sources_of
-from crescando.sql.postgres.statements import Translated
 from crescando_postgres.errors import PgError
+from crescando_postgres.follow.freshness import HINT
 
 
 def session_defaults(catalog: Mapping[str, crescando.TableSchema], name: str) -> tuple[str, dict[str, str]]:
@@ -19,19 +20,34 @@ def session_defaults(catalog: Mapping[str, crescando.TableSchema], name: str) ->
     if (database := database_named(catalog, name)) != DATABASE:
         return database, {}
     settings = source_settings(catalog, name)
-    return database, {x: y for x, y in settings.items() if x not in (DATABASE_SETTING, FORMATS_SETTING)}
+    return database, {x: y for x, y in settings.items() if x not in OWN_SETTINGS}
 
 
-def source_warnings(catalog: Mapping[str, crescando.TableSchema], statement: Translated) -> list[PgError]:
-    """Return why a result can differ from the source's: stalled tables, and doubtful collations."""
-    named = [each for each in statement.used.values() if each is not None]
+class Sources(NamedTuple):
+    """The publications that a statement reads, its stalled tables, and why its result can differ."""
+
+    publications: tuple[str, ...]
+    stalled: tuple[str, ...]
+    warnings: list[PgError]
+
+
+def sources_read(
+    catalog: Mapping[str, crescando.TableSchema],
+    used: Iterable[crescando.TableSchema | None],
+    doubts: Iterable[str] = (),
+) -> Sources:
+    """Return the `Sources` of a statement that uses some entries, and has `doubts` about collations."""
+    named = [each for each in used if each is not None and (each.options or each.view)]
+    warnings = [PgError("01000", each, severity="WARNING") for each in doubts]
+    if not named:
+        return Sources((), (), warnings)
     tables = {each.name: each for each in (*named, *map(catalog.__getitem__, sources_of(catalog, named)))}
-    hint = "The view crescando_followers shows the cause and the fix."
-    return [
-        PgError("01000", f'table "{name}" is behind its source', hint=hint, severity="WARNING")
-        for name, table in tables.items()
-        if table.stalled_at
-    ] + [PgError("01000", each, severity="WARNING") for each in statement.warnings]
+    stalled = tuple([name for name, table in tables.items() if table.stalled_at])
+    for name in stalled:
+        warnings.append(
+            PgError("01000", f'table "{name}" is behind its source', hint=HINT, severity="WARNING")
+        )
+    return Sources(tuple({each.followed for each in tables.values()} - {""}), stalled, warnings)
 
 
 def is_copying(store: crescando.Session) -> bool:

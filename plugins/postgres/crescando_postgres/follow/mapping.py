@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Mapping, Set
 
 from msgspec.structs import replace
 
 from crescando import ColumnDef, DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
-from crescando.catalog.names import COLLATION, Namespace
+from crescando.catalog.names import COLLATION, RESTORED, Namespace
+from crescando.catalog.sources import AS_TEXT
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PRECISION_MAX
@@ -27,6 +28,8 @@ _log = logging.getLogger(__name__)
 
 _NAMES = {each.oid: name for name, each in POSTGRES.items()}
 
+_STRINGS = ("text", "varchar")
+
 _KEPT_LETTERS = 12
 """With an OID, so many characters fit into the 63 bytes of a name."""
 
@@ -41,6 +44,10 @@ class Mapper:
         self.advice = advice or Advice()
         self.small_tables: Set[int] = frozenset()
         """The tables that become reference tables unless the advice differs, by OID."""
+        self.partition_keys: Mapping[int, str] = {}
+        """Likewise, the partition keys of the others, if they are not the first columns of their keys."""
+        self.restored: Set[str] = frozenset()
+        """The tables from a backup that may be replaced."""
         self._noticed: set[str] = set()
         self.collations = Collations()
 
@@ -50,7 +57,7 @@ class Mapper:
 
     def is_converted(self, table: Table, column: Column) -> bool:
         """Return whether a column is stored as text, because of its type or by request."""
-        has_type = self.enum_of(table, column) or _built_in(column.base)
+        has_type = self.enum_of(table, column) or built_in(column.base)
         return not has_type or column.base.n_arrays > 1 or self.is_text(table, column)
 
     def check(self, tables: Iterable[Table], followed: Set[str]) -> None:
@@ -63,7 +70,11 @@ class Mapper:
                     f"tables {other.sql} and {table.sql} would have the same name in the store; "
                     "rename one, or remove it from the publication"
                 )
-            if (name := table.stored_name) in catalog and name not in followed:
+            if (name := table.stored_name) in catalog and name not in followed and name not in self.restored:
+                if RESTORED in dict(catalog[name].options):
+                    raise FollowError(
+                        f"table {table} was restored from a backup; start with --recopy to replace it"
+                    )
                 raise FollowError(
                     f"the store already has a {catalog[name].kind} {table}; "
                     "drop or rename it, or remove the table from the publication"
@@ -101,8 +112,6 @@ class Mapper:
 
     def table(self, table: Table) -> TableSchema:
         """Return a table without constraints other than its key, since the source enforces them."""
-        for name in table.generated:
-            self.notice(f"the generated column {table}.{name} is not published; compute it in a view")
         if table.has_children:
             self.notice(f"table {table} lacks the rows of its child tables; combine them in a view")
         columns = tuple(self.column(table, each) for each in table.columns)
@@ -113,12 +122,17 @@ class Mapper:
             table.key,
             options=((COLLATION, self.collations.name(table.collation)),),
         )
-        return self.advice.placed(schema, table, is_small=table.oid in self.small_tables)
+        return self.advice.placed(
+            schema,
+            table,
+            is_small=table.oid in self.small_tables,
+            default=self.partition_keys.get(table.oid, ""),
+        )
 
     def column(self, table: Table, column: Column) -> ColumnDef:
         """Return a column, after the `prerequisites` have run."""
         enum = self.enum_of(table, column)
-        kind = Type("anyenum", enum=self._stored_enum(enum)) if enum else _built_in(column.base)
+        kind = Type("anyenum", enum=self._stored_enum(enum)) if enum else built_in(column.base)
         found = ColumnDef("", DataType.STRING)
         if kind is None or self.is_converted(table, column):
             self.notice(f"column {table}.{column.name} of type {column.type_name} is stored as text")
@@ -135,6 +149,8 @@ class Mapper:
             source_type = column.base.name + "[]" * column.base.n_arrays
             if source_type == MONEY and not table.prints_dollars:
                 source_type = FOREIGN_MONEY
+        elif self.is_text(table, column) and column.base.name not in _STRINGS:
+            source_type = column.base.name + "[]" * column.base.n_arrays + AS_TEXT
         collation = self.collations.name(column.collation) if column.collation else ""
         return replace(stored, collation=collation, source_type=source_type)
 
@@ -183,7 +199,7 @@ class Mapper:
         ]
 
 
-def _built_in(base: Base) -> Type | None:
+def built_in(base: Base) -> Type | None:
     """Return the type, without a modifier that the store lacks: the source has already applied it."""
     if (name := _NAMES.get(base.oid)) is None:
         return None

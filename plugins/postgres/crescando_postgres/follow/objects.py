@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Set
+from contextlib import suppress
 
 from crescando import Session, TableSchema
 from crescando.catalog.constraints import Action, Constraint, ForeignKey, Unique
+from crescando.catalog.sources import generated_view
 from crescando.errors import RefusedError
 from crescando.mirror import Mirror
+from crescando_postgres.follow.description import Description
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.publication import Table
@@ -36,11 +39,20 @@ class Objects:
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
         reasons, current = self.views.update(relations, tables), tables.current
-        found = [Omission(KINDS[view.kind], str(view), reason) for view, reason in reasons.items()]
+        found = [Omission(KINDS[x.kind], str(x), reason) for x, reason in reasons.items() if x.oid >= 0]
+        for view, reason in reasons.items():
+            names = view.generated if view.oid < 0 else ()
+            found += (
+                Omission("column", f"{relations[-view.oid]}.{x}", f"it is generated, and {reason}")
+                for x in names
+            )
+        own_views = self._mirror.entries.views()
         found += (Omission("collation", *each) for each in self._mapper.collations.doubts().items())
         published = {*current, *tables.outdated, *tables.behind, *tables.new, *failed}
         parents = {oid for oid, each in relations.items() if each.kind == "p"} - published
         for each in relations.values():
+            if each.stored_name in own_views and each not in reasons:
+                found += self._describe_view(each)
             if each.oid in current:
                 found += self._record_keys(each, current, parents)
                 found += self._omissions_of(each, current[each.oid])
@@ -51,6 +63,16 @@ class Objects:
             elif each.kind == "r" and each.oid not in published:
                 found.append(Omission("table", str(each), "the publication has no changes under this name"))
         return found
+
+    def _describe_view(self, view: Relation) -> list[Omission]:
+        description = Description(comments=view.comments)
+        if description != Description.of(self._store.schemas()[view.stored_name]):
+            with suppress(RefusedError):  # The next update tries again.
+                self._mirror.entries.describe(view.stored_name, description.encode(), "", ())
+        reason = "a reader's conditions may be evaluated, and fail, on rows that the view hides"
+        return [Omission("view option", f"{view}.security_barrier", reason)] * view.has_option(
+            "security_barrier"
+        )
 
     def _record_keys(
         self, relation: Relation, current: Mapping[int, Table], parents: Set[int]
@@ -67,9 +89,21 @@ class Objects:
                 reason = "it refers to a table or column that is not followed"
                 reason = _OF_PARENT if key.target in parents else reason
                 omitted.append(Omission("constraint", f"{relation}.{key.name}", reason))
-        if tuple(constraints) != stored.constraints or key_name not in ("", stored.key_name):
+        key_name, recorded = (
+            key_name or relation.identity * bool(stored.unique_key),
+            {x.name for x in constraints},
+        )
+        view = generated_view(catalog, stored)
+        description = Description(
+            tuple(each for each in relation.required if each not in stored.unique_key),
+            relation.comments,
+            next((each.name for each in relation.keys if each.kind == "p" and each.name in recorded), ""),
+            tuple(each for each in (view.column_names if view else ()) if each not in stored.column_names),
+        )
+        has_keys = tuple(constraints) == stored.constraints and key_name in ("", stored.key_name)
+        if not has_keys or description != Description.of(stored):
             try:
-                self._mirror.entries.record_keys(name, key_name, constraints)
+                self._mirror.entries.describe(name, description.encode(), key_name, constraints)
             except RefusedError as error:
                 omitted.append(Omission("constraint", str(relation), f"the store refuses its keys: {error}"))
         return omitted
@@ -85,9 +119,8 @@ class Objects:
             yield Omission("rows", str(table), "the rows of its child tables arrive only in those")
         published = {each.name for each in table.columns}
         for name in relation.columns:
-            if name not in published:
-                reason = "it is generated" if name in table.generated else "it is not in the publication"
-                yield Omission("column", f"{table}.{name}", reason)
+            if name not in published and name not in table.generated:
+                yield Omission("column", f"{table}.{name}", "it is not in the publication")
         for column in table.columns:
             if self._mapper.is_converted(table, column):
                 yield Omission("type", f"{table}.{column.name}", f"{column.type_name} is stored as text")

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from crescando.mirror import UNCHANGED
 
-KEEPALIVE, BEGIN, COMMIT, RELATION, INSERT, UPDATE, DELETE, TRUNCATE = b"kBCRIUDT"
+KEEPALIVE, BEGIN, COMMIT, RELATION, TYPE, INSERT, UPDATE, DELETE, TRUNCATE = b"kBCRYIUDT"
 _NEW, _TEXT, _NULL, _FULL = b"Ntnf"
 
 KIND = 25
@@ -78,6 +78,6 @@ def truncated(message: bytes) -> tuple[int, ...]:
     return struct.unpack_from(f">{_size(message, KIND)[0]}I", message, KIND + 6)
 
 
-def feedback(position: int, time_s: float) -> bytes:
-    """Return the message that lets the source free its log up to a position, and requests a keepalive."""
-    return struct.pack(">cQQQq?", b"r", position, position, position, int(time_s * 1e6), True)
+def feedback(position: int, flushed: int, time_s: float) -> bytes:
+    """Return a report that requests a keepalive. The source may free its log up to `flushed`."""
+    return struct.pack(">cQQQq?", b"r", position, flushed, position, int(time_s * 1e6), True)

@@ -59,11 +59,14 @@ class Advice:
         general = (name for name in self.columns if is_large and name in usable)
         return next(own, None) or next(general, None)
 
-    def placed(self, schema: TableSchema, table: Table, *, is_small: bool) -> TableSchema:
-        """Return the definition of a table with its placement."""
+    def placed(self, schema: TableSchema, table: Table, *, is_small: bool, default: str = "") -> TableSchema:
+        """Return a table with its placement. `default` is its partition key unless one is asked for."""
         key = self._key(table, is_large=not is_small)
         if str(table) in self.references or (is_small and key is None):
             return replace(schema, partition=ReferencePartition())
+        key = key or next(
+            (x.name for x in table.columns if x.name == default and _can_partition(table, x)), None
+        )
         if key is None:
             return schema
         columns = tuple(replace(x, nullable=False) if x.name == key else x for x in schema.columns)

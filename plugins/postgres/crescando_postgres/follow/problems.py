@@ -25,6 +25,10 @@ class LockedError(TransientError):
     """A transaction on the source holds a lock that a command needs."""
 
 
+class StaleLinkError(Exception):
+    """A connection has inherited a setting that no longer exists, so it must be replaced."""
+
+
 class StoppedError(Exception):
     """Unwinds a thread that was asked to stop."""
 

@@ -28,6 +28,7 @@ class Base(Struct, frozen=True, array_like=True):
     """The type that remains when domains and arrays are unwrapped, and the number of those arrays.
 
     `fields` changes with the attributes of a composite type, and therefore with the strings of its values.
+    `parts` changes with the enum labels and attributes inside a composite or range type, at any depth.
     """
 
     oid: int
@@ -36,6 +37,7 @@ class Base(Struct, frozen=True, array_like=True):
     enum: Enum | None
     name: str = ""
     fields: str = ""
+    parts: str = ""
 
 
 class Collation(Struct, frozen=True, array_like=True):
@@ -111,6 +113,7 @@ class Table(Struct, frozen=True):
     collation: Collation | None = None
     prints_dollars: bool = True
     has_unlogged_partition: bool = False
+    has_identity_index: bool = False
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -163,7 +166,22 @@ _INDEX = """ARRAY(
         AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END
     ORDER BY k.n)"""
 
-_BASE = """(
+_PARTS = """(
+    WITH RECURSIVE inside (part) AS (
+        SELECT type WHERE type >= 16384 AND (SELECT typtype IN ('c', 'r', 'm') FROM pg_type WHERE oid = type)
+        UNION
+        SELECT next FROM inside JOIN pg_type t ON t.oid = part, LATERAL (
+            SELECT unnest(ARRAY[typbasetype, typelem])
+            UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
+            UNION ALL SELECT rngsubtype FROM pg_range WHERE part IN (rngtypid, rngmultitypid)) n (next)
+        WHERE next >= 16384)
+    SELECT coalesce(string_agg(concat(
+        ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = part ORDER BY oid),
+        ARRAY(SELECT attnum FROM pg_type t JOIN pg_attribute ON attrelid = typrelid
+            WHERE t.oid = part AND attnum > 0 AND NOT attisdropped ORDER BY attnum)), '' ORDER BY part), '')
+    FROM inside)"""
+
+_BASE = f"""(
     WITH RECURSIVE chain (type, modifier, n_arrays, depth) AS (
         SELECT a.atttypid, a.atttypmod, 0, 0
         UNION ALL
@@ -179,7 +197,7 @@ _BASE = """(
         (SELECT typname FROM pg_type WHERE oid = type), (
         SELECT coalesce(string_agg(f.attnum::text, ',' ORDER BY f.attnum), '')
         FROM pg_type t JOIN pg_attribute f ON f.attrelid = typrelid
-        WHERE t.oid = type AND f.attnum > 0 AND NOT f.attisdropped))
+        WHERE t.oid = type AND f.attnum > 0 AND NOT f.attisdropped), {_PARTS})
     FROM chain ORDER BY depth DESC LIMIT 1)"""
 
 # The columns of both catalogs vary between versions.
@@ -224,14 +242,18 @@ _FIRST_USER_OID = 16384
 def _members(schemas: str) -> str:
     """Return a query for the OIDs under which the publication p, with these schemas, sends changes."""
     is_publishable = f"relkind IN ('r', 'p') AND relpersistence = 'p' AND oid >= {_FIRST_USER_OID}"
+    # From version 19, a row can exclude a table, with its partitions, from a publication of all tables.
+    listed = "SELECT prrelid FROM pg_publication_rel l WHERE prpubid = p.oid"
+    is_exception = "coalesce((to_jsonb(l) ->> 'prexcept')::bool, false)"
     return f"""
         WITH named AS (
             SELECT oid, relkind, relispartition FROM pg_class
-            WHERE oid IN (SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid)
+            WHERE oid IN ({listed} AND NOT {is_exception})
             UNION
             SELECT oid, relkind, relispartition FROM pg_class
             WHERE relnamespace = ANY ({schemas}) AND {is_publishable})
-        SELECT oid FROM pg_class WHERE p.puballtables AND {is_publishable}
+        SELECT oid FROM pg_class c WHERE p.puballtables AND {is_publishable}
+            AND NOT EXISTS ({listed} AND {is_exception} AND prrelid = ANY ({_LINEAGE}))
             AND CASE WHEN p.pubviaroot THEN NOT relispartition ELSE relkind = 'r' END
         UNION
         SELECT oid FROM named c WHERE p.pubviaroot AND NOT ({_LINEAGE})[2:] && ARRAY(
@@ -282,6 +304,7 @@ def _query(version: int, publication: str) -> str:
             'prints_dollars', '-1234.5'::numeric::money::text = '-$1,234.50',
             'has_unlogged_partition', EXISTS (
                 SELECT FROM pg_class WHERE oid = ANY (tree[2:]) AND (relpersistence <> 'p' OR relkind = 'f')),
+            'has_identity_index', c.relreplident = 'i',
             'has_policy', row_security_active(c.oid))
         FROM pg_publication p CROSS JOIN unnest(ARRAY({_members(schemas)})) member
             JOIN pg_class c ON c.oid = member JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -289,6 +312,17 @@ def _query(version: int, publication: str) -> str:
                 ON r.prpubid = p.oid AND r.prrelid = c.oid AND c.relnamespace <> ALL ({schemas}),
             LATERAL (SELECT {_LINEAGE} AS lineage, {_TREE} AS tree OFFSET 0) family
         WHERE p.pubname = {literal(publication)} ORDER BY c.oid"""
+
+
+def read_domains(link: Link) -> list[tuple[str, str, Base]]:
+    """Return the schema, the name and the base type of each of the users' domains."""
+    [[found]] = link.run(f"""
+        SELECT to_json(ARRAY(
+            SELECT json_build_array(n.nspname, d.typname, {_BASE})
+            FROM pg_type d JOIN pg_namespace n ON n.oid = d.typnamespace,
+                LATERAL (SELECT d.oid AS atttypid, -1 AS atttypmod) a
+            WHERE d.typtype = 'd' AND d.oid >= {_FIRST_USER_OID} ORDER BY d.oid))""")
+    return msgspec.json.decode(found, type=list[tuple[str, str, Base]])
 
 
 def describe(link: Link, publication: str) -> dict[int, Table]:

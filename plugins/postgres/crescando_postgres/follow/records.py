@@ -21,6 +21,7 @@ class Record(Struct, frozen=True, array_like=True):
 
     `numbers` identify the columns on the source; the records of release 0.3.0 lack them.
     `renamed` has each enum label that was renamed in place: its name in the digest, and in the rows.
+    `parts` covers the types inside composite and range types; the records of release 0.4.0 lack it.
     """
 
     name: str
@@ -32,6 +33,7 @@ class Record(Struct, frozen=True, array_like=True):
     versions: str
     numbers: tuple[int, ...] = ()
     renamed: dict[int, tuple[str, str]] = {}
+    parts: str = ""
 
     @staticmethod
     def of(
@@ -67,6 +69,7 @@ class Record(Struct, frozen=True, array_like=True):
             digest(files),
             versions,
             tuple(each.number for each in columns),
+            parts=digest([each.base.parts for each in columns]),
         )
 
     def _digested(self, oid: int, name: str) -> str:
@@ -81,7 +84,7 @@ class Record(Struct, frozen=True, array_like=True):
         """Return whether logged changes, and added columns and labels, explain the table's present state."""
         now = Record.of(table, mapper, self.n_columns, self)
         added = table.columns[self.n_columns :]
-        if now.definition != self.definition:
+        if now.definition != self.definition or self.parts not in ("", now.parts):
             return False
         if now.files != self.files:
             # A rewrite can compute new values without logging them, and erases the columns' missing values.
@@ -96,6 +99,7 @@ class Note(Struct, array_like=True):
     If it `is_foreign`, all tables are still those of an earlier source, whose OIDs mean nothing in this one.
     `labels` has the enum labels of the tables by OID, which reveals a renamed one.
     `former_labels` has the names of a label before it was renamed in place, which the log can still have.
+    `timelines` is the history of the log to which the position refers.
     """
 
     source: str
@@ -105,6 +109,7 @@ class Note(Struct, array_like=True):
     is_foreign: bool = False
     labels: dict[int, str] = {}
     former_labels: dict[int, list[str]] = {}
+    timelines: list[tuple[int, int]] = []
 
     @staticmethod
     def decode(note: str) -> Note:

@@ -44,6 +44,14 @@ class Relation(Struct, frozen=True):
         The numbers of its columns, which survive a rename.
     needs : tuple of int
         The relations that a view reads, or the partitions of a table.
+    comments : dict
+        By column name; that of the relation itself has an empty one.
+    options : tuple of str
+        Those of a view, each as ``name=value``.
+    identity : str
+        The index that is the replica identity, if it is not the primary key's.
+    generated : dict
+        For each generated column, what changes with its expression.
     """
 
     oid: int
@@ -56,6 +64,19 @@ class Relation(Struct, frozen=True):
     needs: tuple[int, ...] = ()
     keys: tuple[Key, ...] = ()
     has_policy: bool = False
+    required: tuple[str, ...] = ()
+    comments: dict[str, str] = {}
+    options: tuple[str, ...] = ()
+    identity: str = ""
+    generated: dict[str, str] = {}
+
+    def __hash__(self) -> int:
+        return hash((self.oid, self.name))
+
+    def has_option(self, name: str) -> bool:
+        """Return whether a Boolean option of a view is on."""
+        values = [each.partition("=")[2].lower() for each in self.options if each.startswith(f"{name}=")]
+        return any(each == "on" or each[:1] in ("t", "y", "1") for each in values)
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -86,6 +107,21 @@ _QUERY = f"""
     SELECT to_json(ARRAY(SELECT json_build_object(
         'oid', c.oid::int8, 'schema', nspname, 'name', relname, 'kind', relkind,
         'version', coalesce(r.xmin::text, ''), 'has_policy', relrowsecurity,
+        'options', CASE relkind WHEN 'v' THEN coalesce(reloptions, '{{}}') ELSE '{{}}' END,
+        'required', ARRAY(
+            SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND attnotnull
+            ORDER BY attnum),
+        'comments', (
+            SELECT coalesce(json_object_agg(coalesce(attname, ''), description), '{{}}')
+            FROM pg_description LEFT JOIN pg_attribute ON attrelid = objoid AND attnum = objsubid
+            WHERE objoid = c.oid AND classoid = 'pg_class'::regclass),
+        'identity', coalesce((
+            SELECT x.relname FROM pg_index JOIN pg_class x ON x.oid = indexrelid
+            WHERE indrelid = c.oid AND indisreplident AND NOT indisprimary), ''),
+        'generated', (
+            SELECT coalesce(json_object_agg(attname, concat(a.xmin, ' ', d.xmin)), '{{}}')
+            FROM pg_attribute a JOIN pg_attrdef d ON (adrelid, adnum) = (attrelid, attnum)
+            WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped),
         'columns', ARRAY(
             SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
             ORDER BY attnum),
@@ -117,6 +153,18 @@ def read_relations(link: Link) -> dict[int, Relation]:
     """Return the relations of the source's users, by OID."""
     [[found]] = link.run_when_unlocked(_QUERY)
     return {each.oid: each for each in msgspec.json.decode(found, type=list[Relation])}
+
+
+def generated_query(link: Link, view: Relation, table: Relation) -> str:
+    """Return the query that computes a table's generated columns. It briefly locks the table."""
+    rows = link.run(f"""
+        SELECT attname,
+            format('CAST(%s AS %s)', pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod))
+        FROM pg_attribute JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+        WHERE attrelid = {table.oid}""")
+    computed = {name: sql for [name, sql] in rows if name in view.generated}
+    outputs = (f"{computed.get(each, quoted(each))} AS {quoted(each)}" for each in view.columns)
+    return f"SELECT {', '.join(outputs)} FROM {table.sql}"
 
 
 def query_of(link: Link, view: Relation) -> tuple[str, str]:

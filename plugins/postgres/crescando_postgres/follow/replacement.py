@@ -55,7 +55,8 @@ class Replacement:
         for table in self.arriving:
             target = self.targets[table] = self._mirror.stage(self._schemas[table.oid])
             if keeps_grants:
-                target.predecessor = self.leaving.get(table.oid, "")
+                restored = table.stored_name if table.stored_name in self._mapper.restored else ""
+                target.predecessor = self.leaving.get(table.oid, restored)
 
     def exclude(self, problems: Mapping[int, str]) -> None:
         """Leave out the tables whose copies have failed."""

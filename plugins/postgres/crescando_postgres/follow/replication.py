@@ -16,21 +16,25 @@ from collections.abc import Mapping, Set
 from contextlib import closing
 from functools import partial
 from math import inf
-from time import monotonic, process_time, thread_time
+from time import monotonic, process_time, thread_time, time
 from typing import NamedTuple, NoReturn
 
-from crescando.errors import CrescandoError
+from crescando.cluster.embedded import Cluster
+from crescando.errors import CrescandoError, StatementError
 from crescando.mirror import Mirror
 from crescando_postgres.follow import pgoutput
+from crescando_postgres.follow.acknowledgments import Acknowledgments
 from crescando_postgres.follow.additions import Addition
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.objects import Objects
+from crescando_postgres.follow.partition_keys import read_keys
 from crescando_postgres.follow.partitions import began_empty
 from crescando_postgres.follow.placement import read_sizes, small_tables
 from crescando_postgres.follow.problems import (
     FollowError,
     LockedError,
+    SourceError,
     TransientError,
     is_transient,
     retry_delay_s,
@@ -39,10 +43,12 @@ from crescando_postgres.follow.publication import Table, describe
 from crescando_postgres.follow.relations import read_relations
 from crescando_postgres.follow.replacement import Replacement
 from crescando_postgres.follow.snapshot import Copied, copy_tables
-from crescando_postgres.follow.source import Options, Slot, probe, session_settings, writers
+from crescando_postgres.follow.source import Options, Slot, probe, writers
+from crescando_postgres.follow.source_settings import read_settings, zone_doubts
+from crescando_postgres.follow.status import Omission
 from crescando_postgres.follow.stream import streaming
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, Tables
-from crescando_postgres.follow.tracker import Tracker, explained
+from crescando_postgres.follow.tracker import FULL, Tracker, explained
 from crescando_postgres.follow.values import UnfitValueError
 from crescando_postgres.follow.views import Followed
 
@@ -59,9 +65,16 @@ column, during which it holds the interpreter lock.
 QUIET_S = 2.0
 """How often the position is stored while no followed table changes."""
 
+RECORD_S = 0.9
+"""How often the time of the copy is stored, for other servers and for the next start."""
+
 CATALOG_S, CATALOG_SHARE = 1.0, 0.02
 """The source's catalog is read at most this often, and for at most this share of the time."""
 
+_UNSENDABLE = ("22P05", "22021")
+"""The errors for a string that has no form in UTF-8."""
+
+_TOO_LARGE = "54000"
 _RECEIVE_BYTES = 1 << 16
 _COPY_WAIT_S_MAX = 3600
 _VISIBLE_S = 1.0
@@ -119,7 +132,10 @@ class Replication:
         self._tables = Tables(mirror, mapper, self._describe)
         self._objects = Objects(mapper.session, mirror, mapper, link, options.slot)
         self._next_objects_s = self._objects_s = -inf
-        self._horizon = self._acknowledged = mirror.position
+        self._horizon, self._acknowledgments = mirror.position, Acknowledgments(link, mirror.position)
+        self._doubts: list[Omission] = []
+        self._zone_doubts: dict[str, list[Omission]] = {}
+        self._addition_wait_s, self._recorded_s = COPY_WAIT_S, -inf
         self._n_transactions, self._committed_s = 0, -inf
         self._probes: deque[_Probe] = deque()
         self._extended: dict[int, Table] | None = None
@@ -132,6 +148,15 @@ class Replication:
         self._added_s = self._probed_s = -inf
         self._clock_offset_s = 0.0
         self._notices: list[str] = []  # Logged after the next flush, which can fail.
+
+    def make_room(self, *, needs_slot: bool) -> None:
+        """Free the rows of the tables that will be dropped or copied again, since memory has run out."""
+        tables = self._tables
+        leaving = (set(tables.since) if needs_slot else tables.outdated()) | tables.note.stalled.keys()
+        for oid in leaving:
+            tables.free(oid, self._problems.setdefault(oid, FULL))
+        if leaving:
+            self._mirror.flush(self._mirror.position)
 
     def copy(self, suspects: Set[int], wait_s: int | None, *, needs_slot: bool) -> None:
         """Copy the tables that the log cannot update; if it ``needs_slot``, all of them.
@@ -186,6 +211,12 @@ class Replication:
         if arriving:
             sizes = read_sizes(self._link, self._tables.published.values())
             self._mapper.small_tables = small_tables(sizes, self._mirror.room())
+            # A key outside the primary key slows updates and lookups, which only several processes repay.
+            is_embedded = isinstance(getattr(self._mapper.session, "cluster", None), Cluster)
+            if not is_embedded or self._mirror.n_processes() > 1:
+                self._mapper.partition_keys = read_keys(
+                    self._link, self._tables.published, self._mapper.small_tables
+                )
         return Replacement(self._mirror, self._mapper, leaving, arriving, stops_all=stops_all)
 
     def _copied(self, replacement: Replacement, *, keeps_slot: bool, wait_s: int | None) -> int:
@@ -215,6 +246,11 @@ class Replication:
                 raise
             self._postpone(replacement, wait_s)
             return False
+        except FollowError as error:
+            if self._options.stops_all or isinstance(error, TransientError):
+                raise
+            replacement.exclude(dict.fromkeys(replacement.oids, f"the new copy cannot begin: {error}"))
+            self._horizon = self._mirror.position
         return True
 
     def _postpone(self, replacement: Replacement, wait_s: int | None) -> None:
@@ -247,7 +283,10 @@ class Replication:
 
     def _stall(self) -> None:
         for oid, problem in self._problems.items():
-            self._tables.stall(oid, problem)
+            if problem == FULL and oid in self._tables.note.tables:
+                self._tables.free(oid, problem)  # The next attempt may fit without the old copy.
+            else:
+                self._tables.stall(oid, problem)
 
     def _report(self, started_s: float = -inf) -> None:
         """Pass on the problems of the tables that the store or the publication still has."""
@@ -278,10 +317,17 @@ class Replication:
         new |= {oid for oid in relations if oid not in self._seen and oid not in tables.published}
         self._seen = set(relations)
         followed = Followed(current, changing, behind, new)
-        self._tracker.omissions = tuple(self._objects.update(relations, followed, self._problems.keys()))
+        omissions = self._objects.update(relations, followed, self._problems.keys())
+        self._tracker.omissions = (*omissions, *self._doubts)
 
     def _read_settings(self) -> None:
-        if (settings := session_settings(self._link)) != self._mirror.settings:
+        settings, doubts = read_settings(self._link)
+        if (zone := settings["timezone"]) not in self._zone_doubts:
+            self._zone_doubts[zone] = zone_doubts(self._link, zone)
+        self._doubts = doubts + self._zone_doubts[zone]
+        for kind, name, reason in self._doubts:
+            self._mapper.notice(f"the source's {kind} {name}: {reason}")
+        if settings != self._mirror.settings:
             self._mirror.settings, self._tables.has_changed = settings, True
 
     def follow(self) -> NoReturn:
@@ -290,10 +336,18 @@ class Replication:
             while True:
                 self._slot.wait_until_free()
                 with streaming(
-                    self._options, self._start(), lambda: self._acknowledged, self._stop
+                    self._options, self._start(), self._acknowledgments.current, self._stop
                 ) as stream:
                     self._receive(stream)
-        except UnfitValueError:
+        except SourceError as error:
+            if not error.sqlstate.startswith(_UNSENDABLE):
+                raise
+            # The source does not name the table. New copies get past the change, or show which one has it.
+            self._mapper.notice(f"all tables are copied again, because {error}")
+            raise OutdatedError(*self._tables.since) from None
+        except (UnfitValueError, StatementError) as error:
+            if isinstance(error, StatementError) and error.sqlstate != _TOO_LARGE:
+                raise
             # Unless it is a new enum label, only a new copy can get past the value.
             self._tables.refresh()
             raise OutdatedError(*self._tables.named(self._mirror.converting)) from None
@@ -362,6 +416,9 @@ class Replication:
         if is_due or self._n_transactions or tables.has_changed:
             self._flush(reached)
         tracker.position, tracker.current_s = reached, max(tracker.current_s, current_s)
+        if has_progressed and monotonic() > self._recorded_s + RECORD_S and tracker.known_s > -inf:
+            self._recorded_s = monotonic()
+            self._mirror.record_time(time() - (self._recorded_s - tracker.known_s))
         is_incomplete = bool(tables.added() or tables.note.stalled)
         if settled_s is not None:
             self._report()
@@ -395,6 +452,7 @@ class Replication:
         ):
             tables.refresh()
             self._read_settings()
+            self._acknowledgments.refresh()
             self._described_s, published = now_s, tables.published
             # The minimum is the query's cost; a stall of either side must not delay the next read.
             self._catalog_costs_s.append(monotonic() - now_s)
@@ -424,8 +482,8 @@ class Replication:
         self._mirror.flush(position)
         while self._notices:
             _log.warning("%s", self._notices.pop(0))
-        self._acknowledged = position if self._addition is None else self._addition.held
-        self._tracker.position = position
+        self._acknowledgments.stored = position if self._addition is None else self._addition.held
+        self._tracker.position, self._tracker.progressed_s = position, monotonic()
         self._tracker.transactions += self._n_transactions
         self._tables.has_changed, self._n_transactions, self._flushed_s = False, 0, monotonic()
 
@@ -439,7 +497,9 @@ class Replication:
             return
         if replacement.arriving:
             self._problems |= replacement.problems
-            self._addition = Addition(replacement, self._mirror.position, self._options, self._tracker)
+            self._addition = Addition(
+                replacement, self._mirror.position, self._options, self._tracker, self._addition_wait_s
+            )
             self._report()
         else:
             self._finish_addition(replacement, self._mirror.position)
@@ -466,11 +526,18 @@ class Replication:
         if replacement.leaving or replacement.arriving:
             self._apply(replacement, position)
         self._problems |= replacement.problems
+        self._addition_wait_s = COPY_WAIT_S
+        self._stall()
         self._report(self._added_s)
         if replacement.problems:
             self._next_addition_s = monotonic() + retry_delay_s(FollowError(), monotonic() - self._added_s)
 
     def _fail_addition(self, oids: Set[int], error: CrescandoError) -> None:
-        self._problems |= dict.fromkeys(oids, explained(error))
+        problem = explained(error)
+        if isinstance(error, LockedError):
+            names = ", ".join(sorted(self._tables.names(oids & self._tables.published.keys()).values()))
+            problem = f"the copy of {names} waits for open transactions on the source; see pg_locks there"
+            self._addition_wait_s = min(2 * self._addition_wait_s, _COPY_WAIT_S_MAX)
+        self._problems |= dict.fromkeys(oids, problem)
         self._report(-inf if is_transient(error) else self._added_s)
         self._next_addition_s = monotonic() + retry_delay_s(error, monotonic() - self._added_s)

@@ -17,7 +17,7 @@ import pyarrow as pa
 
 import crescando
 from crescando.catalog.constraints import quoted
-from crescando.errors import CrescandoError, PostgresError
+from crescando.errors import CrescandoError, MemoryFullError, PostgresError
 from crescando.mirror import HiddenCopy
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.incoming import BLOCK_BYTES
@@ -27,7 +27,7 @@ from crescando_postgres.follow.driver import Link, replication_link
 from crescando_postgres.follow.problems import FollowError, SourceError, TransientError
 from crescando_postgres.follow.publication import Table, describe
 from crescando_postgres.follow.source import Options, position_of
-from crescando_postgres.follow.tracker import Tracker
+from crescando_postgres.follow.tracker import Tracker, explained
 from crescando_postgres.follow.values import TEXT_FORMAT, UnfitValueError, convert
 
 _CHANGED = "a table was altered or truncated as its copy began; the copy restarts"
@@ -75,10 +75,10 @@ def copy_tables(
                 link.run("SAVEPOINT copying")
                 try:
                     _fill(link, table, target, tracker, partial(advance, table))
-                except FollowError as error:
+                except (FollowError, MemoryFullError) as error:
                     if options.stops_all or isinstance(error, TransientError):
                         raise
-                    problems[table.oid] = str(error)
+                    problems[table.oid] = explained(error)
                     _abandon(link)
                 link.run("RELEASE copying")
     return Copied(position, problems)

@@ -7,10 +7,8 @@ from collections.abc import Set
 from time import monotonic
 from typing import NamedTuple
 
-from crescando.catalog.sources import DATABASE_SETTING, FORMATS_SETTING
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.driver import Address, Link
-from crescando_postgres.follow.formats import read_formats
 from crescando_postgres.follow.problems import FollowError, TransientError, cannot_resume
 
 REWOUND = 1
@@ -62,23 +60,6 @@ def identify(link: Link) -> str:
     )[0][0]
 
 
-def session_settings(link: Link) -> dict[str, str]:
-    """Return the name of the source database, and the time zone, search path and locale of its sessions."""
-    # The value at this session's start would miss a later ALTER DATABASE.
-    rows = link.run(f"""
-            SELECT '{DATABASE_SETTING}', current_database()::text UNION ALL
-            SELECT lower(name), coalesce((
-                SELECT substr(assignment, length(name) + 2)
-                FROM pg_db_role_setting, unnest(setconfig) assignment
-                WHERE setrole = 0 AND starts_with(lower(assignment), lower(name) || '=')
-                    AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
-                ORDER BY setdatabase DESC LIMIT 1), reset_val)
-            FROM pg_settings
-            WHERE name IN ('TimeZone', 'search_path', 'lc_monetary', 'lc_numeric', 'lc_time')""")
-    settings = {name: value for [name, value] in rows}
-    return settings | {FORMATS_SETTING: read_formats(link).encode()}
-
-
 def probe(link: Link) -> tuple[int, float]:
     """Return the end of the source's durable log, and its clock in seconds since 2000."""
     [[lsn, now_s]] = link.run("SELECT pg_current_wal_flush_lsn(), extract(epoch FROM now() - '2000-01-01')")
@@ -116,14 +97,20 @@ class Slot:
 
     def loss(self, position: int) -> FollowError | None:
         """Return the reason why the slot lacks changes after ``position``, if it does."""
-        found = self._read("wal_status, confirmed_flush_lsn")
+        found = self._read("wal_status, confirmed_flush_lsn, to_jsonb(slot) ->> 'invalidation_reason'")
         name = f'the replication slot "{self._name}"'
         if not found:
             return cannot_resume(f"{name} no longer exists on the source")
+        if found[2] == "idle_timeout":
+            return cannot_resume(f"{name} was idle for too long (see idle_replication_slot_timeout)")
+        if found[2] not in ("", "wal_removed"):
+            return cannot_resume(f"the source has invalidated {name} ({found[2]})")
         if found[0] == "lost":
             return cannot_resume(f"the source has discarded the log of {name} (see max_slot_wal_keep_size)")
         if position == REWOUND:
-            return cannot_resume("the source has lost commits, and may have been restored from a backup")
+            return cannot_resume(
+                "the source has lost commits, in a failover or by being restored from a backup"
+            )
         if not found[1] or position_of(found[1]) > position:
             return cannot_resume(f"{name} is ahead of the store, which may have been restored from a backup")
         return None
@@ -148,6 +135,6 @@ class Slot:
 
     def _read(self, columns: str) -> list[str]:
         rows = self._link.run(
-            f"SELECT {columns} FROM pg_replication_slots WHERE slot_name = {literal(self._name)}"
+            f"SELECT {columns} FROM pg_replication_slots slot WHERE slot_name = {literal(self._name)}"
         )
         return rows[0] if rows else []

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-State = Literal["connecting", "copying", "following", "standby", "blocked", "closed"]
+State = Literal["connecting", "copying", "following", "standby", "blocked", "stopped", "closed"]
 
 
 class Omission(NamedTuple):
@@ -27,7 +27,8 @@ class Status:
         The name of the publication.
     state : str
         ``connecting``, ``copying``, ``following``, ``standby`` while another follower is active,
-        ``blocked`` while it retries after a `problem`, or ``closed``.
+        ``blocked`` while it retries after a `problem`, or ``closed``. A server reports ``stopped`` for a
+        publication that no follower keeps current.
     lag_s : float or None
         The seconds for which the copy may have been behind the source, or None if that is unknown.
     lag_bytes : int or None

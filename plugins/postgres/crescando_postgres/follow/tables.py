@@ -62,8 +62,8 @@ class Tables:
         self._verified: dict[int, str] = {}
         """The stored names of the tables whose columns are those of their latest Relation message."""
         self._relabellers: dict[int, Callable[[pgoutput.Row], pgoutput.Row] | None] = {}
-        self._announced = 0
-        """The table of the previous message, if that was a Relation message."""
+        self._announced: list[int] = []
+        """The tables of the Relation messages since the last change."""
         self._written_partitions: dict[int, set[int]] = {}
 
     def added(self) -> list[Table]:
@@ -198,6 +198,12 @@ class Tables:
             self.note.stalled[oid] = problem
             self._mirror.note, self.has_changed = self.note.encode(), True
 
+    def free(self, oid: int, problem: str) -> None:
+        """Stall a followed table, and remove its rows."""
+        self.stall(oid, problem)
+        self._mirror.free(self.note.tables[oid].name)
+        self.has_changed = True
+
     def can_continue(self, copied: Table) -> bool:
         """Return whether the log suffices to update a copy that was made with this definition."""
         now = self.published.get(copied.oid)
@@ -262,13 +268,18 @@ class Tables:
 
     def apply(self, kind: int, message: bytes, position: int) -> None:
         """Handle a message of the transaction that commits at a position."""
-        announced, self._announced = self._announced, 0
+        announced = self._announced
+        if announced and kind not in (pgoutput.RELATION, pgoutput.TYPE):
+            self._announced = []
         if kind in (pgoutput.UPDATE, pgoutput.INSERT, pgoutput.DELETE):
             (oid,) = pgoutput.table_oid(message)
             if oid in self.postponed:
                 raise OutdatedError(oid)  # Skipping the row would publish a part of its transaction.
             if oid not in self.since or position < self.since[oid]:
                 return
+            # Before the first row of a partition, its own message follows that of its root.
+            if announced and announced[-2:-1] == [oid]:
+                self._written_partitions.setdefault(oid, set()).add(announced[-1])
             name = self._verified.get(oid) or self._verify(oid)
             old, row = (
                 pgoutput.update(message) if kind == pgoutput.UPDATE else (None, pgoutput.row(message)[0])
@@ -289,11 +300,7 @@ class Tables:
             (oid,) = pgoutput.table_oid(message)
             self._relations[oid], self.may_be_outdated = pgoutput.relation(message), True
             self._verified.pop(oid, None)
-            # Before the first row of a partition, its own message follows that of its root.
-            is_applied = announced in self.since and position >= self.since[announced]
-            if is_applied and oid not in self.published:
-                self._written_partitions.setdefault(announced, set()).add(oid)
-            self._announced = oid
+            announced.append(oid)
         elif kind == pgoutput.TRUNCATE:
             for oid in pgoutput.truncated(message):
                 if oid in self.since and position >= self.since[oid]:
@@ -314,7 +321,8 @@ class Tables:
         names = [(name, each.name) for (name, _, _), each in zip(columns, expected, strict=True)]
         has_other_column = any(sent != own for sent, own in names[record.n_columns :])
         has_other_key = key and any((sent in key) != (own in table.index) for sent, own in names)
-        if has_other_column or has_other_key:
+        # Without its index, the identity may have had duplicates.
+        if has_other_column or has_other_key or (table.has_identity_index and table.key and not key):
             raise OutdatedError(oid)
         self.extend(table, len(columns))
         self._verified[oid], self._relabellers[oid] = record.name, relabeller(table, self._mapper, self.note)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from math import inf
-from time import monotonic
+from time import monotonic, time
 
 from crescando.errors import CrescandoError, MemoryFullError
 from crescando_postgres.follow.problems import FollowError, is_transient
@@ -17,11 +17,17 @@ _SILENCE_S = 2.0
 """After this long without news of the source, the copy no longer counts as current."""
 
 
+FULL = "the store's memory is full; give it more, or publish fewer tables, columns or rows"
+
+active: dict[tuple[int, str], Tracker] = {}
+"""The followers of this process that are not standing by, by the id of the store and the publication."""
+
+
 class Tracker:
     """Times are those of `time.monotonic`."""
 
-    def __init__(self, publication: str) -> None:
-        self._publication = publication
+    def __init__(self, publication: str, store: object = None) -> None:
+        self._publication, self._key = publication, (id(store), publication)
         self.state: State = "connecting"
         self.position = self.end = self.copied_rows = self.transactions = 0
         self.current_s = -inf
@@ -40,19 +46,43 @@ class Tracker:
         self._settled_s = self._failed_s = -inf
         self._changed = threading.Condition()
 
+    def activate(self, time_s: float | None) -> None:
+        """Take over from the follower that has last stored a Unix time."""
+        if time_s is not None:
+            self.current_s = max(self.current_s, monotonic() - max(0.0, time() - time_s))
+        active[self._key] = self
+
+    def _deactivate(self) -> None:
+        if active.get(self._key) is self:
+            del active[self._key]
+
+    @property
+    def has_problem(self) -> bool:
+        """Whether all tables are held back."""
+        return self._problem is not None
+
+    @property
+    def known_s(self) -> float:
+        """`current_s`, as far as the source's catalog confirms it."""
+        # The stream omits DDL and truncated partitions, so it cannot prove alone that the copy is current.
+        is_verified = self.verified_s == -inf or monotonic() - self.verified_s < _SILENCE_S
+        return self.current_s if is_verified else min(self.current_s, self.verified_s)
+
+    def lag_s(self) -> float:
+        """Return the seconds for which the copy may have been behind, or infinity."""
+        age_s = monotonic() - self.known_s
+        is_complete = self.end <= self.position and self.verified_end == self.end
+        return (
+            0.0 if age_s < 0 or (self.state == "following" and is_complete and age_s < _SILENCE_S) else age_s
+        )
+
     def status(self) -> Status:
         """Return the present state."""
-        now_s, n_bytes = monotonic(), max(0, self.end - self.position)
-        age_s = max(0.0, now_s - self.current_s)
-        # The stream omits DDL and truncated partitions, so it cannot prove alone that the copy is current.
-        if now_s - self.verified_s >= _SILENCE_S:
-            age_s = max(age_s, now_s - self.verified_s)
-        is_complete = not n_bytes and self.verified_end == self.end
-        is_current = self.state == "following" and is_complete and age_s < _SILENCE_S
+        lag_s, n_bytes = self.lag_s(), max(0, self.end - self.position)
         return Status(
             self._publication,
             self.state,
-            0.0 if is_current else None if age_s == inf else age_s,
+            None if lag_s == inf else lag_s,
             n_bytes if self.end and self.position else None,
             self.position,
             self._any_problem(),
@@ -104,6 +134,7 @@ class Tracker:
         """Record that another follower is active, which alone knows the lag."""
         self.state, self.end, self.current_s, self.progressed_s = "standby", 0, -inf, monotonic()
         self._table_problems, self.omissions = {}, ()
+        self._deactivate()
         self.recover()
 
     def settle(self, time_s: float) -> None:
@@ -116,6 +147,7 @@ class Tracker:
         """End all waits."""
         with self._changed:
             self.state = "closed"
+            self._deactivate()
             self._changed.notify_all()
 
     def wait(self, timeout_s: float | None) -> None:
@@ -136,7 +168,7 @@ def explained(error: Exception) -> str:
     if isinstance(error, FollowError):
         return str(error)
     if isinstance(error, MemoryFullError | MemoryError):
-        return "the store's memory is full; give it more, or publish fewer tables, columns or rows"
+        return FULL
     if isinstance(error, CrescandoError):
         return f"the store reports: {error}"
     return f"internal error: {type(error).__name__}; see the log"

@@ -17,7 +17,7 @@ from time import monotonic
 import crescando
 from crescando.mirror import Mirror, PinnedMirror, mirrors
 from crescando_postgres.follow import pgoutput, source
-from crescando_postgres.follow.driver import Address, Link
+from crescando_postgres.follow.driver import Address, Link, Secret
 from crescando_postgres.follow.follower import OTHER_SOURCE, followed_note
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.problems import FollowError, TransientError
@@ -64,7 +64,7 @@ def verify(
     url: str,
     publication: str,
     *,
-    password: str | None = None,
+    password: Secret = None,
     as_text: Iterable[str] = (),
 ) -> list[Comparison]:
     """Compare each published table with its copy, and return the results by name. A follower must be running.
@@ -165,7 +165,9 @@ class _Comparer:
     def _replay(self, tables: Tables, start: int, end: int) -> None:
         """Apply the transactions that commit before a position."""
         reached, transaction = start, 0
-        with streaming(self._options, start, lambda: start, threading.Event(), self._own) as stream:
+        with streaming(
+            self._options, start, lambda: (start, 0, False), threading.Event(), self._own
+        ) as stream:
             while reached < end:
                 for message in map(bytes, stream.receive(_RECEIVE_BYTES)):
                     if message[0] == pgoutput.KEEPALIVE:

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from crescando import Session
 from crescando.catalog.constraints import quoted
-from crescando.catalog.names import Namespace
-from crescando.catalog.sources import FORMATS_SETTING, READERS_ZONE
+from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace
+from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, READERS_ZONE
 from crescando.errors import CrescandoError, RefusedError, StatementError
 from crescando.mirror import Mirror
 from crescando.sql.printer import quoted as literal
@@ -28,7 +28,7 @@ from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.problems import LockedError, is_transient
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import digest
-from crescando_postgres.follow.relations import Relation, query_of
+from crescando_postgres.follow.relations import Relation, generated_query, query_of
 
 
 class _OmittedError(Exception):
@@ -87,6 +87,7 @@ class Views:
         self._read_own()
         available, frozen = {*tables.current, *tables.outdated}, set(tables.behind)
         wanted = {x: y for x, y in relations.items() if y.kind in ("v", "p") and x not in available | frozen}
+        wanted = self._generated_views(relations, tables) | wanted
         kept, reasons = set[str](), dict[Relation, str]()
         self._free_names(wanted, relations.keys())
         for view in _in_order(wanted):
@@ -100,6 +101,8 @@ class Views:
                     if view.stored_name not in self._own:
                         reasons[view] = "it reads a table that is behind its source"
                 else:
+                    if is_parent and not needs:
+                        raise _OmittedError("it reads no followed table")
                     self._update(view, _sources(needs, relations, tables.current, available), tables.outdated)
                     available.add(view.oid)
             except LockedError:
@@ -114,6 +117,31 @@ class Views:
             kept.add(view.stored_name)
         return reasons | self._drop_others(kept, wanted)
 
+    def _generated_views(self, relations: Mapping[int, Relation], tables: Followed) -> dict[int, Relation]:
+        """Return a view for each table with unpublished generated columns, under the negative of its OID."""
+        catalog, found = self._store.schemas(), {}
+        for oid in sorted({*tables.current, *tables.outdated, *tables.behind} & relations.keys()):
+            table = relations[oid]
+            stored = catalog[table.stored_name].column_names if table.stored_name in catalog else ()
+            if generated := {x: y for x, y in table.generated.items() if x not in stored}:
+                columns = {
+                    x: y
+                    for x, y in zip(table.numbers, table.columns, strict=True)
+                    if y in (*stored, *generated)
+                }
+                found[-oid] = Relation(
+                    -oid,
+                    table.schema,
+                    table.name + GENERATED_VIEW,
+                    "v",
+                    digest(generated),
+                    tuple(columns.values()),
+                    tuple(columns),
+                    needs=(oid,),
+                    generated=generated,
+                )
+        return found
+
     def _read_own(self) -> None:
         views = self._mirror.entries.views()
         self._own = {name: msgspec.json.decode(each, type=_Version) for name, each in views.items()}
@@ -122,7 +150,7 @@ class Views:
         """Drop each view that the source has dropped and whose name it has given to another of these."""
         new_names = {wanted[each.oid].stored_name for each in self._own.values() if each.oid in wanted}
         for name in sorted(new_names & self._own.keys()):
-            if name in self._own and self._own[name].oid not in existing:
+            if name in self._own and abs(self._own[name].oid) not in existing:
                 with suppress(RefusedError):  # A local view needs it, and will read its successor.
                     self._mirror.entries.drop_view(name)
                     self._read_own()
@@ -148,7 +176,7 @@ class Views:
             self._mirror.entries.suspend_view(name, self._own[name].encode(), reason)
 
     def _update(self, view: Relation, sources: list[Relation], outdated: Mapping[int, Set[str]]) -> None:
-        catalog, formats = self._store.schemas(), self._mirror.settings.get(FORMATS_SETTING)
+        catalog = self._store.schemas()
         stored = {x.oid: catalog[x.stored_name].column_names for x in sources if x.stored_name in catalog}
         columns = dict(zip(view.numbers, view.columns, strict=True))
         if view.kind == "p":
@@ -157,8 +185,15 @@ class Views:
         names = [each.stored_name for each in sources]
         keys = (each.columns for each in view.keys if each.kind == "p" and not each.is_deferrable)
         key = next((each for each in keys if set(each) <= set(columns.values())), ())
-        facts = view.version, columns, key, formats, self._collations.doubts(), names, stored
-        version = _Version(view.oid, tuple(columns), digest(*facts))
+        meanings = [
+            (x.source_type, x.collation) for name in names if name in catalog for x in catalog[name].columns
+        ]
+        computed = [self._own.get(name + GENERATED_VIEW) for name in names if view.oid > 0]
+        facts = view.version, view.options, columns, key, self._collations.doubts(), names, stored
+        settings = [
+            self._mirror.settings.get(each) for each in (FORMATS_SETTING, DOMAINS_SETTING, "datestyle")
+        ]
+        version = _Version(view.oid, tuple(columns), digest(*facts, meanings, computed, settings))
         if self._own.get(view.stored_name) == version:
             return
         if view.stored_name not in self._own and (local := catalog.get(view.stored_name)):
@@ -166,7 +201,9 @@ class Views:
         refused, reason = self._refusals.get(view.oid, (None, ""))
         if refused == version:
             raise _OmittedError(reason)
-        if view.kind == "v":
+        if view.oid < 0:
+            query, path = generated_query(self._link, view, sources[0]), ""
+        elif view.kind == "v":
             query, path = query_of(self._link, view)
         else:
             listed, path = quoted_names(list(columns.values())), ""
@@ -182,7 +219,12 @@ class Views:
             raise _OmittedError(reason) from None
         try:
             self._mirror.entries.adopt_view(
-                draft, view.stored_name, version.encode(), is_parent=view.kind == "p", key=key
+                draft,
+                view.stored_name,
+                version.encode(),
+                is_parent=view.kind == "p",
+                key=key,
+                is_invoker=view.has_option(INVOKER[0]),
             )
         except RefusedError as error:
             self._drop_provisional()
@@ -193,6 +235,7 @@ class Views:
         namespace, name = Namespace(schema=schema), self._provisional + secrets.token_hex(8)
         with self._store.subsession(dialect="postgres") as session:
             session.sql(f"SET TIME ZONE {literal(READERS_ZONE)}")
+            session.sql(f"SET DateStyle = {literal(self._mirror.settings.get('datestyle', 'ISO, MDY'))}")
             if path:
                 session.sql(f"SET search_path = {path}")
             if not namespace.exists_in(session.schemas()):
@@ -237,7 +280,8 @@ def _in_order(views: Mapping[int, Relation]) -> list[Relation]:
         order = list(TopologicalSorter({x: y.needs for x, y in views.items()}).static_order())
     except CycleError:
         order = list(views)
-    return [views[oid] for oid in order if oid in views]
+    # Any view may need a table's generated columns.
+    return sorted((views[oid] for oid in order if oid in views), key=lambda view: view.oid > 0)
 
 
 def _sources(
@@ -247,8 +291,6 @@ def _sources(
     available: Set[int],
 ) -> list[Relation]:
     """Return what a view reads, if the store has all of it."""
-    if not needs:
-        raise _OmittedError("it reads no followed table")
     for oid in needs:
         if oid not in available or oid not in relations:
             name = relations.get(oid, "a sequence or a system relation")

@@ -6,6 +6,7 @@ A server holds a shared advisory lock for each database in which it has sessions
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -15,6 +16,7 @@ from typing import Any
 import crescando
 from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
 from crescando.catalog.namespaces import database_entry, require_database
+from crescando.catalog.sources import database_named
 from crescando.sql.bound import Bound
 from crescando.sql.tree import Node, Parsed
 from crescando_postgres.access.edits import Edit
@@ -123,6 +125,9 @@ class Databases:
         """Run a command for a session that is not in a transaction."""
         action, name, current = command.action, command.name, settings.path.database
         schemas = await interrupts.run(store.schemas_nowait())
+        if action not in ("create", "drop", "rename"):
+            name = database_named(schemas, name)
+            command = dataclasses.replace(command, name=name)
         _authorize(command, rights := Edit(schemas, settings))
         clock = owned_by(settings.clock, new_owner(rights, command.owner))
 

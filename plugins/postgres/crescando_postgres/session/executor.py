@@ -17,6 +17,7 @@ from crescando.sql.clock import Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
+from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.diagnosis import concerns_value
 from crescando.sql.printer import quoted_name
 from crescando.sql.tree import Node, Parsed
@@ -28,7 +29,10 @@ from crescando_postgres.access.lease import LEASE_S
 from crescando_postgres.access.owners import alter_database_owner, alter_owner, new_owner, owned_by
 from crescando_postgres.access.roles import Catalog, roles_of
 from crescando_postgres.advisory import AdvisoryLocks
+from crescando_postgres.copy.tables import find_table
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
+from crescando_postgres.follow.freshness import HINT, MAX_LAG
+from crescando_postgres.follow.gate import Sources, sources_read
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.database_commands import DatabaseCommand
@@ -195,6 +199,8 @@ class Executor:
             return self._complete(plan, parameters, replan, None)
         if self.settings.path.role and monotonic() > self._shared.lease.end_s:
             return self._complete(plan, parameters, replan, None)
+        if plan.sources.publications and not self._is_fresh(plan.sources):
+            return self._complete(plan, parameters, replan, None)
         interrupts.is_changing = translated.is_write and not transaction.is_open
         try:
             started = self._submit(plan, parameters, None)
@@ -218,6 +224,8 @@ class Executor:
             plan, parameters = await self._renewed(plan, parameters, replan)
         if started is None and self.settings.path.role and monotonic() > self._shared.lease.end_s:
             await self.interrupts.run(self._shared.lease.renew())
+        if started is None and (translated.kind != "ddl" or _creates_rows(plan)):
+            await self.check_lag(plan.sources)
         # The store may find out about another server's DDL only while it runs the statement.
         for _ in range(ATTEMPTS_MAX):
             try:
@@ -248,6 +256,31 @@ class Executor:
                     raise report from None
             plan, parameters = await self._renewed(plan, parameters, replan)
         raise concurrent_ddl()
+
+    def _is_fresh(self, sources: Sources) -> bool:
+        bound_s = self.settings.max_lag_s
+        return not (bound_s and sources.stalled) and self._shared.freshness.are_fresh(
+            sources.publications, bound_s
+        )
+
+    async def check_lag(self, sources: Sources) -> None:
+        """Warn if followed tables are behind, or wait and fail if they exceed the session's bound."""
+        if sources.publications and not self._is_fresh(sources):
+            if (bound_s := self.settings.max_lag_s) and sources.stalled:
+                message = f'table "{sources.stalled[0]}" is behind its source, which {MAX_LAG} forbids'
+                raise PgError("55000", message, hint=HINT)
+            for warning in await self.interrupts.run(
+                self._shared.freshness.check(sources.publications, bound_s)
+            ):
+                self._warn(warning)
+
+    async def check_copy(self, copy: Copy) -> None:
+        """Treat the COPY of a table like a query of it."""
+        table, _ = await find_table(self._store, copy, self.settings.path)
+        sources = sources_read(self._store.schemas(), [table])
+        await self.check_lag(sources)
+        for warning in sources.warnings:
+            self._warn(warning)
 
     def _result(self, plan: Plan, outcome: Any) -> Result:
         kind = plan.translated.kind
@@ -284,7 +317,7 @@ class Executor:
         """Return the store's result of a statement, or a handle for it. That of DDL is always a handle."""
         translated = plan.translated
         source, clock = translated.source, clock or self.settings.clock
-        for warning in plan.warnings:
+        for warning in plan.sources.warnings:
             self._warn(warning)
         used = self.guard.approve(translated) if self.settings.path.role else translated.used
         if clock.zone != plan.zone:  # A portal keeps its zone, and sessions share the store's plan.

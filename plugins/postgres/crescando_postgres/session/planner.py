@@ -23,6 +23,7 @@ from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
+from crescando_postgres.follow.freshness import Freshness
 from crescando_postgres.follow.gate import awaiting_copy
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.databases import Databases
@@ -57,7 +58,7 @@ class Shared:
 
     def __init__(self, store: crescando.Session) -> None:
         self.databases, self.backends = Databases(store), Backends(store)
-        self.lease, self.turns = Lease(store), Turns()
+        self.lease, self.turns, self.freshness = Lease(store), Turns(), Freshness(store)
         self.translator, self.snapshots = Translator(CATALOG), Snapshots()
         self.prepared = RecentCache[Plan](CACHED_PLANS)
         self.exports: WeakValueDictionary[str, Any] = WeakValueDictionary()

@@ -20,6 +20,8 @@ from time import time
 from types import NoneType
 from typing import Any
 
+from msgspec.structs import replace
+
 import crescando
 from crescando import Answer
 from crescando.memory.pool import POOL, bytes_of
@@ -91,11 +93,15 @@ class Session:
         """The current Query message, and its statements from the one that is running."""
         self._copy: CopyIn | None = None
 
-    async def start(self, defaults: Mapping[str, str] | None = None) -> None:
-        """Apply the database's defaults and the startup parameters, and report that the session is ready."""
+    async def start(self, defaults: Mapping[str, str] | None = None, name: str = "") -> None:
+        """Apply the database's defaults and the startup parameters, and report that the session is ready.
+
+        `name` is the one by which the client has asked for the database.
+        """
         of_role = self._executor.guard.connect(self._parameters.get("database", ""))
         self._settings.start(self._parameters, {**(defaults or {}), **of_role})
-        self._settings.use(self._settings.path.with_database_id(self._store.schemas()))
+        path = self._settings.path.with_database_id(self._store.schemas())
+        self._settings.use(path if name in ("", path.database) else replace(path, alias=name))
         self._executor.locks.database = self._settings.path.database
         self._transaction.reset()
         self._ready()
@@ -639,6 +645,7 @@ class Session:
                 result = await self._executor.query(copy.query, is_last)
                 source.start_with(result.fields, result.rows)
             else:
+                await self._executor.check_copy(copy)
                 start = partial(source.start, self._settings.path)
                 await self._interrupts.run(self._executor.guard.start_copy(copy, start))
             output.write(messages.copy_out_response(source.n_columns, copy.is_binary))

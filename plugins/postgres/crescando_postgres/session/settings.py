@@ -9,11 +9,13 @@ from typing import NamedTuple
 
 import crescando
 from crescando.catalog.names import DATABASE
+from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, SearchPath, split_names
 from crescando_postgres.errors import PgError
+from crescando_postgres.follow.freshness import MAX_LAG
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 
@@ -68,12 +70,8 @@ def _encoding(value: str) -> str | None:
     return {"utf8": "UTF8", "unicode": "UTF8", "sqlascii": "SQL_ASCII"}.get(name)
 
 
-def _items(value: str) -> set[str]:
-    return {each.strip().strip('"') for each in value.lower().split(",")}
-
-
-def _date_style(value: str) -> str | None:
-    return "ISO, MDY" if _items(value) <= {"iso", "mdy", "us", "noneuropean", "default"} else None
+def _date_style(value: str, current: str = "MDY") -> str | None:
+    return (order := date_order(value, current)) and f"ISO, {order}"
 
 
 def _interval_style(value: str) -> str:
@@ -169,7 +167,8 @@ _SETTINGS = {
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
         _Setting("crescando.ddl_commits", "off", boolean),
         _Setting(LOCK_IDLE_TIMEOUT, "10s", duration),
-        _Setting("DateStyle", "ISO, MDY", _date_style, "ISO, MDY"),
+        _Setting(MAX_LAG, "0", duration),
+        _Setting("DateStyle", "ISO, MDY", _date_style, "ISO with MDY, DMY or YMD"),
         _Setting("default_transaction_deferrable", "off", boolean),
         _Setting("default_transaction_isolation", "read committed", _one_of(*LEVELS)),
         _Setting("default_transaction_read_only", "off", boolean),
@@ -279,9 +278,9 @@ class Settings:
     def restore(self, state: State) -> None:
         """Make `state` the current one."""
         self.state = state
-        self.timeout_s, self._locking.timeout_s, self._locking.idle_s = (
+        self.timeout_s, self._locking.timeout_s, self._locking.idle_s, self.max_lag_s = (
             (_milliseconds(self.get(name)) or 0) / 1000
-            for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT)
+            for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT, MAX_LAG)
         )
         self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
         self.zone = zones.setting_of(self.get("timezone"))
@@ -293,6 +292,8 @@ class Settings:
             self.path.temporary,
             self._assumed.get(user, self.login),
             self.path.database_id,
+            self.path.alias,
+            self.get("datestyle").removeprefix("ISO, "),
         )
         self.path = path.with_setting(self.get("search_path"))
         self.clock = self.clock._replace(zone=self.zone, path=self.path)
@@ -369,6 +370,8 @@ class Settings:
         if name == SLOW_LOG and not self.is_superuser():
             raise PgError("42501", f'permission denied to set parameter "{name}"')
         checked = setting.check(value) if setting.check else None
+        if name == "datestyle":  # A value without an order keeps the present one.
+            checked = _date_style(value, self.path.date_order)
         if checked is None:
             raise _refusal(setting, value)
         if name == "default_transaction_read_only" and checked == "off" and self._is_read_only_login:

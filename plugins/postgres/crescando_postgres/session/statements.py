@@ -12,7 +12,7 @@ import crescando
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres.statements import Translated
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.gate import source_warnings
+from crescando_postgres.follow.gate import sources_read
 from crescando_postgres.messages import Bind
 from crescando_postgres.session.commands import Command, Fetch
 from crescando_postgres.types import Field
@@ -41,9 +41,9 @@ class Plan:
         "parameter_oids",
         "path",
         "schemas",
+        "sources",
         "text",
         "translated",
-        "warnings",
         "zone",
     )
 
@@ -51,7 +51,7 @@ class Plan:
         self.text, self.schemas, self.translated, self.command = text, schemas, translated, command
         self.parameter_oids, self.fields = translated.parameter_oids, translated.outputs
         self.is_prepared, (_, self.zone, _, self.path) = False, CLOCK.get()
-        self.warnings = source_warnings(schemas, translated)
+        self.sources = sources_read(schemas, translated.used.values(), translated.warnings)
 
     @property
     def size(self) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crescando.catalog.constraints import Check, ForeignKey
+from crescando.catalog.names import INVOKER
 from crescando.schema import TableSchema
 from crescando_postgres.access.privileges import of_entry, of_sequence
 from crescando_postgres.catalog import builtin
@@ -84,7 +85,8 @@ def _has_triggers(table: TableSchema) -> bool:
 def _classes(entry: Entry) -> Iterator[Row]:
     table = entry.table
     if entry.kind == "view":
-        yield class_row(entry, entry.oid, entry.name, "v", len(table.columns)) | {"relhasrules": True}
+        row = class_row(entry, entry.oid, entry.name, "v", len(table.columns)) | {"relhasrules": True}
+        yield row | {"reloptions": ["=".join(INVOKER)] if INVOKER in table.options else None}
     elif entry.kind == "table":
         yield class_row(entry, entry.oid, entry.name, "r", len(table.columns)) | {
             "relhasindex": bool(entry.each("index")),
