@@ -108,7 +108,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     inherited : tuple of str
         Which of ``"default"`` and ``"nullable"`` the column has from its domain.
     is_canonical : bool
-        Assigned by the catalog: the column is part of a key, and so stores equal values alike: 1.50 as 1.5.
+        Assigned by the catalog: the column is part of a key, so equal values have one form: 1.50 as 1.5.
     generated : str
         The SQL expression on the row's other columns that computes a stored generated column.
     sequence : str

@@ -130,7 +130,7 @@ def _check_target(table: TableSchema, key: ForeignKey, target: TableSchema) -> N
 
 def _are_comparable(first: DataType, second: DataType) -> bool:
     """Return whether equal values of two types have equal physical values."""
-    are_alike = (
+    are_compatible = (
         all(x.is_exact for x in (first, second)) or min(first.precision, second.precision) > DIGITS_MAX
     )
-    return first is second or (are_alike and first.scale == second.scale)
+    return first is second or (are_compatible and first.scale == second.scale)

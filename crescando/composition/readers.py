@@ -165,9 +165,9 @@ class Readers:
 
     def is_crowded(self, shape: object) -> bool:
         """Return whether another scan of a shape should take the log."""
-        return bool(self._waiting[CROWD:]) and self._n_alike(shape) > CROWD
+        return bool(self._waiting[CROWD:]) and self._n_of_shape(shape) > CROWD
 
-    def _n_alike(self, shape: object) -> int:
+    def _n_of_shape(self, shape: object) -> int:
         return [each.reads[0][0] is shape for each in self._waiting[:]].count(True)
 
     def run(self, scan: Scan) -> None:
@@ -177,7 +177,7 @@ class Readers:
         """
         prepared = scan.executions[0].prepared
         may_share = prepared.work > SHARED_WORK and prepared.facts.peak_bytes < GROUPING_BYTES
-        if may_share and self._n_alike(scan.reads[0][0]) >= LONG_CROWD:
+        if may_share and self._n_of_shape(scan.reads[0][0]) >= LONG_CROWD:
             scan.decline()
         elif not self._ends_inline(scan):
             self.submit([scan])

@@ -2,7 +2,7 @@
 
 The row has a random *stamp*. Every commit of the mirror requires the previous stamp and writes a new one, so
 a commit applies at most once, and never after another instance has taken over. A second row has the time at
-which the source last had the state of the tables, so that every client can tell how old they are.
+which the source last had the state of the tables, so that every client knows how old they are.
 """
 
 from __future__ import annotations

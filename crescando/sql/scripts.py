@@ -22,7 +22,7 @@ _BLOCK = re.compile(
 )
 
 
-class Piece(NamedTuple):
+class ScriptStatement(NamedTuple):
     """A statement of a script, with its offset."""
 
     text: str
@@ -37,20 +37,20 @@ def split_statements(script: str, dialect: Dialect = CRESCANDO) -> list[str]:
     return [each.text for each in located_statements(script, dialect)]
 
 
-def located_statements(script: str, dialect: Dialect) -> list[Piece]:
+def located_statements(script: str, dialect: Dialect) -> list[ScriptStatement]:
     """Like `split_statements`, with the offsets."""
     if script[:1].isalpha() and ";" not in (only := script.rstrip(_BLANK).removesuffix(";")):
-        return [Piece(only.rstrip(_BLANK), 0)]
-    return [Piece(text, start) for text, start, _ in _pieces(script, dialect) if text]
+        return [ScriptStatement(only.rstrip(_BLANK), 0)]
+    return [ScriptStatement(text, start) for text, start, _ in _parts(script, dialect) if text]
 
 
 def is_complete(script: str) -> bool:
     """Return whether a script ends with a semicolon outside quotes and comments."""
-    ends = [is_ended for _, _, is_ended in _pieces(script, CRESCANDO)]
+    ends = [is_ended for _, _, is_ended in _parts(script, CRESCANDO)]
     return bool(ends) and ends[-1]
 
 
-def _pieces(script: str, dialect: Dialect) -> Iterator[tuple[str, int, bool]]:
+def _parts(script: str, dialect: Dialect) -> Iterator[tuple[str, int, bool]]:
     """Yield each statement without the comments around it, its offset, and whether a semicolon ends it."""
     start, stop, at, is_routine, depth = None, 0, 0, False, 0
     while at < len(script) and (found := dialect.lexicon.part.match(script, at)):

@@ -262,13 +262,13 @@ class Node:
 
     def copy(self, **replaced: Any) -> Node:
         """Return a tree that shares no node with this one, in which `replaced` overrides arguments."""
-        root = _alike(self)
+        root = _shallow_copy(self)
         root.args.update(replaced)
         return root._rebuilt(None)
 
     def filled(self, fill: Callable[[Node], Node]) -> Node:
         """Like `copy`, but replace each ``slot`` by the node that `fill` returns for it."""
-        return _alike(self, fill)._rebuilt(fill)
+        return _shallow_copy(self, fill)._rebuilt(fill)
 
     def _rebuilt(self, fill: Callable[[Node], Node] | None) -> Node:
         pending, budget = [self], NODES_MAX
@@ -276,11 +276,11 @@ class Node:
             args = node.args
             for name, value in args.items():
                 if type(value) is Node:
-                    args[name] = value = _alike(value, fill)
+                    args[name] = value = _shallow_copy(value, fill)
                     value.parent, value.arg_key = node, name
                     pending.append(value)
                 elif type(value) is list:
-                    args[name] = value = [_alike(each, fill) for each in value]
+                    args[name] = value = [_shallow_copy(each, fill) for each in value]
                     for child in value:
                         child.parent, child.arg_key = node, name
                     pending += value
@@ -304,7 +304,7 @@ class Node:
         return True
 
 
-def _alike(node: Node, fill: Callable[[Node], Node] | None = None) -> Node:
+def _shallow_copy(node: Node, fill: Callable[[Node], Node] | None = None) -> Node:
     if fill is not None and node.key == "slot":
         node = fill(node)
     new = object.__new__(Node)  # The constructor would copy the arguments twice.

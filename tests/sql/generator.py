@@ -1,6 +1,6 @@
 """Seeded tables and statements for the differential test, in SQL that PostgreSQL accepts unchanged.
 
-The statements stay clear of the differences in docs/reference/dialect.md: every divisor is guarded, every
+The statements stay clear of the differences in docs/reference/queries.md: every divisor is guarded, every
 sort key states the place of NULL, and quotients and means are only returned, or compared with exact numbers.
 Statements that compute further with them, or sum inexact floats, are marked as not portable.
 """

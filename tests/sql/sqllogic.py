@@ -29,7 +29,7 @@ DIFFERENCES = {
         r"SqlError|NotSupportedError|Unknown",
     ),
 }
-"""Patterns for the statement and its error, under the names used in docs/reference/dialect.md."""
+"""Patterns for the statement and its error, under the names used in docs/reference/queries.md."""
 
 ACCEPTED = "SELECT group_concat(DISTINCT x,':') FROM t1"
 """SQLite rejects DISTINCT with a separator; we accept it, as PostgreSQL does."""

@@ -79,7 +79,7 @@ def test_planted_bugs_are_not_mistaken_for_differences(monkeypatch):
 
 
 def test_every_difference_is_documented():
-    page = (Path(__file__).parents[2] / "docs/reference/dialect.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/queries.md").read_text()
 
     assert [name for name in DIFFERENCES if f"| {name} |" not in page] == []
 

@@ -43,7 +43,7 @@ def _polymorphic(operator: str, line: str, **options: Any) -> Callable[[_F], _F]
             found = FUNCTIONS[operator].signature(types)
         wanted = FUNCTIONS[operator].extended(found.arguments, len(types))
         # Nothing converts the arguments of a generic function.
-        if not all(map(_is_alike, types, wanted)):
+        if not all(map(_is_compatible, types, wanted)):
             raise type_error(operator, types, expects)
         return DataType.INT64 if found.result.is_integer else found.result
 
@@ -57,7 +57,7 @@ def _polymorphic(operator: str, line: str, **options: Any) -> Callable[[_F], _F]
     return add
 
 
-def _is_alike(a: DataType, b: DataType) -> bool:
+def _is_compatible(a: DataType, b: DataType) -> bool:
     return a is b or (a.is_float and b.is_float) or (a.is_integer and b.is_integer)
 
 

@@ -343,7 +343,7 @@ class ScanEngine(OldEngineMethods):
     def begin_reads(self, reads: Sequence[Read]) -> list[Execution] | None:
         """Begin some reads on the current state of whole tables, or return None if a cycle must execute them.
 
-        This is quick. `programs.batches.advance` does the work, in any thread and beside later writes.
+        This is quick. `programs.batches.advance` does the work, in any thread and during later writes.
         """
         if kernels.compiled("programs") is None:
             return None

@@ -126,7 +126,7 @@ class ProgramBatch:
         self.anchor()
         self.is_started = True
         self._builder = ResultBuilder(sender for sender, _ in self._unanswered)
-        alike: dict[Hashable, list[_Read]] = {}
+        by_name: dict[Hashable, list[_Read]] = {}
         for read in self._unanswered.values() if len(self._unanswered) >= self._members_min else ():
             prepared, request = read.execution.prepared, read.execution.binding.request
             if prepared.sharing is not None:
@@ -136,8 +136,8 @@ class ProgramBatch:
                     prepared.sharing.name(request.parameters),
                     *request.states.values(),
                 )
-                alike.setdefault(name, []).append(read)
-        for reads in alike.values():
+                by_name.setdefault(name, []).append(read)
+        for reads in by_name.values():
             n_teams = -(-len(reads) // teams.MEMBERS_MAX)
             for number in range(n_teams):
                 self._form_team(reads[number::n_teams])

@@ -87,7 +87,7 @@ def is_constant(term: Term) -> bool:
 
 
 def has_one_scale(term: Term) -> bool:
-    """Check for a number with the same scale in all rows, so that equal values are stored alike."""
+    """Check for a number with the same scale in all rows, so that equal values have one stored form."""
     if term.type is not VARDECIMAL:
         return term.type.is_exact
     if not isinstance(term, Apply):

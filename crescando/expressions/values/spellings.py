@@ -28,7 +28,7 @@ def canonical_constant(kind: DataType, value: Constant) -> Constant:
 
 
 def sortable_column(column: Column) -> Column:
-    """Return a column whose equal values are stored alike, as decimals of one scale already are."""
+    """Return a column whose equal values have one stored form, as decimals of one scale already are."""
     if column.type is VARDECIMAL and column.strings.heap.size:
         heap, ends = column.strings.heap, column.strings.offsets[1:]
         scales = heap[ends[ends > 0, None] - [2, 1]]

@@ -160,16 +160,16 @@ class Diagnosis:
         return node in self._replies and not any(host.is_running for host in self._replies[node].hosts)
 
     def _addresses(self) -> Iterator[Problem]:
-        """Report the storage nodes for which some router tells clients a wrong address, or none."""
+        """Report the storage nodes for which some router reports a wrong address, or none."""
         actual = {each.node: (each.host, each.port) for each in self._entries if each.port}
         routers = {node: reply for node, reply in self._replies.items() if reply.config}
         for process in sorted(self._config.storages) if self._config and actual else ():
-            told = {
+            known = {
                 router: {(x.host, x.port) for x in reply.places if (x.role, x.node) == process[:2]}
                 for router, reply in routers.items()
             }
             own = actual.get(process.node)
-            if lacking := sorted(x for x, found in told.items() if not found or own not in (None, *found)):
+            if lacking := sorted(x for x, found in known.items() if not found or own not in (None, *found)):
                 yield Problem(
                     "unknown_address",
                     f"UNREACHABLE FOR CLIENTS: {process.node} is unknown to {', '.join(lacking)}",

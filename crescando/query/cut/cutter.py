@@ -164,7 +164,7 @@ class Cutter:
             if not _can_list(self.typing.column(lookup.probe).type, self.typing.of(lookup.key).type):
                 raise splits.UnsplittableError
             keys = self._key_list(page.scan.query, page.scan.fields.index(lookup.key))
-            scan = lookup.narrowed(InList(lookup.probe, Placeholder(keys.parameter)))
+            scan = lookup.restricted(InList(lookup.probe, Placeholder(keys.parameter)))
             added[scan.query] = self._fragment(scan.query, [keys])
             roots[lookup.query] = walk.replaced(lookup.query.root, lookup.query.pipeline.source, scan)
         for each, root in roots.items():

@@ -23,7 +23,7 @@ class Lookup(NamedTuple):
     probe: Expr
     key: plan.Field
 
-    def narrowed(self, test: Expr) -> plan.SubqueryScan:
+    def restricted(self, test: Expr) -> plan.SubqueryScan:
         """Return a replacement for its scan, with the rows that pass a test."""
         rows = walk.filtered(self.query.pipeline.source, [test], self.query.location)
         fields = _used_fields(self.query)

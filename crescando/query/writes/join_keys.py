@@ -32,7 +32,7 @@ class _JoinKeys(NamedTuple):
     can_change: bool
 
 
-class NarrowedQuery:
+class RestrictedQuery:
     """The plan of a `JoinedInput`."""
 
     def __init__(self, context: PlanContext, query: plan.Query, target: plan.Scan) -> None:
@@ -42,16 +42,16 @@ class NarrowedQuery:
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """Run the query for the current keys, unless they are many or of another type."""
-        answer = self._narrowed(self._keys, run, params) if self._keys else None
+        answer = self._restricted(self._keys, run, params) if self._keys else None
         return self.whole.run(run, params) if answer is None else answer
 
-    def _narrowed(self, keys: _JoinKeys, run: StatementRun, params: Params) -> Answer | None:
+    def _restricted(self, keys: _JoinKeys, run: StatementRun, params: Params) -> Answer | None:
         found: Answer = keys.query.run(run, params)
         own, other = keys.type, found.types[0]
         if len(found) > KEYS_MAX or not (own is other or (own.is_integer and other.is_integer)):
             return None
         test = InList(keys.column, tuple(normalise(key) for (key,) in found.rows()) or (None,))
-        narrowed = plan_without_locks(
+        restricted = plan_without_locks(
             self._context, self._query.with_root(walk.with_row_filter(self._query, [test]))
         )
 
@@ -67,8 +67,8 @@ class NarrowedQuery:
             and isinstance(dispatcher, TransactionDispatcher)
             and dispatcher.mode.is_read_committed
         ):
-            return on_one_state([keys.query, narrowed], run, params, if_complete, only_read=False)
-        answer: Answer = narrowed.run(run, params)
+            return on_one_state([keys.query, restricted], run, params, if_complete, only_read=False)
+        answer: Answer = restricted.run(run, params)
         return answer
 
 

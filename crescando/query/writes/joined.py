@@ -51,7 +51,7 @@ from crescando.query.writes.base import WritePlan
 from crescando.query.writes.equal_rows import drawn_separately
 from crescando.query.writes.failures import Failure, depends_on_rows, reporting, without_failed
 from crescando.query.writes.handles import failed_after_write
-from crescando.query.writes.join_keys import NarrowedQuery
+from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
@@ -107,7 +107,7 @@ class JoinedWrite(WritePlan):
         self._calls = EffectSteps.of_outputs(query)
         query = self._calls.input if self._calls else query
         self._query, self._clauses = (
-            NarrowedQuery(context, query, write.target),
+            RestrictedQuery(context, query, write.target),
             LockingClauses(context, query),
         )
         if returned.outputs:
@@ -145,7 +145,7 @@ class JoinedWrite(WritePlan):
         """Run the query and, if the transaction takes locks, lock its rows."""
         strength = LockStrength.UPDATE if self._kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
 
-        def locked(query: NarrowedQuery) -> Answer:
+        def locked(query: RestrictedQuery) -> Answer:
             read, columns = partial(query.run, run, params), self._input.old_columns
             return rows_to_write(run, self.schema, strength, read, columns, is_repeatable=query.is_repeatable)
 
@@ -155,7 +155,7 @@ class JoinedWrite(WritePlan):
             if self._clauses.can_lock(run.dispatcher):
                 with locked_for_write(run, self.schema):
                     return self._clauses.run_nested(
-                        run, params, lambda query: locked(NarrowedQuery(self._context, query, self._target))
+                        run, params, lambda query: locked(RestrictedQuery(self._context, query, self._target))
                     )
         return self._query.run(run, params)  # The commit validates it.
 

@@ -24,7 +24,7 @@ from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, WITH_PRECISI
 from crescando.sql.tree import Node
 
 _DECLARED_DIGITS_MAX = 1_000
-_NARROWED_SCALE_MAX = 30
+_REDUCED_SCALE_MAX = 30
 """For a column with more than `PRECISION_MAX` digits; a larger scale would leave too few whole digits."""
 
 _UNSUPPORTED = frozenset(
@@ -109,7 +109,7 @@ class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser
 def column_type_of(kind: Type) -> Node:
     """Return the type of a column that holds values of `kind`, and enforces its length."""
     if kind.name == "numeric":
-        if kind.length > PRECISION_MAX and kind.scale > _NARROWED_SCALE_MAX:
+        if kind.length > PRECISION_MAX and kind.scale > _REDUCED_SCALE_MAX:
             raise unsupported(f"a column of type numeric({kind.length},{kind.scale})", "Omit the precision.")
         kind = kind._replace(length=min(kind.length, PRECISION_MAX), is_vardecimal=not kind.length)
     limit = kind.length if kind.is_stored_as_string else 0

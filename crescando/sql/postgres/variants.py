@@ -33,16 +33,16 @@ Spans = Set[tuple[int, int]]
 class Split:
     """A statement as its `shape` and the `sources` of its literals. An IN list can count as one literal."""
 
-    __slots__ = ("_pieces", "shape", "sources")
+    __slots__ = ("_parts", "shape", "sources")
 
     def __init__(self, text: str, *, joins_lists: bool) -> None:
-        self._pieces = (_LITERAL_OR_LIST if joins_lists else _LITERAL).split(text)
-        self.sources: list[str] = self._pieces[1::2]
-        self.shape = (*self._pieces[::2], *map(_class_of, self.sources))
+        self._parts = (_LITERAL_OR_LIST if joins_lists else _LITERAL).split(text)
+        self.sources: list[str] = self._parts[1::2]
+        self.shape = (*self._parts[::2], *map(_class_of, self.sources))
 
     def starts(self) -> list[int]:
         """Return the offset of each source."""
-        return list(accumulate(map(len, self._pieces)))[:-1:2]
+        return list(accumulate(map(len, self._parts)))[:-1:2]
 
     @property
     def has_lists(self) -> bool:

@@ -1,7 +1,7 @@
 """One seed of transactions with row locks on two clients, under faults, moves and restarts from disk.
 
 No constraint protects what the applications rely on: that a room has one booking, and that transfers keep the
-total. Only their locks do, or the validation of the serializable transactions that run beside them.
+total. Only their locks do, or the validation of the serializable transactions that run with them.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ def has_references(seed: int) -> bool:
 
 
 class ReferenceCluster(ElasticCluster):
-    """The workload's table is a reference table or, for every third seed, lies beside one."""
+    """The workload's table is a reference table or, for every third seed, is used with one."""
 
     @property
     def schema(self) -> TableSchema:

@@ -1,4 +1,4 @@
-"""Lets queries share DuckDB's memory, and repeats one alone if it ran out of memory beside others."""
+"""Lets queries share DuckDB's memory, and repeats one alone if it ran out of memory among others."""
 
 from __future__ import annotations
 

@@ -225,11 +225,11 @@ class JoinRound:
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._begin_copying()
                     wanted = {table: sizes[table] for table in remote}
-                    alike = [other for other in reads if other.bound is each.bound]
+                    of_shape = [other for other in reads if other.bound is each.bound]
                     warnings = self._statistics.copies.warnings(each.bound.plan, wanted)
-                    for other in alike:
+                    for other in of_shape:
                         other.warnings = warnings
-                    executions = [other.parameters for other in alike]
+                    executions = [other.parameters for other in of_shape]
                     copies = self._statistics.copies.current(
                         self._reader, each.bound.plan, wanted, executions
                     )

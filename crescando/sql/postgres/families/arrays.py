@@ -43,7 +43,7 @@ def _fixed(arguments: Sequence[Value], kinds: Sequence[Type]) -> list[Value] | N
     return [typed(converted(*pair)) for pair in pairs] if fit and len(arguments) == len(kinds) else None
 
 
-def _alike(values: Sequence[Value], roles: str) -> tuple[list[Value], Type] | None:
+def _of_one_type(values: Sequence[Value], roles: str) -> tuple[list[Value], Type] | None:
     """Convert arrays (role "a") and elements ("e") to one type, and return the type of such an array."""
     pairs = list(zip(values, roles, strict=False))
     known = [Value.of(each.type.element) for each in values if each.type != UNKNOWN]
@@ -103,14 +103,14 @@ def _join(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     if name == "||" and not any(map(is_array, arguments)):
         return None
     for each in _JOINS if name == "||" else [name]:
-        if found := _alike(arguments, _JOINS[each]):
+        if found := _of_one_type(arguments, _JOINS[each]):
             return invoked(each, *found[0], result=found[1])
     return None
 
 
 @rules.CALLS.on("@>", "<@", "&&")
 def _containment(symbol: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    if not any(map(is_array, arguments)) or not (found := _alike(arguments, "aa")):
+    if not any(map(is_array, arguments)) or not (found := _of_one_type(arguments, "aa")):
         return None
     a, b = (arrays.keys(each, False) or each for each in found[0][:: -1 if symbol == "<@" else 1])
     return invoked("array_overlaps" if symbol == "&&" else "array_contains", a, b, result=BOOL)
@@ -118,8 +118,8 @@ def _containment(symbol: str, arguments: Sequence[Value], _call: Call) -> Value 
 
 @rules.CALLS.on("array_position", "array_positions", "array_remove", "array_replace")
 def _search(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    alike = arguments[:2] if name == "array_position" else arguments
-    if not (found := _alike(alike, "aee" if name == "array_replace" else "ae")):
+    compared = arguments[:2] if name == "array_position" else arguments
+    if not (found := _of_one_type(compared, "aee" if name == "array_replace" else "ae")):
         return None
     (array, wanted, *new), kind = found
     if keys := arrays.keys(array, False):

@@ -1,4 +1,4 @@
-"""How far the followed tables are behind their sources, as any server of the store can tell."""
+"""How far the followed tables are behind their sources, for any server of the store."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def read_settings(link: Link) -> SourceSettings:
         elif (configured := _configured(link, name)) is not None:
             values[name] = configured
         else:
-            # initdb sets both zones alike.
+            # initdb sets both to the same zone.
             values[name] = link.run("SHOW log_timezone")[0][0] if name == "timezone" else built or "C"
             reason = f"{_OVERRIDES[origin]} hides the server's value, so {values[name]} is assumed"
             doubts.append(

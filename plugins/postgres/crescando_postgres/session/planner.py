@@ -18,7 +18,7 @@ from crescando.sql.postgres.resolver import NoTemporarySchemaError
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import Translator
 from crescando.sql.recent import RecentCache
-from crescando.sql.scripts import Piece
+from crescando.sql.scripts import ScriptStatement
 from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
@@ -106,7 +106,7 @@ class Planner:
                     raise
         return await self.translate(text, declared)
 
-    async def check_syntax(self, source: str, statements: list[Piece]) -> None:
+    async def check_syntax(self, source: str, statements: list[ScriptStatement]) -> None:
         """Raise the first syntax error of a query string, before any of its statements runs."""
         check = partial(
             self._settings.clock.run, check_script, statements, self._shared.translator, self._store.schemas()

@@ -28,7 +28,7 @@ from crescando.memory.pool import POOL, bytes_of
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
-from crescando.sql.scripts import Piece, located_statements
+from crescando.sql.scripts import ScriptStatement, located_statements
 from crescando_postgres import messages
 from crescando_postgres.access.roles import roles_of
 from crescando_postgres.activity.backends import Backend
@@ -89,7 +89,7 @@ class Session:
         """The portal whose Describe is not answered yet."""
         self._declared: tuple[int, ...] | None = None
         """The types that Parse declared for the unnamed statement, until the client has seen the others."""
-        self._script = deque[Piece]()
+        self._script = deque[ScriptStatement]()
         """The current Query message, and its statements from the one that is running."""
         self._copy: CopyIn | None = None
 
@@ -743,5 +743,5 @@ def _data_rows(
     return data_rows(rows, fields, formats, start, stop, is_reversed=indexes.step < 0, zone=zone)
 
 
-def _split(text: str) -> list[Piece]:
+def _split(text: str) -> list[ScriptStatement]:
     return located_statements(text, POSTGRES)
