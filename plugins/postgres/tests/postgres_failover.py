@@ -1,6 +1,7 @@
 """A primary with a synchronous standby, behind a proxy that can forget its connections."""
 
 import shutil
+import signal
 import socket
 import subprocess
 import threading
@@ -105,8 +106,9 @@ class Site(SourceServer):
     def stop(self, name):
         process = self._processes.pop(name)
         self._servers.remove(process)
-        process.send_signal(3)  # SIGQUIT is the immediate shutdown.
+        process.send_signal(signal.SIGQUIT)  # The immediate shutdown.
         process.wait()
+        self._group.kill(name)
 
     def synchronize_slot(self):
         """Give the standby the follower's slot; before version 17, as cluster managers do, by its files."""

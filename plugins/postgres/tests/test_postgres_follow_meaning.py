@@ -253,7 +253,7 @@ def test_a_new_collation_of_a_column_applies_in_place(follow):
     ("name", "problem"), [("libc:xx_XX:xx_XX", "unavailable"), ("icu:sv", "other rules")]
 )
 def test_a_collation_that_this_host_lacks_is_reported(follow, monkeypatch, caplog, name, problem):
-    monkeypatch.setattr(collations, "_name", lambda _: name)
+    monkeypatch.setattr(collations, "_name", lambda *_: name)
     pair = follow(TOWNS)
     assert problem in caplog.text
     assert [(x.kind, problem in x.reason) for x in pair.follower.status.omissions] == [("collation", True)]

@@ -13,6 +13,7 @@ from postgres_failover import SYNC_VERSION, Site
 from postgres_pair import WAIT_S, warnings_of
 
 import crescando
+from crescando.errors import CrescandoError
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.nodes.clusters import until
 from tests.scale import scaled
@@ -25,6 +26,7 @@ COMMIT_S = 5
 TABLES = """
     CREATE TABLE t (id serial PRIMARY KEY, n int); INSERT INTO t (n) SELECT 0 FROM generate_series(1, 50);
     CREATE TABLE ballast (id serial PRIMARY KEY, body text); CREATE PUBLICATION p FOR TABLE t, ballast"""
+LONG_STRINGS = "SELECT repeat(md5(random()::text), 30) FROM generate_series(1, {})"
 SPEC = ClusterSpec(storage=StorageLimits(memory_bytes=20_000_000))
 OUTAGES = ["failover", "fork", "lost_slot", "restore_source", "restore_store", "silence", "full_store"]
 
@@ -59,13 +61,17 @@ class Trial:
             self.commit("INSERT INTO t (n) VALUES (0); UPDATE t SET n = n + 1 WHERE id % 17 = 3")
 
     def commit(self, statements):
-        with self._writing, self.site.open() as connection:
-            limit = threading.Timer(
-                COMMIT_S, lambda: (self.delays.append(statements), connection.cancel_safe())
-            )
-            limit.start()
-            connection.execute(statements)
-            limit.cancel()
+        with self._writing, closing(self.site.open()) as connection:
+            pq, end_s = connection.pgconn, time.monotonic() + COMMIT_S
+            pq.send_query(statements.encode())
+            while pq.consume_input() or pq.is_busy():
+                if time.monotonic() > end_s:
+                    self.delays.append(statements)
+                    self.site.run(f"SELECT pg_terminate_backend({pq.backend_pid})")
+                    break
+                time.sleep(0.002)
+            else:
+                assert not pq.get_result().error_message
 
     def check(self):
         def is_settled():
@@ -124,9 +130,7 @@ class Trial:
 
     def full_store(self):
         while not self.follower.status.problem:
-            self.commit(
-                "INSERT INTO ballast (body) SELECT repeat(md5(g::text), 30) FROM generate_series(1, 2000) g"
-            )
+            self.commit(f"INSERT INTO ballast (body) {LONG_STRINGS.format(4000)}")
             with suppress(FollowError):
                 self.follower.wait(WAIT_S)
         assert "memory is full" in self.follower.status.problem
@@ -178,7 +182,7 @@ def test_a_planted_blindness_to_forks_is_found(site, tmp_path, monkeypatch):
 
 
 def test_no_commit_is_released_before_the_standby_has_it(site, tmp_path):
-    with trial(site, tmp_path) as running, running._writing, site.open() as connection:
+    with trial(site, tmp_path) as running, running._writing, closing(site.open()) as connection:
         site.stop(site.standby)
         time.sleep(1.5)  # The follower reads the setting every second.
         connection.pgconn.send_query(b"INSERT INTO ballast (body) VALUES ('waiting')")
@@ -217,9 +221,7 @@ def test_the_slot_can_be_synchronized(site):
 
 def test_a_new_copy_needs_no_room_for_the_old_one(source):
     source.execute(TABLES)
-    source.execute(
-        "INSERT INTO ballast (body) SELECT repeat(md5(g::text), 30) FROM generate_series(1, 11000) g"
-    )
+    source.execute(f"INSERT INTO ballast (body) {LONG_STRINGS.format(15_000)}")
     with crescando.open(spec=SPEC) as store:
         with Follower(store, source.url, "p") as running:
             running.wait(WAIT_S)
@@ -232,12 +234,12 @@ def test_a_new_copy_needs_no_room_for_the_old_one(source):
             def is_copied():
                 try:
                     seen.add(store.sql("SELECT * FROM total").rows()[0][0])
-                except crescando.CrescandoError as error:
+                except CrescandoError as error:
                     seen.add("freed" if "freed to make room" in str(error) else str(error))
-                return 10_999 in seen
+                return 14_999 in seen
 
             until(is_copied, lambda: f"the table is copied: {seen}")
-    assert seen - {11_000} == {"freed", 10_999}
+    assert seen - {15_000} == {"freed", 14_999}
 
 
 def test_a_new_password_is_read_for_each_connection(site):

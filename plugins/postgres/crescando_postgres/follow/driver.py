@@ -104,11 +104,11 @@ class Address:
             )
         if re.search("[\0\ud800-\udfff]", password or ""):
             raise FollowError("the source's password must be UTF-8 without NUL characters")
-        self._parameters = {**_DEFAULTS, **given, "client_encoding": "UTF8"}
+        self.parameters = {**_DEFAULTS, **given, "client_encoding": "UTF8"}
 
     def connect(self, *, is_replication: bool) -> psycopg.Connection[Any]:
         """Open a connection, with the password as it is now."""
-        parameters = self._parameters | {"replication": "database" if is_replication else "false"}
+        parameters = self.parameters | {"replication": "database" if is_replication else "false"}
         try:
             if self._read_password and (password := self._read_password()) is not None:
                 parameters["password"] = password
