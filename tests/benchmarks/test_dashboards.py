@@ -3,7 +3,7 @@ from decimal import Decimal
 
 import pytest
 
-from benchmarks.dashboards import endurance, measure, overload, report
+from benchmarks.dashboards import clusters, endurance, measure, overload, report
 from benchmarks.dashboards.answers import are_same
 from benchmarks.dashboards.load import AD_HOC, DECK, decks, workload
 from benchmarks.dashboards.shop import Shop
@@ -63,3 +63,13 @@ def test_a_follower_with_a_memory_limit_outlives_clients_that_never_read():
 
     assert found["outcomes"]["answered"] >= len(overload.HEAVY)
     assert found["unread"] >= overload.N_RUDE
+
+
+@needs_postgres
+def test_a_cluster_gains_a_partition_under_load_with_the_answers_of_its_source(monkeypatch, tmp_path):
+    monkeypatch.setattr(clusters, "STAGES", {"1, 1": [], "2, 1": ["add-node --as partition"]})
+    options = "tenants --scale 0.02 --seconds 0.5 --clients 4 --out".split()
+
+    grown = clusters.main([*options, str(tmp_path / "figures.json")])["2, 1"]
+
+    assert min(grown["during_change"], grown["compared"], grown["cpu_ms"]["s2"]) > 0
