@@ -154,7 +154,7 @@ class MovePlan:
         if g * n != f * m:
             verb = "adds" if g * n < f * m else "removes"
             effects.append(
-                f"{verb} room for rows: a process holds {g / m:.0%} of the partitioned tables "
+                f"{verb} room for rows: the average process holds {g / m:.0%} of the partitioned tables "
                 f"instead of {f / n:.0%}"
             )
         return "; ".join(effects)

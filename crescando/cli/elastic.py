@@ -170,6 +170,8 @@ def _options(args: argparse.Namespace, *names: str) -> dict[str, Any]:
 
 
 def _plan(args: argparse.Namespace) -> int:
+    if args.action == "replicate" and args.replication is None:
+        raise SpecError("plan replicate needs --replication N")
     with _cluster(args) as cluster:
         plan = cluster.plan(args.action, **_options(args, *_OPTIONS))
     print(_json(plan) if args.json else plan)

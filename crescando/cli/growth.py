@@ -41,7 +41,9 @@ def _add_node(args: argparse.Namespace) -> int:
     file, folder = find_file(args.file)
     with connected(file, folder) as store, chdir(folder):
         cluster = store.cluster
-        cluster.config()  # A cluster that does not respond must not get a changed file.
+        # A cluster that does not respond must not get a changed file.
+        if (idle := cluster.status().standbys) and args.purpose != "standby":
+            print(f"note: {idle[0].node} remains on standby; crescando expand would use it", file=sys.stderr)
         file, entry = add_storage(file, args.address)
         print(f"added {entry.node} at {entry.address} to {file.path}", file=sys.stderr, flush=True)
         _await_member(cluster, entry, _have_started(file, entry, args.timeout))

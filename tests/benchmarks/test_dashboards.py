@@ -68,7 +68,7 @@ def test_a_follower_with_a_memory_limit_outlives_clients_that_never_read():
 @needs_postgres
 def test_a_cluster_gains_a_partition_under_load_with_the_answers_of_its_source(monkeypatch, tmp_path):
     monkeypatch.setattr(clusters, "STAGES", {"1, 1": [], "2, 1": ["add-node --as partition"]})
-    options = "tenants --scale 0.02 --seconds 0.5 --clients 4 --out".split()
+    options = ["tenants", "--scale=0.02", "--seconds=0.5", "--clients=4", "--out"]
 
     grown = clusters.main([*options, str(tmp_path / "figures.json")])["2, 1"]
 

@@ -272,3 +272,14 @@ def test_an_unchanged_table_is_not_copied_again_for_other_replicas(oracle, copie
             apply([["UPDATE orders SET region = 1 WHERE id = 3"]], store, oracle)
 
     assert 2 <= copied.count("orders") <= 12
+
+
+def test_a_join_that_copies_a_large_table_has_a_warning(monkeypatch):
+    monkeypatch.setattr(copies, "WARNED_ROWS", 400)
+    with opened(storages=2) as store:
+        shop.create(store)
+        (warning,) = store.sql(shop.OTHERS[3]).warnings
+        store.sql(warning.partition("run: ")[2])
+        shop.await_sharing(store)
+
+        assert store.sql(shop.OTHERS[3]).warnings == ()

@@ -25,8 +25,9 @@ def test_a_plan_says_whether_a_node_adds_a_replica_or_a_partition():
 
         assert replica.effect == "adds read capacity: 3 replicas instead of 2"
         assert (replica.rows, replica.deletes) == (1_000, ())
-        assert "adds room for rows: a process holds 67% of the partitioned tables instead of 100%" in str(
-            partition
+        assert (
+            "adds room for rows: the average process holds 67% of the partitioned tables instead of 100%"
+            in str(partition)
         )
         assert store.cluster.plan("replicate", replication=1).effect.startswith("removes read capacity")
 

@@ -43,7 +43,7 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
             if len(placed) <= promised and not force:
                 raise SpecError(
                     f"{process} cannot leave the ring: too few processes would remain for "
-                    f"{promised} replicas; expand or replace instead, lower the replication, or force it"
+                    f"{promised} replicas; expand or replace instead, or pass --replication or --force"
                 )
             if len(placed) == 1:
                 raise SpecError(

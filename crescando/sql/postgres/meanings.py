@@ -50,6 +50,9 @@ _ON_ANY_TYPE = {
 }
 """The nodes and functions whose result is the same for a value of any type as for its string."""
 
+_SPELLED_FREELY = {CITEXT, "numrange", "nummultirange", "box", "circle", "line", "lseg", "path"}
+"""The source types whose equal values can have different strings."""
+
 _ORDERED = {"lt", "lte", "gt", "gte", "between", "ilike"}
 _MATCHES = ("~", "~*", "!~", "!~*")
 _STORE_RULES = Collation(None, {})
@@ -174,7 +177,9 @@ def called(operator: str, nodes: Sequence[Node], arguments: Sequence[Value]) -> 
 
 def is_loose(meaning: Meaning | None) -> bool:
     """Return whether different strings can be equal."""
-    return meaning is not None and (meaning.source_type == CITEXT or rules_of(meaning).is_loose)
+    if meaning is None:
+        return False
+    return meaning.source_type in _SPELLED_FREELY or rules_of(meaning).is_loose
 
 
 def has_key(meaning: Meaning | None, *, is_ordered: bool) -> bool:
@@ -195,7 +200,7 @@ def key(value: Value, meaning: Meaning, *, is_ordered: bool) -> Value:
     if meaning.source_type == CITEXT:
         node = case_changed("lower", node, meaning)
     elif meaning.source_type not in ("", UNTYPED):
-        raise refusal(meaning.source_type, "ordering")
+        raise refusal(meaning.source_type, "ordering" if is_ordered else "comparison")
     if rules.is_loose:
         if value.type.is_array:
             raise PostgresError("0A000", "arrays with a nondeterministic collation cannot be compared")

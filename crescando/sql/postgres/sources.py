@@ -217,7 +217,11 @@ class Sources(Calls, ABC):
             if found.kind == "sequence":
                 return label, *sequence_row(found.stored_name)
             table = self.schema_of(found.stored_name, name.position)
-            if table.options and (view := generated_view(self.schemas, table)) and self._may_use(view, table):
+            if (
+                table.options
+                and (view := generated_view(self.schemas, table))
+                and self._may_use(view, table, node.alias or name.local)
+            ):
                 table = self.schema_of(view.name)
             is_shadowed = any(table.name in (*each.queries, *each.declared) for each in self.scope.levels())
             item = Node("table", this=node.this.copy(this=table.name))
@@ -243,15 +247,16 @@ class Sources(Calls, ABC):
         item = Node("table", this=node.this, db=identifier(schema))
         return name.local, item, columns_of(information_schema.TABLES[name.local])
 
-    def _may_use(self, view: TableSchema, table: TableSchema) -> bool:
+    def _may_use(self, view: TableSchema, table: TableSchema, alias: str) -> bool:
         """Return whether the statement can mean one of the columns that a view adds to a table."""
-        added = set(view.column_names) - set(table.column_names)
+        added = {alias, *view.column_names} - set(table.column_names)  # The alias stands for the whole row.
         nodes = list(self.body.walk()) if self.body else []
         counted = {x for each in nodes if each.key == "function" for x in each.expressions if x.key == "star"}
         return any(
             (each.is_star and each not in counted)
             or (each.key == "column" and each.name in added)
-            or any(x.name in added for x in each.args.get("using", ()) if each.key == "join")
+            or (each.key == "join" and each.args.get("method"))
+            or (each.key == "join" and any(x.name in added for x in each.args.get("using", ())))
             for each in nodes
         )
 

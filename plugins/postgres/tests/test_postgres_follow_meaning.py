@@ -426,7 +426,7 @@ def test_other_rules_of_a_zone_or_a_collation_are_reported(follow, monkeypatch):
 
 def test_a_value_that_arrives_as_text_allows_only_known_operations(follow):
     pair = follow(
-        """CREATE TABLE t (id int PRIMARY KEY, flags bit(4), price numeric(8, 2));
+        """CREATE TABLE t (id int PRIMARY KEY, flags bit(4), price numeric(8, 2), span numrange);
         INSERT INTO t VALUES (1, '0101', 9), (2, NULL, 100), (3, '0101', 'NaN');
         CREATE VIEW best AS SELECT min(price) FROM t; CREATE VIEW prices AS SELECT price FROM t""",
         as_text="public.t.price",
@@ -436,9 +436,12 @@ def test_a_value_that_arrives_as_text_allows_only_known_operations(follow):
         "SELECT flags::text, count(flags), concat(flags, 'x') FROM t GROUP BY flags ORDER BY 2",
         "SELECT coalesce(flags, flags), flags IS NULL, lag(flags) OVER (ORDER BY id) FROM t ORDER BY id",
         "SELECT sum(id) OVER (PARTITION BY flags), count(flags) OVER () FROM t ORDER BY id",
+        "SELECT count(span) FROM t",
         "SELECT price FROM prices WHERE price = 'NaN'",
     )
     with psycopg.connect(pair.server.url, autocommit=True) as ours:
+        for query in "count(DISTINCT span) FROM t", "1 FROM t GROUP BY span", "span = span FROM t":
+            assert answer(ours, f"SELECT {query}") == "0A000", query
         for use in (
             "flags::int",
             "octet_length(flags)",
@@ -463,6 +466,9 @@ def test_the_catalog_describes_the_source(follow):
             AND tag = 'abc'::code GROUP BY day""")
     queries = [
         "SELECT * FROM items",
+        "SELECT to_jsonb(x) FROM items x",
+        "SELECT attgenerated, pg_get_expr(adbin, adrelid) FROM pg_attribute JOIN pg_attrdef "
+        "ON (adrelid, adnum) = (attrelid, attnum) WHERE attrelid = 'items'::regclass",
         "SELECT * FROM daily ORDER BY day",
         "SELECT 'abcdef'::code, current_database()",
         f"SELECT {pair.source.name}.public.items.n FROM items",
@@ -480,6 +486,11 @@ def test_the_catalog_describes_the_source(follow):
 
     pair.change("COMMENT ON TABLE items IS NULL; ALTER TABLE items ALTER n SET NOT NULL")
     assert_same(pair, *queries, database=pair.source.name)
+
+    pair.change("""CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1';
+        ALTER TABLE items ADD k int GENERATED ALWAYS AS (f(n)) STORED""")
+    assert_same(pair, "SELECT total FROM items", "SELECT * FROM daily ORDER BY day")
+    assert [each.name for each in pair.follower.status.omissions] == ["public.items.k"]
 
 
 def test_an_invoker_view_and_generated_columns_need_the_privileges_of_their_table(follow):

@@ -115,7 +115,7 @@ def test_a_join_that_copies_a_large_table_has_a_warning(pair, monkeypatch):
 
     (warning,) = warnings_of(pair, "SELECT count(*) FROM visits JOIN events e ON e.id = event")
     assert "the join copies table" in warning
-    assert "placement = reference" in warning
+    assert "--reference public.events" in warning
     assert warnings_of(pair, "SELECT count(*) FROM events JOIN plans p ON p.id = plan") == []
 
 

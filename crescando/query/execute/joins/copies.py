@@ -117,11 +117,13 @@ class Copies:
         warnings = []
         for table, size in sizes.items():
             if size >= WARNED_ROWS:
-                name = plan.schemas[table].name
+                schema = plan.schemas[table]
+                fix = f"run: ALTER TABLE {quoted_name(schema.name)} SET (placement = reference)"
+                if schema.followed:
+                    fix = f"start the follower with --reference {schema.namespace.schema}.{schema.local_name}"
                 warnings.append(
-                    f"the join copies table {name!r} ({size:,} rows) to the storage processes; "
-                    "partition the tables by the column that joins them, or run: "
-                    f"ALTER TABLE {quoted_name(name)} SET (placement = reference)"
+                    f"the join copies table {schema.name!r} ({size:,} rows) to the storage processes; "
+                    f"partition the tables by the column that joins them, or {fix}"
                 )
                 if table not in self._logged:
                     self._logged.add(table)

@@ -25,14 +25,14 @@ class Description(Struct, frozen=True, omit_defaults=True):
         By column name; that of the relation itself has an empty one.
     primary_key : str
         The recorded constraint that is the source's primary key, if the stored key is another index.
-    generated : tuple of str
-        The columns that its `generated_view` adds.
+    generated : dict
+        The expression of each column that its `generated_view` adds.
     """
 
     required: tuple[str, ...] = ()
     comments: dict[str, str] = {}
     primary_key: str = ""
-    generated: tuple[str, ...] = ()
+    generated: dict[str, str] = {}
 
     @staticmethod
     def of(stored: TableSchema) -> Description:
@@ -51,13 +51,14 @@ def as_described(stored: TableSchema, catalog: Mapping[str, TableSchema]) -> Tab
     description, columns = Description.of(stored), list(stored.columns)
     view = generated_view(catalog, stored)
     for each in view.columns if view else ():
-        if each.name not in stored.column_names:
-            columns.append(replace(each, id=columns[-1].id + 1))
+        if each.name in description.generated and each.name not in stored.column_names:
+            columns.append(replace(each, id=columns[-1].id + 1, generated=description.generated[each.name]))
     comments = {("column" * bool(name), name): text for name, text in description.comments.items()}
     comments |= {(kind, name): text for kind, name, text in stored.comments}
     shown = replace(
         stored,
         columns=tuple(replace(x, nullable=False) if x.name in description.required else x for x in columns),
+        originals=(*stored.originals, *((name, sql, sql) for name, sql in description.generated.items())),
         comments=tuple((kind, name, text) for (kind, name), text in comments.items()),
     )
     primary = next((each for each in stored.constraints if each.name == description.primary_key), None)

@@ -24,7 +24,7 @@ WARNED_S = 5.0
 WAIT_S = 2.0
 """How long a statement waits for tables that exceed its bound."""
 
-HINT = "The view crescando_followers of the follower's server shows the cause and the fix."
+HINT = "The view crescando_followers of the follower's server shows its state and any problem."
 
 _POLL_S = 0.1
 

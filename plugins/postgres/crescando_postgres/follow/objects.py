@@ -40,12 +40,12 @@ class Objects:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
         reasons, current = self.views.update(relations, tables), tables.current
         found = [Omission(KINDS[x.kind], str(x), reason) for x, reason in reasons.items() if x.oid >= 0]
-        for view, reason in reasons.items():
-            names = view.generated if view.oid < 0 else ()
-            found += (
-                Omission("column", f"{relations[-view.oid]}.{x}", f"it is generated, and {reason}")
-                for x in names
-            )
+        of_tables = {-view.oid: reason for view, reason in reasons.items() if view.oid < 0}
+        for oid, table in current.items():
+            for name in table.generated:
+                own = self.views.generated.known.get(oid, {}).get(name)
+                if reason := (own and own.problem) or of_tables.get(oid):
+                    found.append(Omission("column", f"{table}.{name}", f"it is generated, and {reason}"))
         own_views = self._mirror.entries.views()
         found += (Omission("collation", *each) for each in self._mapper.collations.doubts().items())
         published = {*current, *tables.outdated, *tables.behind, *tables.new, *failed}
@@ -93,12 +93,12 @@ class Objects:
             key_name or relation.identity * bool(stored.unique_key),
             {x.name for x in constraints},
         )
-        view = generated_view(catalog, stored)
+        view, known = generated_view(catalog, stored), self.views.generated.known.get(relation.oid, {})
         description = Description(
             tuple(each for each in relation.required if each not in stored.unique_key),
             relation.comments,
             next((each.name for each in relation.keys if each.kind == "p" and each.name in recorded), ""),
-            tuple(each for each in (view.column_names if view else ()) if each not in stored.column_names),
+            {name: own.expression for name, own in known.items() if view and name in view.column_names},
         )
         has_keys = tuple(constraints) == stored.constraints and key_name in ("", stored.key_name)
         if not has_keys or description != Description.of(stored):

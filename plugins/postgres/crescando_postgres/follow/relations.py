@@ -12,7 +12,9 @@ from msgspec import Struct
 
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import Namespace
+from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.problems import LockedError
 from crescando_postgres.follow.publication import Table
 
 KINDS = {"r": "table", "p": "partitioned table", "v": "view", "m": "materialized view", "f": "foreign table"}
@@ -155,16 +157,15 @@ def read_relations(link: Link) -> dict[int, Relation]:
     return {each.oid: each for each in msgspec.json.decode(found, type=list[Relation])}
 
 
-def generated_query(link: Link, view: Relation, table: Relation) -> str:
-    """Return the query that computes a table's generated columns. It briefly locks the table."""
+def generation_of(link: Link, table: Relation, column: str) -> tuple[str, str]:
+    """Return the expression and the type of a generated column. It briefly locks the table."""
     rows = link.run(f"""
-        SELECT attname,
-            format('CAST(%s AS %s)', pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod))
+        SELECT pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod)
         FROM pg_attribute JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
-        WHERE attrelid = {table.oid}""")
-    computed = {name: sql for [name, sql] in rows if name in view.generated}
-    outputs = (f"{computed.get(each, quoted(each))} AS {quoted(each)}" for each in view.columns)
-    return f"SELECT {', '.join(outputs)} FROM {table.sql}"
+        WHERE attrelid = {table.oid} AND attname = {literal(column)}""")
+    if not rows:
+        raise LockedError(f"column {table}.{column} is being changed on the source")
+    return rows[0][0], rows[0][1]
 
 
 def query_of(link: Link, view: Relation) -> tuple[str, str]:

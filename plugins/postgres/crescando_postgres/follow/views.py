@@ -25,10 +25,11 @@ from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.tables import quoted_names
 from crescando_postgres.follow.collations import Collations
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.generated import GeneratedColumns
 from crescando_postgres.follow.problems import LockedError, is_transient
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import digest
-from crescando_postgres.follow.relations import Relation, generated_query, query_of
+from crescando_postgres.follow.relations import Relation, query_of
 
 
 class _OmittedError(Exception):
@@ -76,6 +77,7 @@ class Views:
         self._refusals: dict[int, tuple[_Version, str]] = {}
         """By OID, a version that the store has refused, and the reason."""
         self._own: dict[str, _Version] = {}
+        self.generated = GeneratedColumns(link, self._obstacle)
 
     def update(self, relations: Mapping[int, Relation], tables: Followed) -> dict[Relation, str]:
         """Create, replace and drop views; return the reason for each that is missing or outdated.
@@ -96,6 +98,8 @@ class Views:
             awaits_copy = not tables.outdated.keys().isdisjoint(needs)
             try:
                 self._follow_names(view)
+                if view.oid < 0 and -view.oid not in self.generated.known:
+                    raise LockedError(view.name)
                 if not frozen.isdisjoint(needs) or (awaits_copy and not is_parent):
                     frozen.add(view.oid)
                     if view.stored_name not in self._own:
@@ -118,29 +122,26 @@ class Views:
         return reasons | self._drop_others(kept, wanted)
 
     def _generated_views(self, relations: Mapping[int, Relation], tables: Followed) -> dict[int, Relation]:
-        """Return a view for each table with unpublished generated columns, under the negative of its OID."""
+        """Return the views that add generated columns. They change only if their table is current."""
         catalog, found = self._store.schemas(), {}
         for oid in sorted({*tables.current, *tables.outdated, *tables.behind} & relations.keys()):
             table = relations[oid]
-            stored = catalog[table.stored_name].column_names if table.stored_name in catalog else ()
-            if generated := {x: y for x, y in table.generated.items() if x not in stored}:
-                columns = {
-                    x: y
-                    for x, y in zip(table.numbers, table.columns, strict=True)
-                    if y in (*stored, *generated)
-                }
-                found[-oid] = Relation(
-                    -oid,
-                    table.schema,
-                    table.name + GENERATED_VIEW,
-                    "v",
-                    digest(generated),
-                    tuple(columns.values()),
-                    tuple(columns),
-                    needs=(oid,),
-                    generated=generated,
-                )
+            if table.generated and table.stored_name in catalog:
+                stored = catalog[table.stored_name].column_names
+                if oid in tables.current:
+                    with suppress(LockedError):
+                        self.generated.read(table, stored)
+                known = self.generated.known.get(oid)
+                if known is None or not all(each.problem for each in known.values()):
+                    found[-oid] = self.generated.view(table, stored)
         return found
+
+    def _obstacle(self, schema: str, query: str) -> str:
+        try:
+            self._mirror.entries.drop_view(self._create(schema, query, ""))
+        except StatementError as error:
+            return f"the store cannot compute it: {str(error).splitlines()[0]}"
+        return ""
 
     def _read_own(self) -> None:
         views = self._mirror.entries.views()
@@ -202,7 +203,7 @@ class Views:
         if refused == version:
             raise _OmittedError(reason)
         if view.oid < 0:
-            query, path = generated_query(self._link, view, sources[0]), ""
+            query, path = view.version, ""
         elif view.kind == "v":
             query, path = query_of(self._link, view)
         else:
