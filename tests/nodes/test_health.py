@@ -8,7 +8,7 @@ import pytest
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.discovery import NodeReply
 from crescando.nodes.monitor import health
-from crescando.protocol.discovery import NodeStatus, ProcessState
+from crescando.protocol.discovery import NodeStatus, ProcessAddress, ProcessState
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Leave, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
@@ -33,6 +33,8 @@ def look(tmp_path, monkeypatch):
     path.write_text("[cluster]\nreplication = 2\n[storages]\nstandby = 1\n[supers]\ncount = 1\n")
     file = read_cluster_file(path)
 
+    places = tuple(ProcessAddress(role=x.role, node=x.node, host=x.host, port=x.port) for x in file.entries)
+
     def reply(seat, state, config):
         if state == "silent":
             return "no response"
@@ -44,7 +46,7 @@ def look(tmp_path, monkeypatch):
         hosts = () if state in ("founding", "restarted") else (host,)
         encoded = config.encode() if hosts and seat.role == "router" else b""
         return NodeReply(
-            NodeStatus("", 1, 0.0, hosts, () if state == "restarted" else ROUTERS, encoded, ()), 0, 0
+            NodeStatus("", 1, 0.0, hosts, () if state == "restarted" else ROUTERS, encoded, places), 0, 0
         )
 
     def look(config=CONFIG, data_dir=None, others="", **states):

@@ -257,3 +257,9 @@ def test_a_new_password_is_read_for_each_connection(site):
             psycopg.connect(url, password="first")
         running.wait(WAIT_S)
         assert store.table("t").count() == 0
+
+
+def test_a_source_that_is_at_work_may_be_silent(source, monkeypatch):
+    monkeypatch.setattr(driver, "SILENCE_S", 0.1)
+    with driver.Link(driver.Address(source.url, None), threading.Event()) as link:
+        assert link.run("SELECT 7 FROM pg_sleep(1.6)") == [["7"]]

@@ -146,7 +146,7 @@ class Copies:
         found: dict[int, Copy] = {}
         selections: dict[int, Request] = {}
         for table, size in sizes.items():
-            is_volatile = size >= FILTERED_ROWS_MIN and time.monotonic() < self._histories[table].quiet_from_s
+            is_volatile = size >= FILTERED_ROWS_MIN and self._is_changing(table)
             if (copy := self._entries.get(keys[table])) is not None and copy.version.equals(versions[table]):
                 found[table] = self._kept(keys[table], copy)
             elif is_volatile:
@@ -163,6 +163,9 @@ class Copies:
                     copy = Copy(versions[table], reader.nonce(), _encoded(each.result()))
                     found[table] = self._kept(keys[table], copy) if is_whole else copy
         return [found[table] for table in sizes]
+
+    def _is_changing(self, table: int) -> bool:
+        return time.monotonic() < self._histories[table].quiet_from_s
 
     def _kept(self, key: Hashable, copy: Copy) -> Copy:
         with self._lock:

@@ -242,7 +242,9 @@ class Link:
             with Link(self._address, self._stop) as other:
                 backend, other._backend = self._backend, None
                 waits = other.run(f"SELECT wait_event_type, wait_event {backend.source}")
-            is_working = any(kind != "Client" or "Standby" in event for kind, event in waits)
+            # A stream answers while it waits for the log, but the creation of a slot does not.
+            awaited = "ForStandby" if self.is_copying else "WaitFor"
+            is_working = any(kind != "Client" or awaited in event for kind, event in waits)
         if not (is_working or self._selector.select(1.0)):
             self._is_waiting = False
             raise TransientError(
