@@ -62,9 +62,10 @@ def _have_started(file: ClusterFile, entry: NodeEntry, timeout_s: float) -> floa
     """Print how to start the node, unless the launcher does; return how long to wait for it."""
     from crescando.nodes.credentials import certificate_for
     from crescando.nodes.launch.additions import is_local
-    from crescando.nodes.launch.run_directory import find_running
+    from crescando.nodes.launch.run_directory import find_running, request_start
 
-    if is_local(entry) and find_running(file.name) is not None:
+    if is_local(entry) and (running := find_running(file.name)) is not None:
+        request_start(running, entry.node)
         return min(timeout_s, LAUNCH_S)
     print(
         f"copy {file.path} and {certificate_for(file, entry)} to {entry.host}, and run there: "

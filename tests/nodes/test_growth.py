@@ -82,6 +82,19 @@ def test_one_command_adds_a_node_that_running_clients_find_and_that_restarts(cap
         assert json.loads(capsys.readouterr().out)["replication"] == 2
 
 
+def test_the_launcher_leaves_a_node_that_was_added_by_hand_alone():
+    file = write_file()
+    with running() as store:
+        add_storage(file, free_address())
+        with subprocess.Popen(python_command("crescando", "up", "--node", "s2")) as node:
+            try:
+                until(lambda: store.cluster.status().standbys, "the node has joined")
+                assert node.poll() is None
+                assert "s2" not in find_running().nodes
+            finally:
+                node.kill()
+
+
 def test_a_node_is_found_although_only_its_own_file_lists_it():
     before = write_file()
     shutil.copy("cluster.toml", "other.toml")

@@ -26,9 +26,8 @@ import msgspec
 
 from crescando.composition.components import Components
 from crescando.errors import CrescandoError, DeadlineError, SpecError
-from crescando.nodes.clusterfile import ClusterFile, FileWatch, NodeEntry
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry, read_cluster_file
 from crescando.nodes.credentials import certificate_for
-from crescando.nodes.launch.additions import is_local
 from crescando.nodes.launch.logs import last_lines, truncate_logs
 from crescando.nodes.launch.run_directory import (
     POLL_S,
@@ -36,6 +35,7 @@ from crescando.nodes.launch.run_directory import (
     RunRecord,
     lock_folder,
     remove,
+    take_requests,
     write_record,
 )
 from crescando.nodes.server.lifecycle import EXIT_OK, READY_S, STOP_TIMEOUT_S
@@ -112,7 +112,6 @@ class Launcher:
         self._is_ready = False
         self._is_signalled = False
         self._next_log_check_s = 0.0
-        self._file_watch = FileWatch(file.path)
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -217,15 +216,16 @@ class Launcher:
                 truncate_logs(self.folder)
 
     def _schedule_additions(self) -> None:
-        """Have `_restart_due` start the nodes of this host that the file has gained."""
+        """Have `_restart_due` start the nodes that ``add-node`` has requested."""
+        if not (requested := take_requests(self.folder)):
+            return
         try:
-            if (changed := self._file_watch.changed()) is None:
-                return
+            changed = read_cluster_file(self.file.path)
         except SpecError as error:
             self._report(f"the changed cluster file is ignored: {error}")
             return
         known = {each.node for each in self.file.entries}
-        added = [x for x in changed.entries if x.node not in known and not x.is_founding and is_local(x)]
+        added = [x for x in changed.entries if x.node in requested - known]
         self.file = replace(self.file, entries=(*self.file.entries, *added))
         for entry in added:
             self._restarts[entry.node] = _Restart(0.0, is_first=True)

@@ -26,6 +26,8 @@ from crescando.nodes.server.lifecycle import STOP_TIMEOUT_S
 RUN_ROOT = Path(".crescando")
 """The parent of all run directories, relative to the directory in which a cluster was started."""
 
+_REQUEST = ".start"
+
 POLL_S = 0.05
 
 LOCK_RETRY_S = 0.3
@@ -113,6 +115,24 @@ def write_record(folder: Path, record: RunRecord) -> None:
         draft.replace(folder / _RECORD)
     except OSError as error:
         raise SpecError(f"{draft} cannot be written: {error.strerror}") from error
+
+
+def request_start(running: RunRecord, node: str, *, folder: Path = RUN_ROOT) -> None:
+    """Ask a launcher to start a node that its cluster file has gained."""
+    try:
+        (folder / running.name / f"{node}{_REQUEST}").touch()
+    except OSError as error:
+        raise _not_writable(folder, error) from error
+
+
+def take_requests(folder: Path) -> set[str]:
+    """Return the nodes that `request_start` has named since the last call."""
+    nodes = set()
+    with suppress(OSError):
+        for path in list(folder.glob(f"*{_REQUEST}")):
+            path.unlink()
+            nodes.add(path.stem)
+    return nodes
 
 
 def remove(folder: Path) -> None:
