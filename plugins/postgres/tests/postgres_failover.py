@@ -111,7 +111,7 @@ class Site(SourceServer):
         self._group.kill(name)
 
     def synchronize_slot(self):
-        """Give the standby the follower's slot; before version 17, as cluster managers do, by its files."""
+        """Copy the follower's slot to the standby. Before version 17, this copies its files."""
         if self.version >= SYNC_VERSION:
 
             def is_kept():
