@@ -66,7 +66,7 @@ SOURCE_VIEW, SOURCE_VERSION = "source view", "source version"
 """Among the `options` of a view that a mirror keeps like its source's: the mirror's name, and a digest."""
 
 SOURCE_KEY = "source key"
-"""Among the `options` of the view of a partitioned table, with the positions of its key's columns."""
+"""Among the `options` of a view that stands for a source's table, with the positions of its key's columns."""
 
 SOURCE_DESCRIPTION = "source description"
 """Among the `options` of a mirror's table or view, with what only the catalog shows, such as its comments."""

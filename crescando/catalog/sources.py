@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 
+from crescando.catalog.constraints import Unique
 from crescando.catalog.names import (
     BUILT_IN_DATABASES,
     DATABASE,
     GENERATED_VIEW,
     MIRROR_ENTRY,
+    SOURCE_DESCRIPTION,
     SOURCE_KEY,
     SOURCE_VIEW,
     SUSPENDED,
@@ -25,6 +28,9 @@ DATABASE_SETTING, FORMATS_SETTING, DOMAINS_SETTING = OWN_SETTINGS = "database", 
 
 AS_TEXT = " (as text)"
 """Ends the source type of a column that the user has asked for as text. Only the source's views heed it."""
+
+COMPOSITE, NO_FIELDS, INEXACT = " (composite)", " (without fields)", " (inexact)"
+"""Can follow the name of a source type. Equal values of an `INEXACT` one can have different strings."""
 
 READERS_ZONE = "<READER>0<READER>0,J1,J2"
 """A view that is created in this time zone has the zone of each session that reads it.
@@ -65,9 +71,23 @@ def database_named(catalog: Mapping[str, TableSchema], name: str) -> str:
     return name if is_taken else DATABASE
 
 
+def unmarked(source_type: str) -> str:
+    """Return a source type without the marks that describe its fields."""
+    return source_type.replace(COMPOSITE, "").replace(NO_FIELDS, "").replace(INEXACT, "")
+
+
 def source_key(relation: TableSchema) -> tuple[str, ...]:
-    """Return the primary key of a table, or that which a view of partitions has on its source."""
-    positions = dict(relation.options).get(SOURCE_KEY, "").split()
+    """Return the primary key that a relation has on its source, or else its own.
+
+    A followed table is stored by its replica identity, and a view can stand for a table.
+    """
+    options = dict(relation.options)
+    if relation.constraints and SOURCE_DESCRIPTION in options:
+        name = json.loads(options[SOURCE_DESCRIPTION]).get("primary_key")
+        for each in relation.constraints:
+            if isinstance(each, Unique) and each.name == name and not each.is_deferrable:
+                return each.columns
+    positions = options.get(SOURCE_KEY, "").split()
     return relation.unique_key or tuple(relation.columns[int(each)].name for each in positions)
 
 

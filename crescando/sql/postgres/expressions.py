@@ -8,7 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from crescando.datatypes.collations import ASCII, LOOSE
+from crescando.datatypes.collations import ASCII
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES
@@ -116,10 +116,12 @@ class Expressions(ABC):
         return value
 
     def _with_meaning(self, value: Value, node: Node, operands: Sequence[Value]) -> Value:
-        if meanings.depends_on_collation(node) and (used := meanings.common(operands)):
-            self.collations_used.add(used.collation)
-        if value.meaning and LOOSE in value.meaning.collation:  # Even equality depends on it.
-            self.collations_used.add(value.meaning.collation)
+        if meanings.depends_on_collation(node):
+            if used := meanings.common(operands):
+                self.collations_used.add(used.collation)
+            rows = [each for each in operands if each.type == RECORD]
+            self.collations_used |= meanings.collations_needed(rows, is_ordered=True)
+        self.collations_used |= meanings.collations_needed([value])  # Any use may compare it.
         meanings.require_known_use(value, node, operands)
         # The expressions of a write are logged, unless they have a column of a followed table.
         is_read = any(each.is_query for each in self.scope.levels())
@@ -176,9 +178,13 @@ class Expressions(ABC):
             case "and" | "or":
                 tests = [required(each, BOOL, key.upper()).node for each in self.listed(node.expressions)]
                 return predicate(Node(key, expressions=tests))
+            case "not" if node.start < 0 and node.this.key == "is":  # It is IS NOT, not NOT ... IS.
+                return predicate(self._is(node.this, is_negated=True))
             case "not":
                 return predicate(self.condition(node.this, "NOT"), is_negated=True)
-            case "is" | "in" | "between" | "like" | "ilike":
+            case "is":
+                return predicate(self._is(node, is_negated=False))
+            case "in" | "between" | "like" | "ilike":
                 return predicate(self._test(node))
             case "neg" | "plus":
                 operand = self.expression(node.this)
@@ -224,9 +230,13 @@ class Expressions(ABC):
     def _field(self, row: Node, name: str) -> Value:
         """Bind ``(row).name``. A subquery returns such a row as one column per field."""
         if row.key == "column" and row.name not in self.scope.tables:
+            named = (x for level in self.scope.levels() for x in level.columns if x.name == row.name)
+            if composite := next(filter(meanings.is_composite, named), None):
+                raise meanings.refusal(meanings.source_type(composite), "selecting a field")
             fields = [self.expression(row.copy(this=identifier(f"{row.name}{FIELD}{name}")))]
         else:
-            value = self.expression(row)
+            if meanings.is_composite(value := self.expression(row)):
+                raise meanings.refusal(meanings.source_type(value), "selecting a field")
             fields = [each for each in value.items if value.type == RECORD and each.name == name]
         if not fields:
             raise PostgresError("42703", f'could not identify column "{name}" in this value')
@@ -276,16 +286,20 @@ class Expressions(ABC):
             )
         return operators.arithmetic(left, symbol, right)
 
+    def _is(self, node: Node, *, is_negated: bool) -> Node:
+        left, test = self.expression(node.this), (node.value or "null").upper()
+        if test != "NULL":
+            left = required(left, BOOL, f"IS {test}")
+        elif meanings.is_composite(left):
+            return meanings.fields_tested(left, are_null=not is_negated)
+        # The parameter of "$1 IS NULL OR x = $1" takes its type from the later use.
+        tested = left if left.parameter and left.type == UNKNOWN else scalar(left)
+        result = Node("is", -1, node.value, this=tested.node, expression=node.expression)
+        return predicate(result, is_negated=is_negated).node
+
     def _test(self, node: Node) -> Node:
-        """Bind IS, IN, BETWEEN or LIKE."""
+        """Bind IN, BETWEEN or LIKE."""
         left, args = self.expression(node.this), node.args
-        if node.key == "is":
-            test = (node.value or "null").upper()
-            if test != "NULL":
-                left = required(left, BOOL, f"IS {test}")
-            # The parameter of "$1 IS NULL OR x = $1" takes its type from the later use.
-            tested = left if left.parameter and left.type == UNKNOWN else scalar(left)
-            return Node("is", -1, node.value, this=tested.node, expression=node.expression)
         if node.key == "between" and node.this.unnest().key == "tuple":
             ends = (">=", args["low"]), ("<=", args["high"])
             return connected("and", [self._row_compared(left, *each).node for each in ends])

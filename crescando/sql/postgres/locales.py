@@ -10,7 +10,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings
+from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings, unmarked
 from crescando.datatypes.formats import PLAIN, Formats, formats_of
 from crescando.engine.functions.localized import OF_NUMBERS, OF_TIMES
 from crescando.errors import PostgresError
@@ -30,6 +30,29 @@ def collation_of(relation: TableSchema, schemas: Mapping[str, TableSchema]) -> s
     """Return the default collation of a followed table, or of those below a view; or else an empty string."""
     below = (schemas[name].collation for name in sorted(sources_of(schemas, [relation])))
     return relation.collation or next(filter(None, below), "")
+
+
+def with_current_types(relation: TableSchema, schemas: Mapping[str, TableSchema]) -> TableSchema:
+    """Give a view the marks that its source types now have in its tables. A local one keeps the old ones."""
+    if not (relation.view and any(each.source_type for each in relation.columns)):
+        return relation
+    tables = [schemas[name] for name in sources_of(schemas, [relation]) if not schemas[name].view]
+    kinds = {each.source_type for table in tables for each in table.columns}
+    marked = {unmarked(each): each for each in sorted(kinds)}
+    columns = tuple(
+        x
+        if x.source_type in kinds
+        else replace(x, source_type=marked.get(unmarked(x.source_type), x.source_type))
+        for x in relation.columns
+    )
+    return relation if columns == relation.columns else replace(relation, columns=columns)
+
+
+def collations_below(view: TableSchema, schemas: Mapping[str, TableSchema]) -> set[str]:
+    """Return the collations of the columns that a view reads, directly or through other views."""
+    readers = [view, *(schemas[name] for name in sources_of(schemas, [view]))]
+    sources = [each for reader in readers for each in reader.view_sources if each.table in schemas]
+    return {x.collation for each in sources for x in schemas[each.table].columns if x.name in each.columns}
 
 
 def default_collation(statement: Node, schemas: Mapping[str, TableSchema], *, is_query: bool) -> str:

@@ -10,14 +10,14 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from crescando.catalog.sources import AS_TEXT
-from crescando.datatypes.collations import UNICODE, Collation, collation_named
+from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, unmarked
+from crescando.datatypes.collations import LOOSE, UNICODE, Collation, collation_named
 from crescando.engine.functions.regexes import SEARCHES
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.postgres.bound_values import Meaning, Strength, Value
 from crescando.sql.postgres.types import BYTEA, INT8, TEXT, UNKNOWN, Type, type_of
-from crescando.sql.tree import Node, function, literal
+from crescando.sql.tree import Node, binary, function, literal
 
 CITEXT, MONEY = "citext", "money"
 
@@ -43,15 +43,21 @@ _CHOICES = {
 _ON_RECORDS = {"array_length", "array_lower", "array_to_string", "array_upper", "cardinality", "count"}
 
 _ON_ANY_TYPE = {
-    *("column", "paren", "subquery", "exists", "tuple", "field", "case", "is", "in"),
+    *("column", "paren", "subquery", "exists", "tuple", "field", "case", "is", "not", "in"),
     *("eq", "neq", "nullsafeeq", "nullsafeneq"),
     *(_CHOICES - {*EXTREMES, "mode", "percentile_disc"}),
     *("count", "concat", "concat_ws", "format", "num_nulls", "num_nonnulls", "grouping", "array_agg"),
 }
 """The nodes and functions whose result is the same for a value of any type as for its string."""
 
-_SPELLED_FREELY = {CITEXT, "numrange", "nummultirange", "box", "circle", "line", "lseg", "path"}
+SPELLED_FREELY = {
+    *(CITEXT, "numeric", "float4", "float8", "interval", "jsonb"),
+    *("numrange", "nummultirange", "box", "circle", "line", "lseg", "path"),
+}
 """The source types whose equal values can have different strings."""
+
+_CAST_TO_JSON = ("hstore", "geometry")
+"""The types of extensions that become objects in JSON."""
 
 _ORDERED = {"lt", "lte", "gt", "gte", "between", "ilike"}
 _MATCHES = ("~", "~*", "!~", "!~*")
@@ -114,10 +120,14 @@ def derived(
     if value.type == UNKNOWN or node.key == "placeholder":
         is_untyped = value.type == UNKNOWN or not is_declared
         return replace(value, meaning=default and default._replace(source_type=UNTYPED if is_untyped else ""))
+    if node.key == "function" and (node.args.get("over") or node.args.get("order")):
+        operands = operands[: len(node.expressions)]  # The others are keys.
     if (meaning := common(operands) or default) is None:
         return value
-    is_choice = node.key == "function" and node.this in _CHOICES
-    return replace(value, meaning=meaning if is_choice else meaning._replace(source_type=""))
+    name = node.this if node.key == "function" else node.key
+    has_elements = name in ("subscript", "unnest") or (value.type.is_array and name != "cast")
+    keeps_type = name in _CHOICES or (has_elements and COMPOSITE in meaning.source_type)
+    return replace(value, meaning=meaning if keeps_type else meaning._replace(source_type=""))
 
 
 def require_known_use(value: Value, node: Node, operands: Sequence[Value]) -> None:
@@ -127,11 +137,50 @@ def require_known_use(value: Value, node: Node, operands: Sequence[Value]) -> No
         return
     # Only the arguments count: a window or a FILTER has rules of its own.
     for each in operands[: len(node.expressions)] if node.key == "function" else operands:
-        kind = source_type(each)
+        kind = "" if each.type.is_array else source_type(each)  # `derived` has marked its elements.
         if kind not in ("", CITEXT, MONEY, FOREIGN_MONEY) and not kind.startswith(RECORD):
             if node.key == "cast":
                 raise refusal(kind, f"a cast to {value.type}")
             raise refusal(kind, name if node.key == "function" else "this operator")
+
+
+def require_plain_json(value: Value) -> None:
+    """Refuse a value that is stored as text, but would be an array or an object in JSON."""
+    kind = source_type(value)
+    if COMPOSITE in kind or "[]" in kind or kind in _CAST_TO_JSON:
+        raise refusal(kind, "conversion to JSON")
+
+
+def is_composite(value: Value) -> bool:
+    """Return whether a value is the string of one value of a source's composite type."""
+    kind = source_type(value)
+    return COMPOSITE in kind and "[]" not in kind and not value.type.is_array
+
+
+def fields_tested(value: Value, *, are_null: bool) -> Node:
+    """Return IS NULL or IS NOT NULL for a value that `is_composite`, which both hold for all its fields.
+
+    A null field is printed as nothing. An empty string, or one with a delimiter, is in double quotes.
+    """
+    if are_null:
+        test = binary(function("ltrim", value.node, literal("(,")), "=", literal(")"))
+    elif NO_FIELDS in source_type(value):
+        test = binary(value.node, "=", literal("()"))
+    else:
+        unquoted = function("regexp_replace", value.node, *map(literal, ('"[^"]*"', "x", "g")))
+        test = Node("not", this=function("regexp_like", unquoted, literal("[(,][,)]")))
+    return function("coalesce", test, literal(are_null))
+
+
+def collations_needed(operands: Sequence[Value], *, is_ordered: bool = False) -> set[str]:
+    """Return the collations on which the equality, or the order, of values and their fields depends."""
+    found = set[str]()
+    for each in operands:
+        if each.type.category == "record":
+            found |= collations_needed(each.items, is_ordered=is_ordered)
+        elif each.meaning and (is_ordered or LOOSE in each.meaning.collation or source_type(each) == CITEXT):
+            found.add(each.meaning.collation)
+    return found
 
 
 def depends_on_collation(node: Node) -> bool:
@@ -153,7 +202,7 @@ def rules_of(meaning: Meaning | None) -> Collation:
 
 def refusal(kind: str, operation: str) -> PostgresError:
     """Return the error for an operation that would treat a value of the source as a mere string."""
-    kind = "record" if kind.startswith(RECORD) else kind
+    kind = "record" if kind.startswith(RECORD) else unmarked(kind)
     return PostgresError(
         "0A000",
         f"{operation} is not supported for type {kind}, which is stored as text",
@@ -179,7 +228,8 @@ def is_loose(meaning: Meaning | None) -> bool:
     """Return whether different strings can be equal."""
     if meaning is None:
         return False
-    return meaning.source_type in _SPELLED_FREELY or rules_of(meaning).is_loose
+    kind = meaning.source_type
+    return kind.rstrip("[]") in SPELLED_FREELY or INEXACT in kind or rules_of(meaning).is_loose
 
 
 def has_key(meaning: Meaning | None, *, is_ordered: bool) -> bool:

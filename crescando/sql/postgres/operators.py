@@ -126,7 +126,7 @@ def distinct(a: Value, b: Value, *, is_negated: bool = False) -> Node:
     if a.type == b.type == RECORD:
         tests = [distinct(x, y) for x, y in _field_pairs(a, b)]
         test = connected("or", [binary(_is_null(a), "<>", _is_null(b)), *tests])
-    elif RECORD in (a.type, b.type) and (a.is_null or b.is_null):
+    elif (a.is_null or b.is_null) and any(x.type == RECORD or meanings.is_composite(x) for x in (a, b)):
         test = Node("not", this=_is_null(b if a.is_null else a))
     else:
         x, y = operands((a, b), "=")

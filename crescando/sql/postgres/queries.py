@@ -30,7 +30,7 @@ from crescando.sql.postgres.scope import (
 )
 from crescando.sql.postgres.sources import Sources, has_late_sets, renamed
 from crescando.sql.postgres.stages import (
-    determined_view_columns,
+    with_determined_keys,
     with_early_values,
     with_late_sets,
     with_matching_keys,
@@ -96,6 +96,8 @@ class Queries(Sources):
             tree = Node(tree.key, node.start, lock, **tree.args, **{x: y for x, y in clauses.items() if y})
             if node.key != "select" or not isinstance(body, _Select):
                 return tree
+            if scope.source_keyed and body.is_grouped:
+                tree = with_determined_keys(tree, scope, [each.node for each in outputs])
             tree = with_matching_keys(tree)
             if (scope.has_draws or body.computed) and not scope.has_outer_aggregate:
                 tree = with_early_values(tree, scope, body.computed)
@@ -242,8 +244,6 @@ class Queries(Sources):
             bound["group"] = Node(
                 "group", expressions=[self._group_key(x, query, node) for x in args["group"].expressions]
             )
-            if scope.keyed_views:
-                bound["group"].expressions.extend(determined_view_columns(bound["group"], node, scope))
         if args.get("windows"):
             bound["windows"] = list(map(self.window, args["windows"]))
         if args.get("having"):
@@ -302,6 +302,8 @@ class Queries(Sources):
             star = Node("column", this=node.this, table=identifier(owner.labels[alias])) if alias else node
             stars.append((len(outputs), star, columns))
             outputs += columns
+            if self.collation:
+                self.collations_used |= meanings.collations_needed(columns)
         return outputs + fields, stars
 
     def _written_keys(self, items: Sequence[Node], select: Node) -> list[Node]:

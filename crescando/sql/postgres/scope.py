@@ -63,8 +63,8 @@ class Scope:
     """The calls of set-returning functions that were moved into FROM, with their values."""
     primary_keys: dict[str, list[str]] = field(default_factory=dict)
     """The key columns of each table that has some, by its label."""
-    keyed_views: dict[str, list[Value]] = field(default_factory=dict)
-    """The columns of those among them that are views of partitions, whose keys the store does not know."""
+    source_keyed: set[str] = field(default_factory=set)
+    """The labels of those among them whose key is only their source's, so that the store does not use it."""
     keys: Sequence[Node] = ()
     """The expressions of GROUP BY, as they are written."""
     optional: set[str] = field(default_factory=set)

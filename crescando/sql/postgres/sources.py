@@ -132,6 +132,7 @@ class Sources(Calls, ABC):
         if twice := next((each for each in names if names.count(each) > 1), None):
             raise PostgresError("42701", f'column name "{twice}" appears more than once in USING clause')
         merged = [_merged(pair, args["side"]) for pair in pairs]
+        self.collations_used |= meanings.collations_needed(merged)
         join.args.pop("using", None)
         join.args.update(
             on=connected("and", [_equated(*pair) for pair in pairs] or [literal(True)]), method=""
@@ -191,8 +192,8 @@ class Sources(Calls, ABC):
         if type(columns) is tuple and columns and (key := self.primary_key(columns[0])):
             aliases = {each.name: new for each, new in zip(columns, names, strict=False)}
             self.scope.primary_keys[label] = [aliases.get(each, each) for each in key]
-            if item.key == "table" and self.schemas[item.name].view:
-                self.scope.keyed_views[label] = added
+            if item.key == "table" and key != self.schemas[item.name].unique_key:
+                self.scope.source_keyed.add(label)
         table = self.used.get(item.name) if type(columns) is tuple and item.key == "table" else None
         if table and not table.view:
             self.scope.stored.add(alias)
@@ -226,6 +227,7 @@ class Sources(Calls, ABC):
             is_shadowed = any(table.name in (*each.queries, *each.declared) for each in self.scope.levels())
             item = Node("table", this=node.this.copy(this=table.name))
             item.args["db"] = identifier(SCHEMA) if is_shadowed else None
+            table = locales.with_current_types(table, self.schemas)
             return (
                 label,
                 item,
@@ -263,8 +265,8 @@ class Sources(Calls, ABC):
     def _source_collation(self, relation: TableSchema) -> str:
         """Return the default collation of a followed table, or of those below a view."""
         found = locales.collation_of(relation, self.schemas)
-        if relation.view:
-            self.collations_used.add(found)  # Its query may sort.
+        if relation.view and found:  # Its query may sort or compare whatever it reads.
+            self.collations_used |= {found, *locales.collations_below(relation, self.schemas)}
         self.collation = self.collation or found
         return found
 

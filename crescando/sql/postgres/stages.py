@@ -323,21 +323,38 @@ def _with_late_windows(select: Node, scope: Scope, keys: Mapping[Node, Node], vo
 
 def _determined(select: Node, scope: Scope) -> list[str]:
     """Return the labels of the tables whose other columns count as grouped, because their primary key is."""
-    grouped = set[tuple[str, str]]()
-    if group := select.args.get("group"):
-        for item in group.expressions:
-            keys = map(Node.unnest, item.expressions if item.key == "tuple" else [item])
-            grouped.update((each.table, each.name) for each in keys if each.key == "column")
+    grouped = _in_every_set(select.args["group"]) if select.args.get("group") else set()
     return [label for label, key in scope.primary_keys.items() if all((label, x) in grouped for x in key)]
 
 
-def determined_view_columns(group: Node, written: Node, scope: Scope) -> list[Node]:
-    """Return the columns of `Scope.keyed_views` that a query names and a bound GROUP BY determines."""
-    labels = [each for each in _determined(Node("select", group=group), scope) if each in scope.keyed_views]
-    nodes = list(written.walk()) if labels else []
-    names = {each.name for each in nodes if each.key == "column"}
-    has_star = any(each.is_star for each in written.expressions)
-    return [x.node for label in labels for x in scope.keyed_views[label] if has_star or x.name in names]
+def _in_every_set(item: Node) -> set[tuple[str, str]]:
+    """Return the label and name of each column that all grouping sets of an item of GROUP BY have."""
+    item = item.unnest()
+    if item.key == "column":
+        return {(item.table, item.name)}
+    if item.key in ("group", "tuple"):
+        return set().union(*map(_in_every_set, item.expressions))
+    if item.key == "groupingsets":
+        return set.intersection(*map(_in_every_set, item.expressions))
+    return set()
+
+
+def with_determined_keys(select: Node, scope: Scope, outputs: Sequence[Node]) -> Node:
+    """Also group by the columns of `Scope.source_keyed` that the groups need and their keys determine."""
+    labels, group = scope.source_keyed.intersection(_determined(select, scope)), select.args["group"]
+    clauses = [*outputs, *filter(None, map(select.args.get, ("having", "distinct", "order")))]
+    clauses += select.args.get("windows", ())
+
+    def per_group(node: Node) -> list[Node]:
+        return [] if _is_aggregate(node) and not node.args.get("over") else _children(node)
+
+    own = {*clauses, *_own_parts(clauses, per_group)}
+    inner = {x for each in own for query in per_group(each) if query.key in QUERIES for x in query.parts()}
+    used = {(each.table, each.name) for each in own | inner if each.key == "column" and each.table in labels}
+    listed = {(each.table, each.name) for each in _group_keys(group) if each.key == "column"}
+    added = [column(*each) for each in sorted(used - listed)]
+    group = Node("group", expressions=[*group.expressions, *added])
+    return Node("select", select.start, select.value, **select.args | {"group": group})
 
 
 def _divided(select: Node, names: Container[str]) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -187,6 +187,7 @@ def _spelling(kind: Type) -> str:
 
 def _json(value: Value, comma: Value | None = None) -> Value:
     """Convert any value to ``json``. `comma` separates the members of a row or array."""
+    meanings.require_plain_json(value)
     comma = comma or _constant(",")
     if value.type == RECORD:
         keys = [_constant(each.name) for each in value.items]

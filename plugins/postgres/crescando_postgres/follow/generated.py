@@ -54,6 +54,5 @@ class GeneratedColumns:
             computed[name].output(name) if name in computed else quoted(name) for name in columns.values()
         )
         query, name = f"SELECT {', '.join(outputs)} FROM {table.sql}", table.name + GENERATED_VIEW
-        return Relation(
-            -table.oid, table.schema, name, "v", query, tuple(columns.values()), tuple(columns), (table.oid,)
-        )
+        names, numbers = tuple(columns.values()), tuple(columns)
+        return Relation(-table.oid, table.schema, name, "v", query, names, numbers, (table.oid,), table.keys)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from crescando import ColumnDef, DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import COLLATION, RESTORED, Namespace
-from crescando.catalog.sources import AS_TEXT
+from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PRECISION_MAX
@@ -146,11 +146,11 @@ class Mapper:
         """Return a column with the collation and the type by which the source compares its strings."""
         source_type = ""
         if self.is_converted(table, column) and not self.is_text(table, column):
-            source_type = column.base.name + "[]" * column.base.n_arrays
+            source_type = column.base.name + "[]" * column.base.n_arrays + _traits(column.base)
             if source_type == MONEY and not table.prints_dollars:
                 source_type = FOREIGN_MONEY
         elif self.is_text(table, column) and column.base.name not in _STRINGS:
-            source_type = column.base.name + "[]" * column.base.n_arrays + AS_TEXT
+            source_type = column.base.name + "[]" * column.base.n_arrays + _traits(column.base) + AS_TEXT
         collation = self.collations.name(column.collation) if column.collation else ""
         return replace(stored, collation=collation, source_type=source_type)
 
@@ -197,6 +197,12 @@ class Mapper:
             for label, place in reversed(list(zip(labels, places, strict=False)))
             if label not in stored.ranks
         ]
+
+
+def _traits(base: Base) -> str:
+    """Return the marks that follow the name of a source type."""
+    is_empty = base.is_composite and not base.fields
+    return COMPOSITE * base.is_composite + NO_FIELDS * is_empty + INEXACT * base.is_inexact
 
 
 def built_in(base: Base) -> Type | None:

@@ -38,6 +38,9 @@ class Objects:
 
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
+        for each in relations.values():
+            if each.identity and each.oid in tables.current:  # A view can rely on the primary key.
+                self._record_keys(each, tables.current, frozenset())
         reasons, current = self.views.update(relations, tables), tables.current
         found = [Omission(KINDS[x.kind], str(x), reason) for x, reason in reasons.items() if x.oid >= 0]
         of_tables = {-view.oid: reason for view, reason in reasons.items() if view.oid < 0}

@@ -13,6 +13,7 @@ from crescando.catalog.constraints import quoted
 from crescando.catalog.names import Namespace
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.equality import IS_INEXACT
 from crescando_postgres.follow.problems import FollowError
 
 
@@ -29,6 +30,7 @@ class Base(Struct, frozen=True, array_like=True):
 
     `fields` changes with the attributes of a composite type, and therefore with the strings of its values.
     `parts` changes with the enum labels and attributes inside a composite or range type, at any depth.
+    `is_inexact` is set if equal values of such a type can have different strings.
     """
 
     oid: int
@@ -38,6 +40,8 @@ class Base(Struct, frozen=True, array_like=True):
     name: str = ""
     fields: str = ""
     parts: str = ""
+    is_composite: bool = False
+    is_inexact: bool = False
 
 
 class Collation(Struct, frozen=True, array_like=True):
@@ -197,7 +201,8 @@ _BASE = f"""(
         (SELECT typname FROM pg_type WHERE oid = type), (
         SELECT coalesce(string_agg(f.attnum::text, ',' ORDER BY f.attnum), '')
         FROM pg_type t JOIN pg_attribute f ON f.attrelid = typrelid
-        WHERE t.oid = type AND f.attnum > 0 AND NOT f.attisdropped), {_PARTS})
+        WHERE t.oid = type AND f.attnum > 0 AND NOT f.attisdropped), {_PARTS},
+        (SELECT typtype = 'c' FROM pg_type WHERE oid = type), {IS_INEXACT})
     FROM chain ORDER BY depth DESC LIMIT 1)"""
 
 # The columns of both catalogs vary between versions.
