@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import shutil
+import fnmatch
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -96,7 +96,7 @@ def open_target(
 @contextmanager
 def _new_store(target: str, options: dict[str, Any]) -> Iterator[crescando.Store[Any]]:
     """Create a store, and delete it again if it ends without tables and no other process has opened it."""
-    from crescando.durability.directory import LOCK, MARKER, locked
+    from crescando.durability.directory import MARKER
 
     root = Path(target).expanduser().resolve()
     created = [path for path in (root, *root.parents) if not path.exists()]
@@ -108,12 +108,20 @@ def _new_store(target: str, options: dict[str, Any]) -> Iterator[crescando.Store
             with suppress(CrescandoError, OSError):
                 if not store.tables():
                     store.close()
-                    with locked(root):
-                        # Every open rewrites the marker, so this detects use by another process.
-                        if (root / MARKER).read_bytes() == marker:
-                            for generation in root.glob("generation-" + "[0-9]" * 6):
-                                shutil.rmtree(generation)
-                            (root / MARKER).unlink()
-                            (root / LOCK).unlink()
+                    _delete_store(root, marker)
                     for path in created:
                         path.rmdir()
+
+
+def _delete_store(root: Path, marker: bytes) -> None:
+    """Delete the files of a closed store if it still has this marker, which every open rewrites."""
+    from crescando.durability.directory import MARKER, locked
+    from crescando.durability.lock import LOCK
+
+    if is_missing(str(root)):
+        return
+    with locked(root) as disk:
+        if disk.read(MARKER) == marker:
+            generations = fnmatch.filter(disk.names(""), "generation-" + "[0-9]" * 6)
+            for name in (*generations, MARKER, LOCK):
+                disk.remove(name)

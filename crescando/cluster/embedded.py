@@ -104,6 +104,7 @@ class Cluster(Administration):
             stored = None
             if path is not None:
                 disk = self._directory_lock.enter_context(locked(path))
+                self._publish = partial(published, disk.lock)
                 # The random value identifies the store if the directory is new.
                 self.path, stored = disk.root, LocalStore(disk, spec, make_engine, os.urandom(16).hex())
             self._assembly = Assembly(spec) if stored is None else stored.assembly
@@ -191,7 +192,7 @@ class Cluster(Administration):
             raise SpecError("a store without a data directory needs certificates; use serve(tls=...)")
         try:
             listen = partial(self._listen, address, LIFETIME)
-            return self._directory_lock.enter_context(published(self.path, listen))
+            return self._directory_lock.enter_context(self._publish(listen))
         except BaseException:
             self._loop.call(self._stop_serving)
             raise

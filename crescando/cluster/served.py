@@ -13,44 +13,41 @@ from __future__ import annotations
 
 import datetime
 import os
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from crescando.durability.disk import unwritable
+from crescando.durability.lock import DirectoryLock
 from crescando.errors import CredentialsError
 
 ACCESS = "access"
-CERTIFICATE = f"{ACCESS}/client.pem"
-_URL = f"{ACCESS}/url"
+_CLIENT, _URL = "client.pem", "url"
+CERTIFICATE = f"{ACCESS}/{_CLIENT}"
 
 LIFETIME = datetime.timedelta(days=100 * 365)
 """The certificates are never renewed, so they must outlast any run."""
 
 
 @contextmanager
-def published(root: Path, listen: Callable[[Path], str]) -> Iterator[str]:
-    """Create a CA, call `listen` with its directory, and publish the resulting URL. `root` must be locked."""
+def published(lock: DirectoryLock, listen: Callable[[Path], str]) -> Iterator[str]:
+    """Create a CA, call `listen` with its directory, and publish the resulting URL."""
     import fcntl
 
     from crescando.certificates import Authority, write_private
 
-    folder = root / ACCESS
     with ExitStack() as stack:
         try:
-            shutil.rmtree(folder, ignore_errors=True)
-            folder.mkdir(mode=0o700)
-            stack.callback(shutil.rmtree, folder, ignore_errors=True)
+            folder = stack.enter_context(lock.private_folder(ACCESS))
             authority = Authority.create(folder, lifetime=LIFETIME)
-            authority.issue("client/local", path=root / CERTIFICATE, lifetime=LIFETIME)
+            authority.issue("client/local", path=folder / _CLIENT, lifetime=LIFETIME)
             url = listen(folder)
             # Locked before clients can find it, so that a stopped client cannot hold up the start.
             write_private(draft := folder / "url.new", url.encode())
             fcntl.flock(stack.enter_context(draft.open("r+b")), fcntl.LOCK_EX)
-            draft.replace(root / _URL)
+            draft.replace(folder / _URL)
         except OSError as error:
-            raise unwritable(str(folder), error) from error
+            raise unwritable(str(lock.root / ACCESS), error) from error
         yield url
 
 
@@ -62,7 +59,7 @@ def served_url(directory: str | os.PathLike[str]) -> str | None:
     CredentialsError
         If this user may not connect.
     """
-    path = Path(directory).expanduser() / _URL
+    path = Path(directory).expanduser() / ACCESS / _URL
     hint = "run this as the user of the program that serves it"
     try:
         file = path.open("r+", errors="replace")  # Also for writing, which fails on a read-only mount.

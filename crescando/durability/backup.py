@@ -34,8 +34,9 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.checkpoint import CheckpointWriter, portable_table, read_chunks, read_manifest
 from crescando.durability.directory import MARKER, locked, read_marker
-from crescando.durability.disk import LocalDisk
 from crescando.durability.format import VERSION, Counter, Manifest, Marker, State
+from crescando.durability.local_disk import LocalDisk, LocalSource
+from crescando.durability.lock import DirectoryLock
 from crescando.durability.recovery import generation_path
 from crescando.engine.base import TransferChunk
 from crescando.engine.statement.shape import Column
@@ -108,7 +109,7 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
             manifest = _write_checkpoint(store, pinned, state, disk)
             disk.write(MARKER, msgspec.json.encode(replace(marker, generation=1)))
         except BaseException as error:
-            _discard(disk.root)
+            _discard(disk.lock)
             if isinstance(error, DiskError) and isinstance(cause := error.__cause__, OSError):
                 fix = "check free space and permissions, then repeat the backup"
                 raise DiskError(error.path, f"cannot be written: {cause.strerror}; {fix}") from cause
@@ -157,10 +158,10 @@ def _pinned_chunks(store: Session, pinned: Pinned, schema: TableSchema) -> Itera
             yield TransferChunk(schema.id, schema.version, np.zeros(len(page), np.uint64), tuple(columns))
 
 
-def _discard(root: Path) -> None:
+def _discard(lock: DirectoryLock) -> None:
     """Free the space of a failed backup, if possible."""
-    disk = LocalDisk(root)  # The one that failed refuses further writes.
     with suppress(DiskError):
+        disk = LocalDisk(lock)  # The one that failed refuses further writes.
         marker = read_marker(disk)
         if marker is not None and not marker.generation:
             disk.remove(generation_path(1))
@@ -320,7 +321,7 @@ def _exists(table: str) -> SpecError:
 
 
 def _rows(
-    disk: LocalDisk, manifest: Manifest, schema: TableSchema, targets: Mapping[int, TableSchema]
+    disk: LocalSource, manifest: Manifest, schema: TableSchema, targets: Mapping[int, TableSchema]
 ) -> Iterator[Sequence[Column]]:
     files = tuple(file for file in manifest.files if file.table == schema.id)
     has_ids = (schema.name, schema.column_names) == (_OLD_COUNTERS, ("table_id", "last_key"))
@@ -363,14 +364,14 @@ def _check_session(store: object) -> None:
         raise SpecError(f"the first argument must be an open store, not {type(store).__name__}")
 
 
-def open_backup(path: str | os.PathLike[str]) -> tuple[LocalDisk, Manifest]:
+def open_backup(path: str | os.PathLike[str]) -> tuple[LocalSource, Manifest]:
     """Return a backup's directory and manifest; raises `DiskError` if it is not a complete backup."""
-    disk = LocalDisk(Path(path).expanduser().absolute())
+    disk = LocalSource(Path(path).expanduser().absolute())
     _complete_marker(disk)
     return disk, read_manifest(disk, _FOLDER)
 
 
-def _complete_marker(disk: LocalDisk) -> Marker:
+def _complete_marker(disk: LocalSource) -> Marker:
     marker = read_marker(disk)
     if marker is None:
         raise DiskError(str(disk.root), "is empty or does not exist; specify the directory of a backup")

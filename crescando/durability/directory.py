@@ -10,25 +10,19 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from crescando.durability.checkpoint import MANIFEST, read_manifest
-from crescando.durability.disk import (
-    TEMP_SUFFIX,
-    Disk,
-    LocalDisk,
-    ReadableDisk,
-    damaged,
-    make_directory,
-    unwritable,
-)
+from crescando.durability.disk import TEMP_SUFFIX, Disk, ReadableDisk, damaged
 from crescando.durability.format import MARKER as MARKER
 from crescando.durability.format import VERSION, Marker
 from crescando.durability.journal import DiskJournal
+from crescando.durability.local_disk import LocalDisk, LocalSource
+from crescando.durability.lock import LOCK, DirectoryLock
 from crescando.durability.log import segment_path, segments
 from crescando.durability.recovery import Recovery, generation_path
 from crescando.durability.set_aside import (
@@ -44,8 +38,6 @@ from crescando.errors import DiskError
 from crescando.routing.store import StoreConfig
 from crescando.spec import Durability
 from crescando.types import ProcessId
-
-LOCK = "store.lock"
 
 _OTHER_KIND = {
     "embedded": "belongs to an embedded store; back it up and restore it into the cluster",
@@ -100,32 +92,20 @@ def locked(path: str | os.PathLike[str]) -> Iterator[LocalDisk]:
     DiskError
         If it is in use, read-only or not a data directory.
     """
-    import filelock
-
     root = Path(path).expanduser().absolute()
     if root.exists() and not root.is_dir():
         raise DiskError(str(root), "is a file; a store needs a directory")
-    disk = LocalDisk(root)
-    read_marker(disk)  # Before the lock file is created in an unrelated directory.
-    lock = filelock.FileLock(root / LOCK, thread_local=False)
-    try:
-        make_directory(root)
-        lock.acquire(timeout=0)
-    except filelock.Timeout:
-        raise DiskError(
-            str(root),
-            "is in use by another store; close that one, or reach it with crescando.connect() once its "
-            "server has started or its program has called serve()",
-        ) from None
-    except OSError as error:
-        raise unwritable(str(root), error) from error
-    owner = os.getpid()
-    try:
-        yield disk
-    finally:
-        if os.getpid() == owner:  # A forked child shares the lock and must not release it.
-            disk.close()
-            lock.release()
+    read_marker(LocalSource(root))  # Before the lock file is created in an unrelated directory.
+    with ExitStack() as stack:
+        lock = DirectoryLock(root)
+        stack.callback(lock.release)
+        disk = stack.enter_context(closing(LocalDisk(lock)))
+        owner = os.getpid()
+        try:
+            yield disk
+        finally:
+            if os.getpid() != owner:  # A forked child must not release its parent's lock.
+                stack.pop_all()
 
 
 class DataDirectory:
@@ -205,7 +185,6 @@ class DataDirectory:
     def commit(self, store: str, generation: int, start: str = "") -> None:
         """Make a generation the current one, and delete or set aside the earlier ones."""
         old = self.marker
-        self._write_marker(old)
         self._remove_replaced()
         if start and start not in (old.start, old.prepared) and generation in self._generations():
             set_aside_generation(self.disk, old.store, generation)
@@ -228,12 +207,5 @@ class DataDirectory:
         return [int(number) for number in numbers if number.isdecimal()]
 
     def _write_marker(self, marker: Marker) -> None:
-        """Store a marker, unless the directory is no longer the one that was opened."""
-        if read_marker(self.disk) != self.marker:
-            raise DiskError(
-                self.disk.describe(MARKER),
-                "changed during startup, as when a volume is mounted late; start again once it is mounted",
-            )
-        if marker != self.marker:
-            self.disk.write(MARKER, msgspec.json.encode(marker))
-            self.marker = marker
+        self.disk.write(MARKER, msgspec.json.encode(marker))
+        self.marker = marker

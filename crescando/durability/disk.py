@@ -3,12 +3,7 @@
 from __future__ import annotations
 
 import os
-import shutil
 import sys
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
 from typing import Protocol
 
 from crescando.errors import DiskError
@@ -57,8 +52,6 @@ class Disk(ReadableDisk, Protocol):
 TEMP_SUFFIX = ".tmp"
 """Suffix of a file that `Disk.write` has not renamed yet."""
 
-_APPEND = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
-
 
 class MemoryDisk:
     """A `Disk` whose files last as long as the object."""
@@ -95,113 +88,6 @@ class MemoryDisk:
         self._files = {x: data for x, data in self._files.items() if not f"{x}/".startswith(f"{path}/")}
 
 
-class LocalDisk:
-    """A `Disk` on the local file system.
-
-    After one failed write it refuses all others: a later fsync can succeed although data was dropped.
-    """
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self._prefix = f"{root}/"
-        self._refusal: DiskError | None = None
-        self._mutex = threading.RLock()
-
-    def describe(self, path: str) -> str:
-        return str(self.root / path)
-
-    def names(self, path: str) -> list[str]:
-        with self._reading(path), suppress(FileNotFoundError, NotADirectoryError):
-            return sorted(os.listdir(self.root / path))
-        return []
-
-    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
-        with self._reading(path), (self.root / path).open("rb") as file:
-            file.seek(offset)
-            return file.read(size)
-
-    def write(self, path: str, data: bytes | memoryview) -> None:
-        with self._writing(path):
-            target, temporary = self.root / path, self.root / (path + TEMP_SUFFIX)
-            make_directory(target.parent)
-            with temporary.open("wb") as file:
-                file.write(data)
-                file.flush()
-                _sync(file.fileno())
-            temporary.replace(target)
-            _sync_directory(target.parent)
-
-    def append(self, path: str, data: bytes | bytearray, *, sync: bool) -> None:
-        # This is `_writing` without the cost of a context manager, which every commit would pay.
-        with self._mutex:
-            if self._refusal is not None:
-                raise self._refusal
-            try:
-                # Opening each time detects a log that was deleted under a running store.
-                descriptor = os.open(self._prefix + path, _APPEND)
-                try:
-                    n_written = os.write(descriptor, data)
-                    while n_written < len(data):
-                        n_written += os.write(descriptor, memoryview(data)[n_written:])
-                    if sync:
-                        _sync(descriptor)
-                finally:
-                    os.close(descriptor)
-            except OSError as error:
-                self._refusal = unwritable(self.describe(path), error)
-                raise self._refusal from error
-
-    def link(self, source: str, target: str) -> None:
-        with self._writing(target):
-            path = self.root / target
-            make_directory(path.parent)
-            try:
-                os.link(self.root / source, path)
-            except OSError:  # The file system has no hard links.
-                self.write(target, self.read(source))
-            _sync_directory(path.parent)
-
-    def move(self, source: str, target: str) -> None:
-        with self._writing(target):
-            (self.root / source).rename(self.root / target)
-            _sync_directory((self.root / target).parent)
-            _sync_directory((self.root / source).parent)
-
-    def remove(self, path: str) -> None:
-        with self._writing(path):
-            target = self.root / path
-            if target.is_dir():
-                shutil.rmtree(target)
-            else:
-                target.unlink(missing_ok=True)
-            _sync_directory(target.parent)
-
-    def close(self) -> None:
-        """Wait for the write in progress and refuse later ones, so that the directory can be unlocked."""
-        with self._mutex:
-            self._refusal = DiskError(str(self.root), "the store is closed")
-
-    @contextmanager
-    def _reading(self, path: str) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            raise DiskError(
-                self.describe(path), f"cannot be read: {error.strerror}; restore the file or its permissions"
-            ) from error
-
-    @contextmanager
-    def _writing(self, path: str) -> Iterator[None]:
-        with self._mutex:
-            if self._refusal is not None:
-                raise self._refusal
-            try:
-                yield
-            except OSError as error:
-                self._refusal = unwritable(self.describe(path), error)
-                raise self._refusal from error
-
-
 def unwritable(path: str, error: OSError) -> DiskError:
     """Return the error for a failed write."""
     return DiskError(
@@ -214,15 +100,8 @@ def damaged(source: ReadableDisk, path: str, problem: str) -> DiskError:
     return DiskError(source.describe(path), f"{problem}; restore the data directory from a backup")
 
 
-def make_directory(path: Path) -> None:
-    """Create a directory and its parents durably, accessible to the owner only."""
-    if not path.is_dir():
-        make_directory(path.parent)
-        path.mkdir(mode=0o700, exist_ok=True)
-        _sync_directory(path.parent)
-
-
-def _sync(descriptor: int) -> None:
+def sync_file(descriptor: int) -> None:
+    """Make the content of an open file durable."""
     if sys.platform == "darwin":
         import fcntl
 
@@ -231,9 +110,10 @@ def _sync(descriptor: int) -> None:
         os.fsync(descriptor)
 
 
-def _sync_directory(path: Path) -> None:
+def sync_directory(path: str, dir_fd: int | None = None) -> None:
+    """Make the entries of a directory durable."""
     if sys.platform != "win32":
-        descriptor = os.open(path, os.O_RDONLY)
+        descriptor = os.open(path, os.O_RDONLY, dir_fd=dir_fd)
         try:
             os.fsync(descriptor)
         finally:

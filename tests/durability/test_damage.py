@@ -129,9 +129,13 @@ def failing(number):
 
 
 def test_read_only_directory_is_refused(db, monkeypatch):
+    def read_only(path, flags, *arguments, real=os.open, **options):
+        call = failing(errno.EROFS) if flags & (os.O_WRONLY | os.O_RDWR) else real
+        return call(path, flags, *arguments, **options)
+
     before = files(db)
     with monkeypatch.context() as patch:
-        patch.setattr(os, "open", failing(errno.EROFS))  # Permissions do not stop root.
+        patch.setattr(os, "open", read_only)  # Permissions do not stop root.
         with pytest.raises(DiskError, match="Read-only"):
             crescando.open(db)
     assert files(db) == before

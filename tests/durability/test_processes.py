@@ -10,7 +10,7 @@ import pytest
 
 import crescando
 from crescando.cli.main import main
-from crescando.durability.disk import LocalDisk
+from crescando.durability.directory import locked
 from crescando.nodes.recovery.remote_disk import serve_file
 from crescando.protocol.discovery import ReadFile
 from tests.durability import shop, torture
@@ -93,12 +93,12 @@ def test_expanded_ring_and_an_emptied_node_come_back(tmp_path):
 
 
 def test_peers_read_only_within_a_generation(tmp_path):
-    disk = LocalDisk(tmp_path)
-    disk.write("generation-1/log", b"rows")
-    disk.write("other", b"secret")
-    assert serve_file(disk, ReadFile("", "generation-1/log", 1)).data == b"ows"
-    for path in ("other", "generation-1/../other", str(tmp_path / "other")):
-        assert serve_file(disk, ReadFile("", path, 0)).is_refused
+    with locked(tmp_path) as disk:
+        disk.write("generation-1/log", b"rows")
+        disk.write("other", b"secret")
+        assert serve_file(disk, ReadFile("", "generation-1/log", 1)).data == b"ows"
+        for path in ("other", "generation-1/../other", str(tmp_path / "other")):
+            assert serve_file(disk, ReadFile("", path, 0)).is_refused
 
 
 def test_program_that_never_closes_its_store_ends_quietly(tmp_path):

@@ -9,8 +9,8 @@ import pytest
 import crescando
 from crescando.durability import replay
 from crescando.durability.catalog import schemas_of
-from crescando.durability.disk import LocalDisk
 from crescando.durability.entries import REPLAYER
+from crescando.durability.local_disk import LocalSource
 from crescando.durability.log import LogReader
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.load_steps import LoadStep, Stage
@@ -25,7 +25,7 @@ def logged(path, work):
         store.sql("CREATE TABLE t (k BIGINT PRIMARY KEY, n BIGINT, s TEXT)")
         work(store)
         (log,) = path.rglob("log-*")
-        return list(LogReader(LocalDisk(path), str(log.parent.relative_to(path)), 1))
+        return list(LogReader(LocalSource(path), str(log.parent.relative_to(path)), 1))
 
 
 @pytest.mark.parametrize(

@@ -1,12 +1,12 @@
 """Files that may hold the only copy of a write are set aside and reported, never deleted."""
 
 import shutil
+from contextlib import ExitStack
 
 import pytest
 
 import crescando
-from crescando.durability.directory import DataDirectory
-from crescando.durability.disk import LocalDisk
+from crescando.durability.directory import DataDirectory, locked
 from crescando.durability.recovery import Recovery
 from crescando.errors import DiskError
 from crescando.spec import Durability
@@ -33,8 +33,16 @@ def node(db):
     return db
 
 
-def opened(path):
-    return DataDirectory(LocalDisk(path), Durability(), "node")
+@pytest.fixture
+def opened():
+    """A function that opens a node's directory, after closing the previous one."""
+
+    def open_next(path):
+        stack.close()
+        return DataDirectory(stack.enter_context(locked(path)), Durability(), "node")
+
+    with ExitStack() as stack:
+        yield open_next
 
 
 def entries(path):
@@ -70,20 +78,20 @@ def test_outdated_marker_does_not_discard_a_checkpoint(tmp_path):
 
 
 @pytest.mark.parametrize(("generation", "start"), [(1, "b"), (2, "b"), (5, "b")])
-def test_joining_another_start_keeps_the_rows(node, generation, start):
+def test_joining_another_start_keeps_the_rows(node, opened, generation, start):
     opened(node).commit("store", generation, start)
     assert entries(node) == ["set-aside"]
     with crescando.open(node / "set-aside" / "generation-000001") as store:
         assert sample.contents(store) == sample.ROWS
 
 
-def test_joining_the_same_start_keeps_the_generation(node):
+def test_joining_the_same_start_keeps_the_generation(node, opened):
     opened(node).commit("store", 1, "a")
     assert entries(node) == ["generation-000001"]
 
 
 @pytest.mark.parametrize(("winner", "left"), [("b", []), ("c", ["set-aside"])])
-def test_generation_is_deleted_only_for_the_start_that_read_it(node, winner, left):
+def test_generation_is_deleted_only_for_the_start_that_read_it(node, opened, winner, left):
     directory = opened(node)
     recovery = Recovery([directory.disk], 1)
     directory.begin(recovery)
@@ -92,26 +100,26 @@ def test_generation_is_deleted_only_for_the_start_that_read_it(node, winner, lef
     assert entries(node) == left
 
 
-def test_files_of_one_node_open_with_its_key_ranges(node):
+def test_files_of_one_node_open_with_its_key_ranges(node, opened):
     shutil.rmtree(node / "generation-000001" / "s2.1")
     opened(node).commit("store", 2, "b")
     with crescando.open(node / "set-aside" / "generation-000001") as store:
         assert set() < set(sample.contents(store)["kinds"]) < set(sample.ROWS["kinds"])
 
 
-def test_generations_with_one_number_do_not_overwrite_each_other(node, crashed):
+def test_generations_with_one_number_do_not_overwrite_each_other(node, opened, crashed):
     opened(node).commit("store", 1, "b")
     shutil.copytree(crashed / "generation-000001", node / "generation-000001")
     opened(node).commit("store", 1, "c")
     assert len(list(node.glob("set-aside/*/generation-000001/s1.1"))) == 2
 
 
-def test_volume_mounted_while_the_node_waits_is_left_alone(node, tmp_path):
+def test_volume_mounted_while_the_node_waits_is_left_alone(node, opened, tmp_path):
     directory = opened(tmp_path / "mount")
     shutil.copytree(node, tmp_path / "mount", dirs_exist_ok=True)
-    with pytest.raises(DiskError, match="mounted late"):
+    with pytest.raises(DiskError, match="mounted over"):
         directory.begin(Recovery([directory.disk], 0))
-    with pytest.raises(DiskError, match="mounted late"):
+    with pytest.raises(DiskError, match="mounted over"):
         directory.commit("store", 2, "b")
     assert entries(tmp_path / "mount") == ["generation-000001"]
     assert opened(tmp_path / "mount").marker == opened(node).marker

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Literal
 
 from crescando.composition.components import Components
-from crescando.durability.disk import LocalDisk
+from crescando.durability.local_disk import LocalSource
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
@@ -272,7 +272,7 @@ def set_aside_here(file: ClusterFile) -> tuple[str, ...]:
     for entry in file.entries:
         if file.data_dir is not None and entry.role == "storage":
             with suppress(DiskError):  # The directory may belong to the service's user.
-                paths += set_aside_paths(LocalDisk((file.data_dir / entry.node).expanduser().absolute()))
+                paths += set_aside_paths(LocalSource((file.data_dir / entry.node).expanduser().absolute()))
     return tuple(paths)
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from crescando.durability.disk import Disk, LocalDisk, MemoryDisk
+from crescando.durability.disk import Disk, MemoryDisk
+from crescando.durability.local_disk import LocalDisk
 from crescando.errors import DiskError
 from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.protocol.discovery import DiscoveryReply, FileContent, ReadFile, node_of

@@ -1,0 +1,148 @@
+"""The lock of a data directory, and the descriptor through which its holder reaches the files.
+
+A path can come to name another directory while a store runs. The descriptor cannot, so every change to a file
+is relative to it. Windows has no such descriptors, but it refuses to remove or rename a directory while the
+lock file in it is open.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from crescando.durability.disk import sync_directory, unwritable
+from crescando.errors import DiskError
+
+LOCK = "store.lock"
+
+_lock_files: set[int] = set()
+"""The descriptors of the lock files that this process has open."""
+
+
+class DirectoryLock:
+    """Creates a directory if necessary, and holds its lock until `release`.
+
+    Attributes
+    ----------
+    root : Path
+        The absolute path under which the directory was found.
+    descriptor : int or None
+        The ``dir_fd`` argument for the results of `locate`.
+
+    Raises
+    ------
+    DiskError
+        If the directory is in use or cannot be written.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.descriptor: int | None = None
+        with ExitStack() as stack:
+            try:
+                _make_directory(root)
+                self._acquire(stack)
+            except (BlockingIOError, TimeoutError):
+                raise DiskError(
+                    str(root),
+                    "is in use by another store; close that one, or reach it with crescando.connect() once "
+                    "its server has started or its program has called serve()",
+                ) from None
+            except OSError as error:
+                raise unwritable(str(root), error) from error
+            self._resources = stack.pop_all()
+
+    def _acquire(self, stack: ExitStack) -> None:
+        if sys.platform == "win32":
+            import filelock
+
+            stack.enter_context(filelock.FileLock(self.root / LOCK, timeout=0, thread_local=False))
+            self._identities = {path: path.stat() for path in (self.root, self.root / LOCK)}
+            return
+        import fcntl
+
+        self.descriptor = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY)
+        stack.callback(os.close, self.descriptor)
+        file = os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666, dir_fd=self.descriptor)
+        stack.callback(os.close, file)
+        _lock_files.add(file)
+        stack.callback(_lock_files.discard, file)
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        stack.callback(fcntl.flock, file, fcntl.LOCK_UN)
+        # An open descriptor keeps the inode number from being reused.
+        self._identities = {self.root: os.fstat(self.descriptor), self.root / LOCK: os.fstat(file)}
+
+    def locate(self, path: str) -> str:
+        """Return the name by which a function of `os` finds a file, given ``dir_fd=descriptor``."""
+        if self.descriptor is None:
+            return str(self.root / path)
+        return path or "."
+
+    def check(self) -> None:
+        """Raise `DiskError` unless `root` still names the locked directory, with the same lock file."""
+        for path, identity in self._identities.items():
+            try:
+                status = path.stat()
+            except (FileNotFoundError, NotADirectoryError):
+                raise replaced(self.root) from None
+            except OSError as error:
+                raise unwritable(str(self.root), error) from error
+            if not os.path.samestat(status, identity):
+                raise replaced(self.root)
+
+    @contextmanager
+    def private_folder(self, name: str) -> Iterator[Path]:
+        """Provide an empty subdirectory to code that needs a path, and remove it afterwards.
+
+        On Linux the path leads through a descriptor, so that it cannot come to name another directory.
+        """
+        self.check()
+        self._remove_folder(name)
+        os.mkdir(self.locate(name), 0o700, dir_fd=self.descriptor)
+        with ExitStack() as stack:
+            stack.callback(self._remove_folder, name)
+            folder = os.open(self.locate(name), os.O_RDONLY, dir_fd=self.descriptor)
+            stack.callback(os.close, folder)
+            pinned = Path(f"/proc/self/fd/{folder}")
+            yield pinned if pinned.is_dir() else self.root / name
+
+    def _remove_folder(self, name: str) -> None:
+        with suppress(DiskError):
+            self.check()
+            shutil.rmtree(self.locate(name), ignore_errors=True, dir_fd=self.descriptor)
+
+    def release(self) -> None:
+        """Unlock the directory. Any later use of `descriptor` fails."""
+        self.descriptor = -1
+        self._resources.close()
+
+
+def replaced(root: Path) -> DiskError:
+    """Return the error for a directory that is no longer the one that was locked."""
+    return DiskError(
+        str(root),
+        "the directory or its files were removed, renamed, replaced or mounted over while in use, so nothing "
+        "more is stored; put the intended directory in place, then reopen the store",
+    )
+
+
+def _make_directory(path: Path) -> None:
+    """Create a directory and its parents durably, accessible to the owner only."""
+    if not path.is_dir():
+        _make_directory(path.parent)
+        path.mkdir(mode=0o700, exist_ok=True)
+        sync_directory(str(path.parent))
+
+
+def _close_inherited() -> None:
+    """Keep a forked child from holding the locks after its parent has died."""
+    while _lock_files:
+        os.close(_lock_files.pop())
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited)
