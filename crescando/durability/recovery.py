@@ -185,9 +185,14 @@ class Recovery:
             engine.create_table(schema)
 
     def _preferred(self, me: ProcessId) -> list[StoredReplica]:
-        """Return the replicas to read from, the local one first."""
+        """Return the replicas to read from: the local one first, unless the logs may not complete it."""
         node = directory_of(me).rpartition(".")[0]
-        return sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node)
+        replicas = sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node)
+        found = {each.name for each in self._replicas}
+        if all(found.issuperset(each.state.members) for each in replicas):
+            return replicas
+        # The writes in a range that a missing process has sent may be only in the receiver's checkpoint.
+        return sorted(replicas, key=lambda each: -each.position)
 
     def _tail(self, replica: StoredReplica) -> Stream:
         """Return what other processes logged after the end of a replica's log."""
