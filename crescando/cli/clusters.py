@@ -340,9 +340,9 @@ def demo_cluster(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
                 "on another cluster"
             )
         # The first administrative request opens connections, which must not happen under load.
-        store.cluster.status()
+        status = store.cluster.status()
         try:
-            yield store, file.spec.replication, kill
+            yield store, status.replication, kill
         finally:
             if table in store.tables():
                 store.drop_table(table)

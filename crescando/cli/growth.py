@@ -51,7 +51,9 @@ def _add_node(args: argparse.Namespace) -> int:
             print(f'{{"standby": "{entry.node}"}}' if args.json else f"{entry.node} is on standby")
             return 0
         before = cluster.plan("expand", entry.node).before
-        replication = before.replication + 1 if args.purpose == "replica" else None
+        # An under-replicated ring gains a replica anyway, and must keep promising the missing ones.
+        is_more = args.purpose == "replica" and before.replication == before.promised
+        replication = before.promised + 1 if is_more else None
         if refusal := cluster.plan("expand", entry.node, replication=replication).refusal:
             raise SpecError(f"{entry.node} remains on standby: {refusal}")
         await_move(cluster.expand(entry.node, replication=replication), args)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
+from msgspec.structs import replace as replace_fields
+
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.components import Components
+from crescando.composition.restart_ring import replication_after, restart_config
 from crescando.durability.catalog import plugin_of, with_state
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import Disk
@@ -21,7 +23,6 @@ from crescando.errors import PluginError
 from crescando.registry import Plugin, select
 from crescando.roles.storage.persistence import Journal
 from crescando.routing.placement import rule_of
-from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId, instance_of
@@ -33,30 +34,24 @@ def resume_assembly(
     spec: ClusterSpec,
     state: State,
     position: int,
-    nodes: Collection[str],
+    nodes: Sequence[str],
     names: InitialProcesses | None = None,
 ) -> Assembly:
     """Return the assembly of a cluster that restarts from the state recovered at a log position.
 
-    The stored ring is kept if the setting of the replication is unchanged, all its nodes are among `nodes`
-    and the placement rule permits it; otherwise a new one is laid out. `names` are the initial processes, if
-    some of those in `spec` are absent.
+    `nodes` are the storage nodes that are present, among which `restart_config` chooses the ring. `names` are
+    the initial processes, if some of those in `spec` are absent.
     """
     names, components = names or InitialProcesses.of(spec), Components.of(spec)
     _check_plugins(components, state)
-    storages, positions = names.storages, dict(state.ring)
-    initial: StoreConfig | None = None
-    is_complete = len(state.ring) == len(positions) >= state.replication and positions.keys() <= set(nodes)
-    if is_complete and spec.replication in (state.replication, state.founding_replication):
-        kept = tuple(ProcessId("storage", node, 1) for node in positions)
-        with suppress(PluginError):  # The labels or the placement have changed.
-            founding = replace(components.founding(spec, kept, names.supers), replication=state.replication)
-            setting = 0 if spec.replication == state.replication else spec.replication
-            initial = replace(
-                Rubberband.found(founding, list(positions.values())), founding_replication=setting
-            )
-            storages = kept
-    initial = initial or _new_config(components, spec, storages, names.supers)
+    initial: StoreConfig
+    if state.replication:
+        present = tuple(ProcessId("storage", node, 1) for node in nodes)
+        initial = restart_config(components.founding(spec, present, names.supers), state, spec.storages)
+        names = replace(names, storages=initial.ring.processes)
+    else:  # The store is new, or a routing plug-in places its tables.
+        feasible = replace(spec, replication=min(spec.replication, len(names.storages)))
+        initial = components.make_config(feasible, names.storages, names.supers)
     config = with_state(initial, state)
     if components.placement is not None:
         # New options must not move stored rows out of their region.
@@ -64,19 +59,8 @@ def resume_assembly(
             raise PluginError(problem)
     # Hidden row keys contain log positions, so positions must never repeat.
     assembly = Assembly(spec, config=config, learned=max(0, instance_of(position)))
-    assembly.names = replace(names, storages=storages)
+    assembly.names = names
     return assembly
-
-
-def _new_config(
-    components: Components, spec: ClusterSpec, storages: Sequence[ProcessId], supers: Sequence[ProcessId]
-) -> StoreConfig:
-    """Return a new configuration; it is under-replicated if there are too few storage processes."""
-    feasible = replace(spec, replication=len(storages)) if len(storages) < spec.replication else spec
-    config = components.make_config(feasible, tuple(storages), tuple(supers))
-    if feasible is not spec and isinstance(config, Rubberband):
-        return replace(config, ring=replace(config.ring, promised=spec.replication))
-    return config
 
 
 def _check_plugins(components: Components, state: State) -> None:
@@ -101,6 +85,19 @@ def _mismatch(stored: Plugin, selected: Plugin | None) -> PluginError:
     )
 
 
+def _resume_embedded(spec: ClusterSpec, state: State, position: int) -> Assembly:
+    """Use `spec.storages` processes, or the stored ring if a move has added more replicas than they hold."""
+    placement, replicas = Components.of(spec).placement, replication_after(state, spec.replication)
+    n_needed = replicas * (1 if placement is None else len(rule_of(placement).zones))
+    if replicas != spec.replication and n_needed > spec.storages:
+        numbered = InitialProcesses.of(replace(spec, storages=n_needed)).storages
+        nodes = dict.fromkeys([*(node for node, _ in state.ring), *(process.node for process in numbered)])
+        return resume_assembly(spec, state, position, list(nodes))
+    if len(state.ring) != spec.storages:
+        state = replace_fields(state, ring=())
+    return resume_assembly(spec, state, position, [x.node for x in InitialProcesses.of(spec).storages])
+
+
 class LocalStore:
     """Recovers an embedded cluster, whose storage processes all share one disk.
 
@@ -114,11 +111,11 @@ class LocalStore:
         self._directory = directory = DataDirectory(disk, spec.durability)
         marker = directory.marker
         recovery = Recovery([disk], marker.generation, partial=marker.kind == SET_ASIDE)
+        state = recovery.state
         if marker.kind == SET_ASIDE:
             _log.warning("%s was set aside and has only the key ranges of one node", disk.describe(""))
-        is_same_size = len(recovery.state.ring) == spec.storages
-        nodes = [process.node for process in InitialProcesses.of(spec).storages if is_same_size]
-        self.assembly = resume_assembly(spec, recovery.state, recovery.position, nodes)
+            state = replace_fields(state, founding_replication=0)  # The cluster's replicas are not needed.
+        self.assembly = _resume_embedded(spec, state, recovery.position)
         directory.begin(recovery)
         self._recovered = {
             me: directory.recover(me, self.assembly.config, recovery, partial(make_engine, me.node))

@@ -12,10 +12,11 @@ import pytest
 from crescando.certificates import Authority
 from crescando.cli.clusters import connected
 from crescando.cli.main import main
-from crescando.errors import SpecError
+from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.credentials import client_credentials
 from crescando.nodes.launch.additions import add_storage
+from crescando.nodes.launch.doctor import run_checks
 from crescando.nodes.launch.run_directory import find_running, is_alive
 from crescando.nodes.monitor.health import fetch_health
 from crescando.runtime.children import python_command
@@ -45,8 +46,8 @@ def write_file(settings=""):
 
 
 @contextmanager
-def running():
-    assert main(["up", "-d", "--timeout", str(PATIENCE_S)]) == 0
+def running(*options):
+    assert main(["up", "-d", "--timeout", str(PATIENCE_S), *options]) == 0
     try:
         with connected(read_cluster_file("cluster.toml"), Path()) as store:
             yield store
@@ -80,6 +81,61 @@ def test_one_command_adds_a_node_that_running_clients_find_and_that_restarts(cap
         capsys.readouterr()
         main(["status", "--json"])
         assert json.loads(capsys.readouterr().out)["replication"] == 2
+
+
+def findings():
+    checks = run_checks(read_cluster_file("cluster.toml"), client="admin")
+    return "\n".join(each.text for each in checks if each.what == "cluster")
+
+
+def holders():
+    return {path.parts[1] for path in Path().glob("data/*/generation-*/**/*.parquet")}
+
+
+def test_added_replicas_are_kept_and_missed_when_a_host_is_absent():
+    write_file("data_dir = 'data'")
+    with running() as store:
+        fill(store)
+        for _ in range(2):
+            assert main(["add-node", "--as", "replica", "--address", free_address()]) == 0
+    assert "3 storage processes, 1 supervisors, replication factor 3" in findings()
+    assert "not replicated" not in findings()
+
+    with running("--without", "s1") as store:
+        assert store.table("t").count() == 500
+        assert main(["status"]) == 1
+        assert "as few as 2 of 3 replicas" in findings()
+    assert holders() == {"s1", "s2", "s3"}
+    assert "only 2 of 3 replicas" in findings()
+
+    with running() as store:
+        assert main(["status", "--wait"]) == 0
+        assert (
+            sum(len(store.cluster.read_replica(*each, "t")) for each in store.cluster.replicas("t")) == 1500
+        )
+    path = Path("cluster.toml")
+    text = (
+        path.read_text().replace("replication = 1", "replication = 2").replace("standby = 2", "standby = 1")
+    )
+    path.write_text(text.replace("count = 1  #", "count = 2  #"))
+    assert "each row has 2 replicas instead of 3" in findings()
+
+
+def test_a_node_stops_when_its_directory_is_replaced():
+    write_file("data_dir = 'data'\nrestart = false")
+    with running() as store:
+        fill(store)
+        pid = find_running().nodes["s1"]
+        Path("data/s1").rename("data/old")
+        shutil.copytree("data/old", "data/s1")
+        before = {path: path.read_bytes() for path in Path("data/s1").rglob("*") if path.is_file()}
+        handle = store.table("t").insert({"id": 500})
+        until(lambda: not is_alive(pid), "the node has stopped")
+        with pytest.raises(CrescandoError):
+            handle.result(0.5)
+        assert "removed, renamed, replaced" in Path(".crescando/crescando/s1.log").read_text()
+        store.close(0.1)
+    assert {path: path.read_bytes() for path in Path("data/s1").rglob("*") if path.is_file()} == before
 
 
 def test_the_launcher_leaves_a_node_that_was_added_by_hand_alone():

@@ -1,5 +1,7 @@
 """The number of replicas changes while the store runs."""
 
+import shutil
+
 import pytest
 
 import crescando
@@ -55,3 +57,38 @@ def test_the_count_survives_restarts_until_the_setting_changes(tmp_path):
         with filled(tmp_path, storages=3, replication=setting) as store:
             assert store.cluster.status().replication == expected
             assert n_stored(store) == 1_000 * expected
+
+
+def test_added_replicas_survive_restarts_with_the_first_settings(tmp_path):
+    with filled(tmp_path) as store:
+        for replication in (2, 3):
+            store.cluster.expand(store.cluster.start_storage(), replication=replication).result(60)
+    for _ in range(2):
+        with filled(tmp_path) as store:
+            assert (store.cluster.status().replication, n_stored(store)) == (3, 3_000)
+    with filled(tmp_path) as store:
+        store.cluster.contract("s1", replication=1).result(60)
+    with filled(tmp_path) as store:
+        assert (len(store.cluster.status().ring), n_stored(store)) == (1, 1_000)
+
+
+def test_the_count_survives_another_number_of_processes(tmp_path):
+    with filled(tmp_path, storages=3, replication=1) as store:
+        store.cluster.replicate(2).result(60)
+    for storages in (4, 2):
+        with filled(tmp_path, storages=storages, replication=1) as store:
+            assert (len(store.cluster.status().ring), n_stored(store)) == (storages, 2_000)
+
+
+def test_a_lagging_replica_gets_the_rows_that_a_lost_one_has_sent_to_another(tmp_path):
+    db, folder = tmp_path / "db", tmp_path / "db" / "generation-000001"
+    with filled(db, storages=2, replication=2) as store:
+        store.cluster.checkpoint()
+        shutil.copytree(folder / "s1.1", tmp_path / "lagging")
+        store.table("t").insert({"id": range(1_000, 1_100)}).result()
+        store.cluster.expand(store.cluster.start_storage(), replication=3).result(60)
+    for name in ("s1.1", "s2.1"):
+        shutil.rmtree(folder / name)
+    (tmp_path / "lagging").rename(folder / "s1.1")
+    with filled(db, storages=2, replication=2) as store:
+        assert list(shop.counted(store, "rows").values()) == [1_100] * 3

@@ -21,17 +21,16 @@ from pathlib import Path
 from typing import Literal
 
 from crescando.composition.components import Components
-from crescando.durability.local_disk import LocalSource
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.credentials import certificate_for, certificate_path, client_credentials
+from crescando.nodes.launch.ring_summary import RingSummary, local_sources, ring_summary
 from crescando.nodes.launch.run_directory import RUN_ROOT
 from crescando.nodes.monitor.endpoints import missing_package
 from crescando.nodes.monitor.health import Health, NodeHealth, fetch_health
 from crescando.nodes.monitor.inspection import VERSION
 from crescando.transport.causes import REFUSED
-from crescando.transport.credentials import FileCredentials
 from crescando.transport.handshake import OTHER_PROTOCOL
 from crescando.warming import VARIABLE, compiling
 
@@ -68,11 +67,20 @@ class CheckResult:
 
 def run_checks(file: ClusterFile, *, client: str) -> tuple[CheckResult, ...]:
     """Run all checks, querying nodes as the named client."""
+    certificates = tuple(_check_certificates(file))  # Before the client's certificate is issued.
+    try:
+        credentials = client_credentials(file.certificates, client)
+    except CrescandoError as error:
+        health, unqueried = None, [CheckResult("nodes", "warning", f"cannot query the nodes: {error}")]
+    else:
+        health, unqueried = fetch_health(file, credentials), []
+    ring = ring_summary(file, None if health is None else health.config)
     return (
         *_check_host(),
-        *_check_topology(file),
-        *_check_certificates(file),
-        *_check_nodes(file, client),
+        *_check_topology(file, ring),
+        *certificates,
+        *unqueried,
+        *_check_nodes(file, health),
     )
 
 
@@ -132,13 +140,13 @@ def check_java() -> CheckResult:
     return CheckResult("Java", "good", f"{binary} is version {version}")
 
 
-def _check_topology(file: ClusterFile) -> Iterator[CheckResult]:
+def _check_topology(file: ClusterFile, ring: RingSummary) -> Iterator[CheckResult]:
     spec = file.spec
     yield CheckResult(
         "cluster",
         "good",
-        f"{spec.routers} routers, {spec.storages} storage processes, {spec.supers} supervisors, replication "
-        f"factor {spec.replication}",
+        f"{spec.routers} routers, {ring.n_members} storage processes, {spec.supers} supervisors, replication "
+        f"factor {ring.promised}",
     )
     for what, n in (("routers", spec.routers), ("supers", spec.supers)):
         if n < 3:
@@ -155,19 +163,45 @@ def _check_topology(file: ClusterFile) -> Iterator[CheckResult]:
                 f"{n} {what} tolerate no more failures than {n - 1}",
                 f"set {what}.count to {n - 1} or {n + 1}",
             )
-    if spec.replication < 2:
-        yield CheckResult(
-            "cluster",
-            "warning",
-            "rows are not replicated: a storage process failure loses data",
-            "set cluster.replication to 3",
-        )
+    yield from _check_replicas(file, ring)
     if any(entry.monitoring for entry in file.entries) and (missing := missing_package()):
         yield CheckResult("monitoring", "fault", missing, "install it, or set monitoring.enabled = false")
     hosts = {entry.host for entry in file.entries}
     if len(hosts) == 1:
         yield CheckResult(
             "cluster", "good", f"all nodes are on {next(iter(hosts))}, which is a single point of failure"
+        )
+
+
+def _check_replicas(file: ClusterFile, ring: RingSummary) -> Iterator[CheckResult]:
+    setting = file.spec.replication
+    if ring.promised_after_restart != ring.promised:
+        yield CheckResult(
+            "cluster",
+            "warning",
+            f"cluster.replication has changed: after the next start, each row has {setting} replicas "
+            f"instead of {ring.promised}, on {file.spec.storages} storage nodes",
+            f"to keep the ring as it is, set cluster.replication to {ring.setting}",
+        )
+    elif ring.promised != setting:
+        yield CheckResult(
+            "cluster", "good", f"a move has changed the replication factor from {setting} to {ring.promised}"
+        )
+    if ring.promised < 2:
+        yield CheckResult(
+            "cluster",
+            "warning",
+            "rows are not replicated: a storage process failure loses data",
+            "set cluster.replication to 3 or, while the cluster runs: crescando add-node --as replica",
+        )
+    # The replicas of a running cluster are counted by `_check_nodes`.
+    n_holders = min(ring.n_members, sum(entry.role == "storage" for entry in file.remaining))
+    if not ring.is_running and n_holders < ring.promised:
+        yield CheckResult(
+            "cluster",
+            "warning",
+            f"UNDER-REPLICATED: the ring has nodes for only {n_holders} of {ring.promised} replicas",
+            "start the cluster with its missing nodes, or add one with: crescando add-node --as replica",
         )
 
 
@@ -228,13 +262,7 @@ def _certificate_hint(file: ClusterFile, node: str) -> str:
     return ""
 
 
-def _check_nodes(file: ClusterFile, client: str) -> Iterator[CheckResult]:
-    credentials: FileCredentials | None = None
-    try:
-        credentials = client_credentials(file.certificates, client)
-    except CrescandoError as error:
-        yield CheckResult("nodes", "warning", f"cannot query the nodes: {error}")
-    health = fetch_health(file, credentials) if credentials is not None else None
+def _check_nodes(file: ClusterFile, health: Health | None) -> Iterator[CheckResult]:
     reported = () if health is None else (path for node in health.nodes for path in node.set_aside)
     if paths := tuple(sorted({*set_aside_here(file), *reported})):
         yield CheckResult("stored data", "warning", describe_set_aside(paths), HINT)
@@ -269,10 +297,9 @@ def _check_nodes(file: ClusterFile, client: str) -> Iterator[CheckResult]:
 def set_aside_here(file: ClusterFile) -> tuple[str, ...]:
     """Return the files that were set aside in the data directories on this host."""
     paths: list[str] = []
-    for entry in file.entries:
-        if file.data_dir is not None and entry.role == "storage":
-            with suppress(DiskError):  # The directory may belong to the service's user.
-                paths += set_aside_paths(LocalSource((file.data_dir / entry.node).expanduser().absolute()))
+    for source in local_sources(file):
+        with suppress(DiskError):  # The directory may belong to the service's user.
+            paths += set_aside_paths(source)
     return tuple(paths)
 
 

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 import msgspec
 
 from crescando.composition.assembly import Assembly
-from crescando.composition.durable import resume_assembly
 from crescando.durability.catalog import state_of
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
@@ -117,12 +116,6 @@ class _Coordinator:
             raise CrescandoError("no storage node holds any rows; start a new cluster and restore a backup")
         state = max(holdings.values(), key=lambda each: each.position).state
         self._require(node for node, _ in state.ring if node in nodes)
-        self._require(
-            x.node
-            for x in resume_assembly(
-                self._file.spec, state, position, self._nodes_of("storage")
-            ).names.storages
-        )
         report = assess(holdings)
         if report.lost and not force:
             raise CrescandoError(

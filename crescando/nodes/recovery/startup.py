@@ -40,7 +40,8 @@ from crescando.nodes.discovery import NodeClient
 from crescando.nodes.recovery.remote_disk import PeerLostError, RemoteSource, serve_file
 from crescando.protocol.discovery import FileContent, NodeStatus, ReadFile, Startup, StartupRequest, node_of
 from crescando.roles.storage.persistence import Journal
-from crescando.routing.store import decode_config
+from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig, decode_config
 from crescando.types import ProcessId
 
 WAITING, AGREED, RECOVERED, COMMITTED, RUNNING = range(5)
@@ -60,6 +61,15 @@ class ProcessStart:
     assembly: Assembly
     engine: Engine | None = None
     journal: Journal | None = None
+
+
+class _Genesis(msgspec.Struct, frozen=True, array_like=True):
+    """What a generation began with. A node that joins later must derive the same first Config from it."""
+
+    state: State
+    position: int
+    absent: tuple[str, ...]
+    storages: tuple[str, ...]
 
 
 class DurableStartup:
@@ -206,9 +216,10 @@ class DurableStartup:
                 if not start or start in (states[node].start, states[node].prepared)
             ]
             recovery = await asyncio.to_thread(self._read, sources, generation, absent)
-            genesis = msgspec.msgpack.encode((recovery.state, recovery.position, absent))
-            self._state = replace(self._state, genesis=genesis)
+            genesis = _Genesis(recovery.state, recovery.position, tuple(absent), tuple(storages))
+            self._state = replace(self._state, genesis=msgspec.msgpack.encode(genesis))
             config = self._assembly().config
+            _report_replicas(recovery.state, config)
             await asyncio.to_thread(directory.begin, recovery)
             if config.is_member(me):
                 founded = await asyncio.to_thread(directory.recover, me, config, recovery, make_engine)
@@ -275,15 +286,14 @@ class DurableStartup:
             await asyncio.to_thread(self._directory.commit, store, generation, start)
             self._set_aside = await asyncio.to_thread(set_aside_paths, self._directory.disk)
         self._state = replace(self._state, store=store, generation=generation, start=start, genesis=genesis)
-        self.absent = self._genesis()[2]
+        self.absent = self._genesis().absent
 
-    def _genesis(self) -> tuple[State, int, tuple[str, ...]]:
-        """Return the state, log position and absent nodes with which the generation began."""
-        return msgspec.msgpack.decode(self._state.genesis, type=tuple[State, int, tuple[str, ...]])
+    def _genesis(self) -> _Genesis:
+        return msgspec.msgpack.decode(self._state.genesis, type=_Genesis)
 
     def _assembly(self) -> Assembly:
-        state, position, absent = self._genesis()
-        spec, entries = self._file.spec, [entry for entry in self._file.entries if entry.node not in absent]
+        spec, genesis = self._file.spec, self._genesis()
+        entries = [entry for entry in self._file.entries if entry.node not in genesis.absent]
         routers, storages, supers = (
             tuple(entry.process for entry in entries if entry.role == role)
             for role in ("router", "storage", "super")
@@ -292,7 +302,7 @@ class DurableStartup:
         names = InitialProcesses(
             routers[: spec.routers], storages[: spec.storages], supers[: spec.supers], routers[spec.routers :]
         )
-        return resume_assembly(spec, state, position, [process.node for process in storages], names)
+        return resume_assembly(spec, genesis.state, genesis.position, genesis.storages, names)
 
     def _as_joiner(self) -> ProcessStart:
         me = self._entry.process._replace(incarnation=time.time_ns() // 1_000_000)
@@ -348,3 +358,21 @@ class DurableStartup:
             if any(all(map(is_gone, each.owners)) for each in config.replica_sets() if each.owners):
                 return "every replica of a key range has restarted"
         return ""
+
+
+def _report_replicas(state: State, config: StoreConfig) -> None:
+    """Log a start that changes the number of replicas or cannot provide them."""
+    if not state.replication or not isinstance(config, Rubberband):
+        return
+    ring = config.ring
+    if ring.promised != state.replication:
+        _log.warning(
+            "cluster.replication has changed: each row gets %d replicas instead of %d, on %d storage nodes",
+            ring.promised,
+            state.replication,
+            len(ring.processes),
+        )
+    if ring.replication < ring.promised:
+        _log.warning(
+            "the cluster starts under-replicated, with %d of %d replicas", ring.replication, ring.promised
+        )

@@ -369,10 +369,10 @@ class Node:
         )
 
     async def _wait_for_supervised(self) -> None:
-        absent = self._startup.absent if self._startup else ()
-        founders = [entry for entry in self.file.entries if entry.is_founding and entry.node not in absent]
+        # After a recovery, the members need not be the nodes that the file lists as founders.
+        members = {process.node for process in (*self._assembly.names.storages, *self._assembly.names.supers)}
         await self._wait_for_nodes(
-            [entry for entry in founders if entry.role in ("storage", "super")],
+            [entry for entry in self.file.entries if entry.node in members],
             f"{self.me} is waiting for the processes it supervises",
         )
 

@@ -91,7 +91,7 @@ class DurableCluster(LoadingCluster):
         self.outages: list[Outage] = []
         self._settings = Durability(checkpoint_bytes=rng.choice((1, 3_000, 1 << 30)))
         self._disks: list[SimulatedDisk] = []
-        self._journals: list[_ObservedJournal] = []
+        self._journals: dict[ProcessId, _ObservedJournal] = {}
         self._outage_in = self._failure_in = 0
         super().__init__(seed, engine=engine, **options)
 
@@ -110,8 +110,8 @@ class DurableCluster(LoadingCluster):
             journal.initialize(config, -1, engine, None)
         disk.interrupt = partial(self._interrupt, me)
         self._disks.append(disk)
-        self._journals.append(_ObservedJournal(journal, self, is_founder=config.is_member(me)))
-        self.add(self.assembly.storage(me, journal=self._journals[-1]), engine)
+        self._journals[me] = _ObservedJournal(journal, self, is_founder=config.is_member(me))
+        self.add(self.assembly.storage(me, journal=self._journals[me]), engine)
 
     def after_stop(self, node: SimulatedNode) -> None:
         if node.stopped.startswith(DiskError.__name__):
@@ -143,7 +143,7 @@ class DurableCluster(LoadingCluster):
         It ignores a process whose joining no earlier one has logged, since its writes were never visible.
         """
         positions, last = set[int](), -1
-        for each in self._journals:
+        for each in self._journals.values():
             if each.is_founder or (each.committed and each.committed[0] <= last):
                 positions.update(each.committed)
                 last = max([last, *each.committed, *each.pending])
@@ -155,7 +155,7 @@ class DurableCluster(LoadingCluster):
         outcomes = (*self.outcomes.values(), *self.outcomes_of_loads.values())
         required = self._committed() | {each.position for each in outcomes if isinstance(each, WriteOutcome)}
         stable = frozenset((me, self.clients[me].numbers.get(token, 0)) for me, token in self.stable)
-        pending = tuple(tuple(each.pending) for each in self._journals if each.pending)
+        pending = tuple(tuple(each.pending) for each in self._journals.values() if each.pending)
         self.outages.append(
             Outage(self.time.now_s(), files, frozenset(required), stable, pending, self.shown)
         )
@@ -193,9 +193,7 @@ def run_durable_seed(seed: int, *, engine: Callable[[], Engine], to_rest: bool =
 def check_outages(world: DurableCluster, engine: Callable[[], Engine]) -> Violations:
     """Recover from each saved power failure, and from one now."""
     world.save_outage()
-    learned = {instance: batch for known in world.trace.learned.values() for instance, batch in known}
-    log = build_log(sorted(learned.items()), world.assembly.config, ConfigJudge())
-    world.before_checks(log)
+    log = reference_log(world)
     violations = [
         f"{me} failed: {node.stopped}"
         for me, node in world.nodes.items()
@@ -210,6 +208,14 @@ def check_outages(world: DurableCluster, engine: Callable[[], Engine]) -> Violat
                 f"durability: no recovery from a power failure at {outage.time_s:.3f} s: {error}"
             )
     return violations
+
+
+def reference_log(world: DurableCluster) -> ReferenceLog:
+    """Return everything that the routers have ordered so far."""
+    learned = {instance: batch for known in world.trace.learned.values() for instance, batch in known}
+    log = build_log(sorted(learned.items()), world.assembly.config, ConfigJudge())
+    world.before_checks(log)
+    return log
 
 
 def _allowed(world: DurableCluster, outage: Outage, log: ReferenceLog) -> list[set[Row]]:
