@@ -31,7 +31,7 @@ from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import ELASTIC_KINDS, draw_elastic_faults, draw_elastic_spec
 from crescando.testing.simulation.run import EVENTS_MAX, schedule_load
-from crescando.types import FULL_RING, KeyRange, ProcessId
+from crescando.types import FULL_RING, ProcessId, Scope
 from tests.testing.worlds.durable import DurableCluster, Outage, reference_log
 
 SPAN_S = 2.5
@@ -153,7 +153,7 @@ def _expected_rows(
         (x.position, step) for x in log.entries if (step := step_of(world.workload, x)) and not step.is_read
     ]
     rows: set[Row] = set()
-    covered: list[KeyRange] = []
+    covered: Scope = ()
     for replica in sorted(members, key=lambda each: -each.position):
         model = TableModel()
         for at, step in writes:
@@ -179,6 +179,7 @@ def _restart(spec: ClusterSpec, disks: Disks, start: str, engine: Callable[[], E
         [x.disk for x in directories.values() if x.marker.generation == generation], generation
     )
     config = resume_assembly(spec, recovery.state, recovery.position, list(disks)).config
+    assert isinstance(config, Rubberband)
     for host, directory in directories.items():
         directory.begin(recovery)
         if config.is_member(me := ProcessId("storage", host, 1)):
@@ -211,7 +212,9 @@ def _problems(
 
 
 def _stored_rows(world: ResizedCluster, disk: SimulatedDisk, engine: Callable[[], Engine]) -> tuple[Row, ...]:
-    recovery, target = Recovery([disk], read_marker(disk).generation, partial=True), engine()
+    marker = read_marker(disk)
+    assert marker is not None
+    recovery, target = Recovery([disk], marker.generation, partial=True), engine()
     if not recovery.state.tables:
         return ()
     recovery.restore(ProcessId("storage", "reader", 1), (FULL_RING,), target, engine)
