@@ -306,7 +306,7 @@ class Binder:
         if (term.type.is_integer or term.type.precision) and term.type.scale <= scale:
             return True
         if not isinstance(term, Apply):
-            return False
+            return term.type.is_wide_decimal and self._fits_scale(term, scale)
         op, args = term.op.removeprefix("numeric_"), term.args
         if op in ("round", "trunc", "floor", "ceil") and len(args) == 1:
             return True
@@ -314,6 +314,8 @@ class Binder:
             digits = self.slots[args[1].index]
             self.is_reusable &= digits.is_fixed
             return digits.stored is None or digits.stored <= scale
+        if op == "cast" and term.type is VARDECIMAL:
+            return self._is_rounded(args[0], scale)
         if op == "case":
             args = (*args[1::2], args[-1])
         elif op not in _CHOICES and op not in ("+", "-", "neg", "abs"):
@@ -322,12 +324,14 @@ class Binder:
 
     def _fits_scale(self, term: Term, scale: int) -> bool:
         """Check a constant's value, since its type was widened to match the other operands."""
-        if not isinstance(term, Parameter) or not term.type.is_number:
+        if not isinstance(term, Parameter) or not term.type.is_numeric:
             return False
         slot = self.slots[term.index]
         self.is_reusable &= slot.is_fixed
         if slot.stored is None:
             return True
+        if term.type.is_wide_decimal:
+            return wide.fits_scale(slot.stored, scale)
         if term.type.is_float:
             return bool(round(slot.stored, scale) == slot.stored)
         return not slot.stored % 10 ** (term.type.scale - scale)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 
 from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, fitted, parse
+from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, fitted, parse, rescaled, unpack
 from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE, decimal_of
 from crescando.engine.statement.functions import result_type, whole_digits
 from crescando.engine.statement.shape import Apply, Parameter, Term
@@ -53,6 +53,12 @@ def fitting_constant(kind: DataType, value: Constant) -> Constant:
     if kind.precision and isinstance(value, int | Decimal):
         _units(value, kind.scale, 10**kind.precision)
     return value
+
+
+def fits_scale(stored: bytes, scale: int) -> bool:
+    """Return whether a stored wide decimal needs at most `scale` fractional digits."""
+    value = unpack(stored)
+    return value.is_finite() and rescaled(value, scale) == value
 
 
 def key_constant(value: Constant) -> Constant:
