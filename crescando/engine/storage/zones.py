@@ -83,13 +83,14 @@ class Zones:
     def ends(
         self, column: int, depth: int, version: int, data: ColumnData, valid: BitColumn | None, n_rows: int
     ) -> I64:
-        """Return a row of ends for each zone of one version."""
+        """Return a row of ends for each zone of one version. They are those of exactly its first `n_rows`."""
         known, n_zones = self._computed.get((column, depth)), -(-n_rows // ZONE_ROWS)
         if known is None:
             known = _Computed(version, 0, np.zeros((0, 2 * depth), np.int64))
-        if known.version == version and known.n_rows >= n_rows:
+        # The ends of a partial zone hold only for the same rows; a later state may have appended others.
+        n_known = n_zones if known.n_rows == n_rows else min(known.n_rows, n_rows) // ZONE_ROWS
+        if known.version == version and n_known == n_zones:
             return known.ends[:n_zones]
-        n_known = n_zones if known.n_rows >= n_rows else known.n_rows // ZONE_ROWS
         stale: list[int] = []
         if known.version != version:
             updated = self.updated_since(column, min(known.version, version))
