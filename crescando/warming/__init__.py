@@ -5,7 +5,7 @@ low-priority subprocess compiles them into a cache directory, the most used firs
 every module from there in a thread as soon as it is ready. Without numba or a writable cache, the NumPy
 kernels stay in use and the reason is logged. Both sets of kernels return the same results.
 
-Reading order: this file, cache, assistant, locator.
+Reading order: this file, cache, assistant, locator, boxing.
 """
 
 from __future__ import annotations
@@ -34,14 +34,13 @@ VARIABLE = "CRESCANDO_KERNELS"
 
 _COMPILE_LIMIT_S = 3600.0
 """The compiler has a low priority, so a busy machine can delay it for a long time."""
-_LOAD_LIMIT_S = 10.0
 _POLL_S = 0.5
 
 _log = logging.getLogger(__name__)
 _lock = threading.Lock()
 _thread: threading.Thread | None = None
-_not_loading = threading.Event()
-_not_loading.set()
+_loading = threading.RLock()
+"""Held while a module is imported. A fork would copy it half imported, with its locks and numba's held."""
 
 
 def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
@@ -90,23 +89,24 @@ def load(directory: Path, *, publishes: bool = False) -> None:
 
 def load_module(directory: Path, name: str) -> None:
     """Import one module of compiled kernels and switch it in, compiling it into `directory` if necessary."""
-    import numba
+    with _loading:
+        import numba
 
-    from crescando.warming import locator
+        from crescando.warming import boxing, locator
 
-    if getattr(numba.config, "DISABLE_JIT", False):
-        raise OSError("numba's compiler is disabled by DISABLE_JIT")
-    locator.install(directory)
-    kernels.switch_in(importlib.import_module(f"{kernels.__name__}.{name}").__name__)
+        if getattr(numba.config, "DISABLE_JIT", False):
+            raise OSError("numba's compiler is disabled by DISABLE_JIT")
+        locator.install(directory)
+        with boxing.uninterruptible_results():
+            module = importlib.import_module(f"{kernels.__name__}.{name}")
+        kernels.switch_in(module.__name__)
 
 
 def _load_ready(directory: Path) -> None:
     """Switch in the modules that the compiler has finished so far."""
     for name in cache.ready_modules(directory):
         if f"{kernels.__name__}.{name}" not in sys.modules:
-            _not_loading.clear()
             load_module(directory, name)
-            _not_loading.set()
 
 
 def main(directory: Path, *, waits: bool = True) -> None:
@@ -156,6 +156,8 @@ def _warm(compiles: bool) -> None:
         if reason := _why_unavailable():
             _log.info("%s: using the NumPy kernels; results are the same", reason)
             return
+        with _loading:
+            importlib.import_module("llvmlite.binding")
         directory = folder()
         end_s = time.monotonic() + _COMPILE_LIMIT_S
         while not cache.is_ready(directory):
@@ -166,12 +168,9 @@ def _warm(compiles: bool) -> None:
             else:
                 time.sleep(_POLL_S)
                 _load_ready(directory)
-        _not_loading.clear()
         load(directory)
     except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
         _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
-    finally:
-        _not_loading.set()
 
 
 def _is_being_compiled(directory: Path) -> bool:
@@ -200,11 +199,12 @@ def _reset_after_fork() -> None:
     """Let a forked child start a thread of its own, since the parent's does not exist there."""
     global _lock, _thread
     _lock = threading.Lock()
-    _not_loading.set()
+    _loading.release()
     if kernels.active() == "numpy":
         _thread = None
 
 
 if hasattr(os, "register_at_fork"):
-    # A fork during loading would leave the child with half-imported modules and numba's lock held.
-    os.register_at_fork(before=lambda: _not_loading.wait(_LOAD_LIMIT_S), after_in_child=_reset_after_fork)
+    os.register_at_fork(
+        before=_loading.acquire, after_in_parent=_loading.release, after_in_child=_reset_after_fork
+    )

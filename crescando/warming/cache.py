@@ -49,6 +49,7 @@ LAST = "probing", "searching", "string_codes"
 """The modules that come after those, because a second process compiles them."""
 
 _READY = "ready"
+_BOXING = Path(__file__).with_name("boxing.py")
 _IMPORTED = re.compile(rb"^from crescando\.engine\.kernels\.(\w+) import", re.MULTILINE)
 
 
@@ -64,8 +65,8 @@ def folder() -> Path:
 
 
 def source_digest(*modules: str) -> str:
-    """Return a digest of kernel modules and those they import, whose code numba copies into them."""
-    sources: dict[str, bytes] = {}
+    """Return a digest of kernel modules and the sources whose code numba copies into them."""
+    sources = {_BOXING.name: _BOXING.read_bytes()}
     pending = list(modules)
     while pending:
         if (name := pending.pop()) not in sources:

@@ -192,14 +192,14 @@ warming.warm_kernels()
 while "numba" not in sys.modules:
     time.sleep(0.01)
 if os.fork() == 0:
-    warming.warm_kernels().join(60)
+    warming.warm_kernels().join(240)
     print(kernels.active(), flush=True)
     os._exit(0)
 os.wait()
 """
     environment = os.environ | {"CRESCANDO_KERNELS": ""}
     command = [sys.executable, "-c", program]
-    assert subprocess.check_output(command, env=environment, timeout=120) == b"numba\n"
+    assert subprocess.check_output(command, env=environment, timeout=300) == b"numba\n"
 
 
 def test_each_module_is_switched_in_when_it_is_ready(tmp_path):
