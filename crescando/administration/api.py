@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from crescando._signals import refuse_reentry
 from crescando.administration.events import EventLog, EventStream
 from crescando.administration.moves import Move, MoveTracker
 from crescando.administration.plans import MovePlan, describe
@@ -338,6 +339,7 @@ class Administration:
         return self._client
 
     def _ensure_connected(self) -> Dispatcher:
+        refuse_reentry()
         with self._opening:
             if self._dispatcher is not None:
                 self._dispatcher.check_usable()

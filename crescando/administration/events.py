@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from crescando._arguments import former_arguments
+from crescando._signals import refuse_reentry
 from crescando.administration.plans import describe, ring_share
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
@@ -263,6 +264,7 @@ class EventStream:
 
     def __next__(self) -> Occurrence:
         self._dispatcher.check_process()
+        refuse_reentry()
         try:
             return wait(self._steps(), self._timeout_s, what="the next event")
         except (DeadlineError, ClosedError):

@@ -19,6 +19,7 @@ from itertools import repeat
 from operator import attrgetter
 from typing import Any
 
+from crescando._signals import refuse_reentry
 from crescando.backend.queue import SubmissionQueue
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
@@ -268,6 +269,7 @@ class ClientDriver:
 
         `done` is the request's future, which fails if the session ends first.
         """
+        refuse_reentry()
         with self._loop.lock:
             if self._closed:
                 raise ClosedError(self._closed)

@@ -25,6 +25,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from threading import Lock
 
+from crescando._signals import refuse_reentry
 from crescando.errors import ClosedError
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.runtime.loop import LoopThread
@@ -147,6 +148,7 @@ class SubmissionQueue:
         """Drain the queue without further delay."""
         if self._caller_loop is None and (self._scheduled_at == self._n_drains or not self._batches):
             return
+        refuse_reentry()
         with self._loop.lock:
             self._caller_loop = None
             if self._scheduled_at == self._n_drains or not self._batches:

@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from crescando._arguments import former_arguments
+from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
 from crescando.client.data.parameter_sets import parameter_sets
 from crescando.client.execution.backend import OperationFuture
@@ -157,6 +158,7 @@ class PreparedStatement(Generic[H]):
 
     def __call__(self, params: Params = ()) -> H:
         """Submit one operation with these parameter values and return its handle."""
+        refuse_reentry()
         plan = self._current()
         return plan.handle(self._dispatcher.send_one(plan.prepared.request(params), plan.origin, params))
 
@@ -186,6 +188,7 @@ class PreparedStatement(Generic[H]):
             If the session is closed. If it closes during the call, the handles of the unsent operations
             raise this error instead.
         """
+        refuse_reentry()
         params_list = [] if params_list is None else parameter_sets(params_list, self._is_named)
         if not params_list:
             return []
@@ -211,7 +214,7 @@ class PreparedStatement(Generic[H]):
             One per reachable process. Print one for a readable plan.
         """
         request = self._current().prepared.request(params)
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         future = self._dispatcher.backend.explain(request)
         handle: ControlHandle[tuple[Explanation, ...]] = ControlHandle(
             self._dispatcher, future, Explanations, f"explain() on table {self._table!r}"
@@ -270,6 +273,7 @@ def submit_once(
     *options: Any,
 ) -> Any:
     """Submit the statement ``build(where, assignments, *options, schema)`` and return its handle."""
+    refuse_reentry()
     literals: list[Value] = []
     try:
         schema = dispatcher.schema(table)
@@ -338,6 +342,7 @@ def _request(origin: _Origin, params: Params) -> Request:
 
 def submit_many(dispatcher: Dispatcher, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
     """Submit operations of any prepared statements, in order; see `PreparedStatement.many`."""
+    refuse_reentry()
     if not operations:
         return []
     futures = dispatcher.send(

@@ -217,7 +217,7 @@ class Table:
         alter_table(self._dispatcher, self.name, lambda schema: without_constraint(schema, name), timeout_s)
 
     def _alter(self, change: Callable[..., Future[None]], *arguments: object) -> ControlHandle[None]:
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         self._dispatcher.before_ddl(self.name)
         future = change(self.name, *arguments)
         return ControlHandle(
@@ -693,7 +693,7 @@ class Table:
     def _refresh(self, timeout_s: float | None) -> None:
         dispatcher = self._dispatcher
         with suppress(CrescandoError):  # The statement's own error is the more useful one.
-            dispatcher.check_usable()
+            dispatcher.check_entry()
             refresh = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), dict, "the catalog")
             refresh.result(min(RECHECK_S, dispatcher.timeout_s if timeout_s is None else timeout_s))
 

@@ -129,7 +129,7 @@ class BatchDispatcher(Dispatcher):
 
     def submit(self) -> None:
         """Send the buffered writes, if any, as one operation."""
-        self.check_usable()
+        self.check_entry()
         self._end_reason = _EMPTY
         if self._requests:
             self._end_reason = "submitting the write batch failed"

@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ClusterStatus, ProcessStatus
@@ -537,6 +538,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     )
     overrides: dict[str, Any] = {name: value for name, value in choices if value is not None}
     # Checked before anything starts, because a later error would leave the cluster running.
+    refuse_reentry()
     checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
     checked_atomic(atomic_statements)
     checked_dialect(dialect)

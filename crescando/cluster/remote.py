@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ProcessStatus
@@ -559,6 +560,7 @@ def connect(
     DeadlineError
         If no router is found within ``connect_s``.
     """
+    refuse_reentry()
     directory = None
     if names_directory(url):
         directory = Path(url).expanduser().absolute()

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, NamedTuple, Self
 
+from crescando._signals import ends_work, refuse_reentry
 from crescando.client.data.answer import Answer
 from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
@@ -55,6 +56,7 @@ def connect(
         Arguments of `crescando.open`, or of `crescando.connect` for a URL.
     """
     with translated():
+        refuse_reentry()
         checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
         if atomic_statements is not None:
             checked_atomic(atomic_statements)
@@ -185,6 +187,8 @@ class Connection:
     def commit(self) -> None:
         """Commit the open transaction, if any. It ends even if this raises, as with `ConflictError`."""
         self._check()
+        with translated():
+            refuse_reentry()  # The interrupted code must keep its transaction.
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
             with translated():
@@ -199,6 +203,7 @@ class Connection:
             with translated():
                 transaction.rollback()
 
+    @ends_work
     def close(self) -> None:
         """Roll back and close. Any later call, including this one, raises `InterfaceError`."""
         try:

@@ -118,7 +118,7 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
 
 
 def _counters(store: Session) -> dict[tuple[int, int], tuple[int, bool]]:
-    store._dispatcher.check_usable()
+    store._dispatcher.check_entry()
     return _result(store, store._dispatcher.backend.counter_states(), "the request for the identity counters")
 
 
@@ -233,7 +233,7 @@ def _rank(entry: TableSchema) -> tuple[int, bool]:
 
 def _catalog(store: Session) -> Mapping[str, TableSchema]:
     """Fetch the current tables and views."""
-    store._dispatcher.check_usable()
+    store._dispatcher.check_entry()
     return _result(store, store._dispatcher.backend.refresh_catalog(), "the request for the catalog")
 
 

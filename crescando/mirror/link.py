@@ -32,7 +32,7 @@ class Link:
     """Sends each request once, past the client's enforcement of read-only tables."""
 
     def __init__(self, store: Session) -> None:
-        store._dispatcher.check_usable()
+        store._dispatcher.check_entry()
         self.dispatcher = store._dispatcher.unordered
         self.backend = self.dispatcher.backend
         self.sender = Sender(self.dispatcher)

@@ -15,8 +15,10 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextvars import Context
 from typing import TypeVar
 
+from crescando._signals import refuse_reentry
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.process import Handle
 
@@ -64,6 +66,9 @@ class LoopScheduler:
 
     It runs queued callbacks back to back, because an iteration of the event loop costs as much as a turn and
     one write takes five or six turns. Under load the queue is never empty, so it yields after `TURNS_S`.
+
+    Callbacks run in an empty context. By default they would inherit the caller's context variables, which
+    refer to its statement and transaction, and pass them on to every timer that they set, indefinitely.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -78,18 +83,18 @@ class LoopScheduler:
         self._due.append(callback)
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._loop.call_soon(self._run_due)
+            self._loop.call_soon(self._run_due, context=Context())
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
         """Run a callback at a monotonic time."""
         delay_s = when_s - self.now_s()
         # uvloop rounds to milliseconds; a timer that fired at once would be set again in a busy loop.
-        return self._loop.call_later(max(delay_s, 0.001) if delay_s > 0 else 0, callback)
+        return self._loop.call_later(max(delay_s, 0.001) if delay_s > 0 else 0, callback, context=Context())
 
     def call_threadsafe(self, callback: Callable[[], None]) -> None:
         """Run a callback from any thread; the resulting turns run in the same iteration of the loop."""
         self._from_threads.append(callback)
-        self._loop.call_soon_threadsafe(self._run_from_threads)
+        self._loop.call_soon_threadsafe(self._run_from_threads, context=Context())
 
     def _run_from_threads(self) -> None:
         was_scheduled, self._is_scheduled = self._is_scheduled, True
@@ -114,7 +119,7 @@ class LoopScheduler:
         finally:
             self._is_scheduled = bool(due)
             if due:
-                self._loop.call_soon(self._run_due)
+                self._loop.call_soon(self._run_due, context=Context())
 
 
 class LoopThread:
@@ -161,6 +166,7 @@ class LoopThread:
 
     def call(self, function: Callable[[], T], timeout_s: float = 10.0) -> T:
         """Call a function in the loop's thread and return its result; raise `DeadlineError` on timeout."""
+        refuse_reentry()
         result: Future[T] = Future()
 
         def run() -> None:

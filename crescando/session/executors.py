@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from crescando._signals import refuse_reentry
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.query.dialects import POSTGRES
 
@@ -22,6 +23,7 @@ class Executors:
 
     def of(self, dialect: str) -> Executor | PostgresExecutor:
         """Return the executor of a dialect."""
+        refuse_reentry()
         native = self.native or self._new_native()
         if dialect != POSTGRES:
             return native

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Self
 
 from crescando._arguments import former_arguments
+from crescando._signals import ends_work, refuse_reentry
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.load import Load, StagedPart
@@ -93,6 +94,7 @@ class SerializableTransaction:
         OperationError
             For other failures. If ``applied`` is ``"unknown"``, it may have committed.
         """
+        refuse_reentry()
         return finish(self._caller_managed(), self._dispatcher.commit_steps(), self._dispatcher.timeout_s)
 
     async def commit_async(self) -> int | None:
@@ -101,6 +103,7 @@ class SerializableTransaction:
             self._caller_managed(), self._dispatcher.commit_steps(), self._dispatcher.timeout_s
         )
 
+    @ends_work
     def rollback(self) -> None:
         """Discard the transaction. After its end, this has no effect."""
         self._caller_managed().rollback()

@@ -21,6 +21,7 @@ from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
+from crescando._signals import ends_work, refuse_reentry
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration import alter_table, prepared_schema
@@ -188,6 +189,7 @@ class Session:
         ...     second.sql("SELECT count(*) FROM items").rows()
         [(0,)]
         """
+        refuse_reentry()
         kind = ReadOnlyDispatcher if read_only or self._dispatcher.is_read_only else SubsessionDispatcher
         dispatcher = kind(
             self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s), execution
@@ -221,7 +223,7 @@ class Session:
         ...     asyncio.run(compete(store.advisory_locks(), store.advisory_locks()))
         False
         """
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         return AdvisoryLocks(self._dispatcher)
 
     # SQL.
@@ -376,7 +378,7 @@ class Session:
         StatementError
             If it is a view, which only SQL can read.
         """
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         catalog = self._dispatcher.backend.catalog()
         cached = catalog.get(name) or catalog.get(resolve_name(name, catalog))
         if cached is not None and _is_table(cached):
@@ -492,7 +494,7 @@ class Session:
         constraints: Iterable[Constraint] = (),
     ) -> ControlHandle[Table]:
         """Like `create_table`, but return a handle."""
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         if isinstance(schema, str):
             if like is None:
                 raise SpecError("pass a TableSchema, or a name and like=frame")
@@ -531,7 +533,7 @@ class Session:
 
     def drop_table_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_table`, but return a handle."""
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         future = self._dispatcher.backend.drop_table(resolve_name(name, self._dispatcher.backend.catalog()))
         return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
 
@@ -627,7 +629,7 @@ class Session:
                 )
             return value
 
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only, locks), replans=True)
 
@@ -641,7 +643,7 @@ class Session:
         locks: bool = False,
     ) -> T:
         """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
 
         def call(dispatcher: TransactionDispatcher) -> Awaitable[T]:
@@ -675,7 +677,7 @@ class Session:
             Whether writes and ``FOR UPDATE`` take row locks, and so wait for the other such transactions
             of this session and its subsessions. The default level is then read committed.
         """
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         dispatcher = TransactionDispatcher(
             self._dispatcher, seconds, None, Mode.of(isolation, read_only, locks)
@@ -829,7 +831,7 @@ class Session:
         StatementError
             If the ticket is invalid, or a job or epoch is passed for a load that already has them.
         """
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         completed = with_job(ticket, job, epoch)
         return Load(self._dispatcher, completed, self._schema_of(completed))
 
@@ -855,7 +857,7 @@ class Session:
         StatementError
             If an argument is invalid, the job has already committed, or the table was recreated.
         """
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         if not isinstance(ticket, LoadTicket):
             raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
         schema = self._schema_of(ticket)
@@ -958,6 +960,7 @@ class Session:
         return self._dispatcher.in_flight
 
     # Closing.
+    @ends_work
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Reject new work, wait up to `timeout_s` seconds for operations in flight, and disconnect.
 
@@ -1040,7 +1043,7 @@ class Session:
         return f"<session {self.name!r}, {state}>"
 
     def _fetch_catalog(self, finish: Callable[[Catalog], Any], what: str) -> ControlHandle[Any]:
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         return ControlHandle(self._dispatcher, self._dispatcher.backend.refresh_catalog(), finish, what)
 
 
@@ -1108,7 +1111,7 @@ class Store(Session, Generic[C]):
 
         This is for servers. The coroutine must never block, and must end before the store is closed.
         """
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         return run_coroutine_threadsafe(coroutine, self._dispatcher.unordered.backend.event_loop)
 
     @property
@@ -1145,6 +1148,7 @@ class Store(Session, Generic[C]):
         SpecError
             If the session is already open with another `dialect` or value of `atomic_statements`.
         """
+        refuse_reentry()
         is_atomic = self.atomic_statements if atomic_statements is None else checked_atomic(atomic_statements)
         chosen = checked_dialect(dialect, self._dialect)
         with self._sessions_lock:
@@ -1207,7 +1211,7 @@ class Store(Session, Generic[C]):
         CredentialsError
             If the certificates cannot be used.
         """
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         if self._serve is None:
             raise SpecError(
                 "only an embedded store can serve, and this one is a client of a cluster; "
@@ -1215,6 +1219,7 @@ class Store(Session, Generic[C]):
             )
         return self._serve(address, tls)
 
+    @ends_work
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Close all sessions and release the store's resources, waiting up to `timeout_s` seconds."""
         end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from crescando._signals import refuse_reentry
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
@@ -68,6 +69,7 @@ class StatementFlight:
         return None if outcomes is None else outcomes[self._index]
 
     def is_done(self) -> bool:
+        refuse_reentry()
         self._dispatcher.advance()
         return self._statement.is_done
 

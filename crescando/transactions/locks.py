@@ -34,6 +34,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando._signals import is_in_handler
 from crescando.client.execution.dispatcher import Dispatcher, LockSettings, Party
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -342,6 +343,11 @@ class LockTable:
         if own := _reached(wait, wait.locker.party, self.holders_for):
             kind = LastingDeadlockError if any(each.is_lasting for each in own) else DeadlockError
             raise kind("deadlock detected; the transaction was rolled back, so run it again")
+        if any(each.thread == threading.get_ident() for each in self.holders_for(wait)) and is_in_handler():
+            raise LockNotAvailableError(
+                "a signal handler cannot wait for a lock of the code that it has interrupted; "
+                "run the statement after the handler has returned"
+            )
         if not self._is_ticking:
             self.backend.call_later(TICK_S, self._tick)
             self._is_ticking = True
@@ -422,6 +428,8 @@ class Locker:
         Those from which it has borrowed rows since it last waited for their outcomes.
     error : ConflictError or None
         Why it has lost its locks.
+    thread : int
+        The thread that began the transaction.
     """
 
     is_lasting = False
@@ -436,6 +444,7 @@ class Locker:
     def __init__(self, table: LockTable, settings: LockSettings, party: Party | None = None) -> None:
         self._table, self._settings, self.party = table, settings, party or Party()
         self._is_in_party = party is not None
+        self.thread = threading.get_ident()
         self.held: dict[Name, LockStrength] = {}
         self.tables: dict[tuple[int, LockMode], None] = {}
         self.rows: dict[Name, LockedRow] = {}

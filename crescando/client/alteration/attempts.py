@@ -52,7 +52,7 @@ class SchemaChange:
     """
 
     def __init__(self, dispatcher: Dispatcher, timeout_s: float | None, what: str) -> None:
-        dispatcher.check_usable()
+        dispatcher.check_entry()
         self.dispatcher = dispatcher.unordered
         self.backend, self._what = self.dispatcher.backend, what
         self._before_ddl, self._turns = dispatcher.before_ddl, LockTurns.of(dispatcher)

@@ -170,7 +170,7 @@ class Load:
         given = tuple(receipts)
         winners, staged_at = self._winners(given)
         evidence = self._evidence(given)
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         counters = LoadCounters(
             self._dispatcher.unordered, self._schema, given, may_skip=self.ticket.rule == "keep"
         )
@@ -230,7 +230,7 @@ class Load:
 
     def renew_nowait(self) -> StepsHandle[None]:
         """Like `renew`, but return a handle."""
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         # A committed load has no lease.
         future = None if self.ticket.is_committed else self._dispatcher.backend.renew_load(self.ticket.load)
 
@@ -653,7 +653,7 @@ class StagedPart:
         return f"<partition {self.partition} of load {self.ticket.load}, attempt {self.attempt}, {state}>"
 
     def _check_open(self) -> None:
-        self._dispatcher.check_usable()
+        self._dispatcher.check_entry()
         if self._receipt is not None:
             raise StatementError(
                 f"partition {self.partition} is finished; write before finish(), or stage another attempt"

@@ -19,6 +19,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from crescando._arguments import former_arguments
+from crescando._signals import ends_work
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -171,6 +172,7 @@ class Pinned:
         ):
             raise SnapshotExpiredError(_reasons(answers))
 
+    @ends_work
     def close(self, *, timeout_s: float | None = None) -> None:
         """Release the snapshot. Closing again has no effect."""
         if not self._is_closed and not self._dispatcher.is_forked:
@@ -206,7 +208,7 @@ def checked_lease(lease_s: float) -> float:
 
 def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s: float | None) -> Pinned:
     """Pin tables at one position; see `Session.pin`."""
-    dispatcher.check_usable()
+    dispatcher.check_entry()
     lease_s = checked_lease(lease_s)
     deadline = _Deadline(dispatcher, timeout_s, "the request to pin a snapshot")
     if not tables or not all(isinstance(name, str) for name in tables):
@@ -231,7 +233,7 @@ def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s
 
 def pin_all(dispatcher: Dispatcher) -> Pinned:
     """Pin exactly the tables that exist at the pin's position; raises `SpecError` if there are none."""
-    dispatcher.check_usable()
+    dispatcher.check_entry()
     return _pin(dispatcher, (), LEASE_S_DEFAULT, _Deadline(dispatcher, None, "the request to pin all tables"))
 
 
@@ -363,7 +365,7 @@ def read_pinned(
     timeout_s: float | None,
 ) -> Iterator[Answer]:
     """Read a part page by page; see `Session.read_pinned`."""
-    dispatcher.check_usable()
+    dispatcher.check_entry()
     seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
     if not isinstance(ticket, PinTicket) or not isinstance(part, PinnedPart):
         raise StatementError(
@@ -602,7 +604,7 @@ def _broadcast(
 ) -> dict[ProcessId, PinResponse | CrescandoError]:
     """Send a command to all `processes`; return each one's response, or its error or timeout."""
     end_s = time.monotonic() + min(checked_timeout(timeout_s, dispatcher.timeout_s), wait_s)
-    dispatcher.check_usable()
+    dispatcher.check_entry()
     futures = {process: dispatcher.backend.ask_pinned(process, command) for process in processes}
     answers: dict[ProcessId, PinResponse | CrescandoError] = {}
     for process, future in futures.items():

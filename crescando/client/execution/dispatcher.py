@@ -27,6 +27,7 @@ from functools import cached_property, partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
+from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
@@ -302,6 +303,11 @@ class Dispatcher:
         if self._is_closed:
             raise ClosedError("the session is closed; open a new one")
 
+    def check_entry(self) -> None:
+        """Like `check_usable`, as the first step of a public method; see `refuse_reentry`."""
+        refuse_reentry()
+        self.check_usable()
+
     def check_process(self) -> None:
         """Raise `ClosedError` in a forked child."""
         if _forks.generation != self._generation:
@@ -338,6 +344,7 @@ class Dispatcher:
 
     def cache(self, key: Hashable, entry: object) -> None:
         """Add an entry to the statement cache, evicting the oldest if it is full."""
+        refuse_reentry()
         with self.home.lock:
             self.statements[key] = entry
             if len(self.statements) > STATEMENTS_MAX:

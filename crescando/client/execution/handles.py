@@ -17,6 +17,7 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from crescando._arguments import former_arguments
+from crescando._signals import ends_work, refuse_reentry
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, SentOperation
 from crescando.client.execution.outcome import WriteResult, summarise
@@ -84,6 +85,7 @@ class _Handle(Generic[T]):
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
         self._dispatcher.check_process()
+        refuse_reentry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         self._dispatcher.backend.flush()
         return wait(self._steps(), seconds, what=self._name(), flush=self._dispatcher.backend.flush)
@@ -197,6 +199,7 @@ class StepsHandle(_Handle[T]):
 
     def begin(self) -> None:
         """Start the first step without waiting for it."""
+        refuse_reentry()
         try:
             self._first = next(self._make_steps())
         except StopIteration:
@@ -247,6 +250,7 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         outcome = self._operation.peek()
         return PENDING if outcome is None else self._finish(outcome)
 
+    @ends_work
     def cancel(self) -> None:
         """Cancel the read. Unless it has completed, `result` then raises `ReadCancelledError`.
 
@@ -338,6 +342,7 @@ class _WriteHandleBase(_Handle[T]):
             If the write will never become stable.
         """
         self._dispatcher.check_process()
+        refuse_reentry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         self._dispatcher.backend.flush()
         wait(self._raising_to_caller(self._stable_steps()), seconds, what=self._name())
@@ -419,6 +424,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
         except Exception:  # noqa: BLE001  # A write that failed has no position.
             return None
 
+    @ends_work
     def cancel(self) -> None:
         """Withdraw a write that has not been sent; `result` then raises `ReadCancelledError`.
 

@@ -74,7 +74,7 @@ def submit_rows(
     returning: Returning,
 ) -> WriteHandle:
     """Submit an insert or upsert; see `Table.insert`."""
-    dispatcher.check_usable()
+    dispatcher.check_entry()
     schema = dispatcher.schema(table)
     returned = returning_of(returning, schema, is_delete=False)
     row, key = _single_row(rows), None

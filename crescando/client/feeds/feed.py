@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Self
 
 from crescando._arguments import former_arguments
+from crescando._signals import ends_work, refuse_reentry
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.feeds.subscription import ChangeBatch, Subscription
 from crescando.client.feeds.tap import Tap
@@ -36,7 +37,7 @@ class Feed:
         after: str | None,
         retain_s: float,
     ) -> None:
-        dispatcher.check_usable()
+        dispatcher.check_entry()
         if dispatcher.home is not dispatcher:
             raise StatementError("a transaction cannot subscribe; use a table of the session")
         if keep not in ("latest", "all"):
@@ -78,6 +79,7 @@ class Feed:
         ClosedError
             If the session is closed.
         """
+        refuse_reentry()
         with suppress(DeadlineError):
             return wait(self._next(), checked_timeout(timeout_s, 0.0), what=self._label)
         return None
@@ -90,6 +92,7 @@ class Feed:
             )
         return None
 
+    @ends_work
     def close(self) -> None:
         """End the subscription. Any thread may call this; a blocked iteration then ends."""
         sub = self._subscription
@@ -150,6 +153,7 @@ class Feed:
         return batch
 
     def __enter__(self) -> Self:
+        refuse_reentry()
         return wait(self._started(), self._dispatcher.timeout_s, what=self._label)
 
     def __exit__(self, *_: object) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator, Iterable
 from threading import TIMEOUT_MAX, Lock
 from typing import Any, Generic, TypeVar
 
+from crescando._signals import refuse_reentry
 from crescando.client.futures.eventloop import current_waits
 from crescando.client.futures.promise import Waitable
 from crescando.errors import DeadlineError, StatementError
@@ -66,6 +67,7 @@ def block(promise: Waitable, timeout_s: float) -> bool:
     """Block until a promise is done; return False on timeout, which leaves a callback on the promise."""
     if not timeout_s:  # A poll registers no callback, so repeated polls accumulate none.
         return promise.done()
+    refuse_reentry()
     gate = Lock()
     gate.acquire()
     promise.add_done_callback(lambda _: gate.release())

@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from threading import get_ident
 from typing import Any
 
+from crescando._signals import ends_work
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise, Waitable
@@ -146,6 +147,7 @@ class StatementHandle(_Handle[Any]):
         if not self._is_read and not self._dispatcher.is_forked:
             self._future.add_done_callback(_log_failure)
 
+    @ends_work
     def cancel(self) -> None:
         """Cancel the statement, unless it has completed or its write has been sent."""
         self._run.cancel()
@@ -221,6 +223,7 @@ class CommitHandle(_Handle[Any]):
         if (awaited := self.advance()) is not None:
             awaited.add_done_callback(self.resume)
 
+    @ends_work
     def cancel(self) -> None:
         """Cancel the commit, unless it has been sent."""
         self._transaction.cancel()

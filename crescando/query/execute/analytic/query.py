@@ -18,7 +18,8 @@ from typing import Any, TypeVar
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle
-from crescando.client.futures.waiting import checked_timeout
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import block, checked_timeout
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.errors import (
@@ -113,14 +114,14 @@ def run_interruptibly(
     workers: WorkerPool | None = None,
 ) -> Answer:
     """Call `compute` in a thread. A timeout, `cancellation` or `KeyboardInterrupt` cancels its argument."""
-    end_s, worker, woken = time.monotonic() + seconds, Cancellation(), threading.Event()
+    end_s, worker, woken = time.monotonic() + seconds, Cancellation(), Promise[None]()
     late = f"the query did not complete within {seconds:g} s and was cancelled"
     # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
     try:
         outcome = _threads.start(partial(compute, worker), worker, workers)
-        outcome.add_done_callback(lambda _: woken.set())
-        with cancellation.calling(woken.set):
-            if not woken.wait(seconds):
+        outcome.add_done_callback(lambda _: woken.set_result(None))
+        with cancellation.calling(partial(woken.set_result, None)):
+            if not block(woken, seconds):
                 raise DeadlineError(late)
         cancellation.check()
         return outcome.result()

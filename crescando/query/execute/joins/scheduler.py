@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from crescando._signals import ends_work, refuse_reentry
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -112,9 +113,11 @@ class JoinHandle(_Handle[Answer]):
     def result(self, timeout_s: float | None = None) -> Answer:
         """Block until the query completes and return its result."""
         self._dispatcher.check_process()
+        refuse_reentry()
         self._scheduler.flush_in_worker()
         return super().result(timeout_s)
 
+    @ends_work
     def cancel(self) -> None:
         """Cancel the query, unless it has completed."""
         if self._dispatcher.is_forked:

@@ -1,0 +1,166 @@
+"""Keep a signal handler from waiting for the call into the store that it has interrupted.
+
+Python runs a handler in the main thread, on top of the interrupted code, which cannot release its locks or
+finish its work before the handler returns. The entry points of the store detect this from the stack, so the
+interrupted code needs no bookkeeping.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import wraps
+from threading import get_ident
+from types import FrameType
+from typing import ParamSpec
+
+from crescando.errors import RefusedError
+
+P = ParamSpec("P")
+
+ENDING_S = 1.0
+"""How long a handler waits for a method that `ends_work`."""
+
+_PACKAGE = os.path.dirname(sys._getframe().f_code.co_filename) + os.sep
+
+_WAIT = "crescando.client.futures.waiting", "block"
+
+_HOLD_NOTHING = (
+    "crescando.administration.events",
+    "crescando.client.execution.handles",
+    "crescando.client.feeds.feed",
+    "crescando.client.futures.waiting",
+    "crescando.client.prepared",
+    "crescando.client.table",
+    "crescando.dbapi.connection",
+    "crescando.query.cut.",
+    "crescando.query.execute.",
+    "crescando.query.executor",
+    "crescando.query.postgres.executor",
+    "crescando.session.",
+)
+"""The modules that hold no mutex and no table lock while they are in `_WAIT`."""
+
+_main_thread = threading.main_thread().ident
+
+
+def refuse_reentry() -> None:
+    """Raise `RefusedError` in a signal handler whose interrupted call may hold what another call needs."""
+    if get_ident() == _main_thread and _is_nested() and not all(map(_holds_nothing, _interrupted_frames())):
+        raise RefusedError(
+            "a signal handler cannot use the store, because it has interrupted another call into the store; "
+            "have the handler set a flag, and use the store after it has returned",
+            sqlstate="55006",
+        )
+
+
+def is_in_handler() -> bool:
+    """Return whether this thread is running a signal handler."""
+    return get_ident() == _main_thread and any(_interrupted_frames())
+
+
+def ends_work(method: Callable[P, None]) -> Callable[P, None]:
+    """Let a signal handler call a method such as ``close`` or ``cancel``, whatever it has interrupted.
+
+    If that is a call into the store, another thread runs the method, and may finish it after the handler.
+    """
+
+    @wraps(method)
+    def call(*args: P.args, **kwargs: P.kwargs) -> None:
+        if get_ident() == _main_thread and _is_nested() and any(map(_own_frames, _interrupted_frames())):
+            _call_in_thread(lambda: method(*args, **kwargs))
+        else:
+            method(*args, **kwargs)
+
+    return call
+
+
+def _call_in_thread(function: Callable[[], None]) -> None:
+    outcome: Future[None] = Future()
+
+    def run() -> None:
+        try:
+            outcome.set_result(function())
+        except Exception as error:  # noqa: BLE001  # The handler receives it.
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, name="crescando-signal").start()
+    with suppress(TimeoutError):
+        outcome.result(ENDING_S)
+
+
+def _is_nested() -> bool:
+    """Return whether the code that has called the store runs within another call into it.
+
+    Every statement of the main thread pays for this test, so it only compares file names.
+    """
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None and _PACKAGE in frame.f_code.co_filename:
+        frame = frame.f_back
+    while frame is not None and _PACKAGE not in frame.f_code.co_filename:
+        frame = frame.f_back
+    return frame is not None
+
+
+def _interrupted_frames() -> Iterator[FrameType]:
+    """Yield the frame that each running signal handler has interrupted."""
+    frame = sys._getframe(1)
+    while (below := frame.f_back) is not None:
+        if _PACKAGE not in frame.f_code.co_filename and _is_handler(frame):
+            yield below
+        frame = below
+
+
+def _is_handler(frame: FrameType) -> bool:
+    """Distinguish a handler from other callbacks: it receives the frame below it as an argument."""
+    code = frame.f_code
+    has_varargs = bool(code.co_flags & inspect.CO_VARARGS)
+    if code.co_argcount < 2 and not has_varargs:
+        return False
+    variables = frame.f_locals
+    names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + has_varargs]
+    if not all(name in variables for name in names):  # A handler may delete its unused arguments.
+        return _is_installed(code)
+    arguments = [variables[name] for name in names]
+    if has_varargs and type(arguments[-1]) is tuple:
+        arguments += arguments.pop()[-1:]
+    return any(each is frame.f_back for each in arguments)
+
+
+def _is_installed(code: object) -> bool:
+    handlers = map(signal.getsignal, range(1, signal.NSIG))
+    return any(getattr(each, "__code__", None) is code for each in handlers)
+
+
+def _own_frames(frame: FrameType | None) -> list[FrameType]:
+    """Return the frames of this package, from one frame down."""
+    frames = []
+    while frame is not None:
+        if _PACKAGE in frame.f_code.co_filename:
+            frames.append(frame)
+        frame = frame.f_back
+    return frames
+
+
+def _holds_nothing(interrupted: FrameType) -> bool:
+    """Return whether interrupted code is outside the store, or only waits there for a result."""
+    frames = _own_frames(interrupted)
+    if not frames:
+        return True
+    is_waiting = (interrupted.f_globals.get("__name__"), interrupted.f_code.co_name) == _WAIT
+    return is_waiting and all(each.f_globals.get("__name__", "").startswith(_HOLD_NOTHING) for each in frames)
+
+
+def _adopt_thread() -> None:
+    global _main_thread
+    _main_thread = get_ident()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_adopt_thread)
