@@ -72,11 +72,18 @@ class DraftRequests(CatalogRequests):
         tables: Sequence[TableSchema] = (),
         released: Sequence[int] = (),
         merged: Sequence[int] = (),
+        preempted: Sequence[int] = (),
     ) -> Future[Catalog]:
         """See `Backend.stage`."""
         done: Future[Catalog] = Future()
         message = Stage(
-            owner, next(self._stamps), tuple(locks), tuple(tables), tuple(released), tuple(merged)
+            owner,
+            next(self._stamps),
+            tuple(locks),
+            tuple(tables),
+            tuple(released),
+            tuple(merged),
+            tuple(preempted),
         )
 
         def is_staged(_: object, *, is_last: bool) -> bool:

@@ -62,6 +62,12 @@ STALLED = "stalled"
 SUSPENDED = "suspended"
 """Among the `options` of a view or table that would not return its source's answers, with the reason."""
 
+GAP = "source gap"
+"""Among the `options` of a view or table whose answers lack rows of its source; see `sources.Gap`."""
+
+FORMER_SOURCES = "former sources"
+"""Among the `options` of a local view that has followed a source's rename; see `mirror.successors`."""
+
 SOURCE_VIEW, SOURCE_VERSION = "source view", "source version"
 """Among the `options` of a view that a mirror keeps like its source's: the mirror's name, and a digest."""
 

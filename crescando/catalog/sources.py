@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from crescando.catalog.constraints import Unique
 from crescando.catalog.names import (
     BUILT_IN_DATABASES,
     DATABASE,
+    GAP,
     GENERATED_VIEW,
     MIRROR_ENTRY,
     SOURCE_DESCRIPTION,
@@ -39,7 +43,7 @@ The yearly changes keep the binder from taking it for UTC, whose conversions it 
 """
 
 COPYING = "first copy", "incomplete"
-"""Among the `options` of a mirror's entry while its position is 0."""
+"""Among the `options` of a mirror's entry until all tables of its first copy have arrived."""
 
 
 def is_copying(catalog: Mapping[str, TableSchema]) -> bool:
@@ -100,6 +104,33 @@ def generated_view(catalog: Mapping[str, TableSchema], table: TableSchema) -> Ta
 def is_generated_view(entry: TableSchema) -> bool:
     """Return whether a view stands in for the table whose name begins its own."""
     return entry.name.endswith(GENERATED_VIEW) and SOURCE_VIEW in dict(entry.options)
+
+
+class Gap(NamedTuple):
+    """Why an entry's answers lack rows, as a predicate of its name, and the Unix time since when.
+
+    The time is 0 if they always will, which is no lag.
+    """
+
+    reason: str
+    since: float
+
+
+def gap_of(entry: TableSchema) -> Gap | None:
+    """Return the gap that an entry is marked with."""
+    since, _, reason = dict(entry.options).get(GAP, "").partition(" ")
+    return Gap(reason, float(since)) if reason else None
+
+
+def with_gap(entry: TableSchema, gap: Gap | None) -> TableSchema:
+    """Invert `gap_of`."""
+    return with_option(entry, GAP, gap and f"{gap.since} {gap.reason}")
+
+
+def with_option(entry: TableSchema, name: str, value: str | None) -> TableSchema:
+    """Set or remove one of the `options`."""
+    others = tuple(each for each in entry.options if each[0] != name)
+    return replace(entry, options=others if value is None else (*others, (name, value)))
 
 
 def require_current(relation: TableSchema) -> None:

@@ -76,7 +76,7 @@ class Changes(ABC):
         columns = self.schema.columns
         if value is not None:
             self.fills[len(columns)] = value
-        added = replace(column, id=columns[-1].id + 1, nullable=True)
+        added = replace(column, id=max(column.id, columns[-1].id + 1), nullable=True)
         self.schema = replace(self.schema, columns=(*columns, added))
         self._extend(value)
 

@@ -14,6 +14,7 @@ from crescando.catalog.references import retargeted
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
 from crescando.mirror.link import Link
+from crescando.mirror.successors import after_rename, meaning_of
 from crescando.schema import ColumnDef, TableSchema, dependent_views
 from crescando.sql.printer import quoted
 
@@ -24,13 +25,9 @@ def broken_views(catalog: Catalog, name: str, new: TableSchema | None) -> list[T
         return []
     if new is None:
         return dependent_views(catalog.values(), name)
-    kept = set(map(_meaning, new.columns))
-    lost = [each.name for each in catalog[name].columns if _meaning(each) not in kept]
+    kept = set(map(meaning_of, new.columns))
+    lost = [each.name for each in catalog[name].columns if meaning_of(each) not in kept]
     return dependent_views(catalog.values(), name, lost)
-
-
-def _meaning(column: ColumnDef) -> object:
-    return column.name, column.type, column.enum and column.enum.oid
 
 
 def is_expendable(view: TableSchema) -> bool:
@@ -60,6 +57,7 @@ def redefinition(
         renamed, columns=tuple(columns), options=tuple({**dict(old.options), **options}.items())
     )
     views = link.dispatcher.root.view_planner.following_views(catalog, old, renamed)
+    views = [after_rename(each, old, name) for each in views]
     new, *followers = retargeted([renamed, *(x for x in catalog.values() if x is not old)], old, renamed)
     return [new, *views, *(each for each in followers if each is not catalog[each.name])]
 

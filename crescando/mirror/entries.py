@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -10,6 +12,7 @@ from msgspec.structs import replace
 from crescando.catalog.access import EVERYONE, OWN, OWNER, acl_of, with_acl
 from crescando.catalog.constraints import Constraint
 from crescando.catalog.names import (
+    FORMER_SOURCES,
     INVOKER,
     SOURCE_DESCRIPTION,
     SOURCE_KEY,
@@ -17,14 +20,18 @@ from crescando.catalog.names import (
     SOURCE_VIEW,
     SUSPENDED,
 )
+from crescando.catalog.sources import Gap, gap_of, with_gap
+from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
 from crescando.errors import Refused, RefusedError
 from crescando.mirror.definitions import broken_views, is_expendable, redefinition
 from crescando.mirror.link import Link
 from crescando.mirror.state import State, StateRow
+from crescando.mirror.successors import former_sources, reunited
 from crescando.protocol.requests import Request
-from crescando.schema import TableSchema, sources_of
+from crescando.query.ddl.user_types import with_type_replaced
+from crescando.schema import ColumnDef, TableSchema, sources_of
 
 
 class Change(NamedTuple):
@@ -71,22 +78,27 @@ class Entries:
         is_parent: bool,
         key: Sequence[str] = (),
         is_invoker: bool = False,
+        collations: Mapping[str, str] = {},
     ) -> None:
         """Rename the view `draft`, which replaces the mirror's own view of that name.
 
         It keeps that view's grants unless it reads more. Those on a parent of partitions cover new ones.
+        `collations` replace those that the query gives to some columns.
         """
 
         def change_of(catalog: Catalog) -> Change:
             new, options = table_of(catalog, draft), {SOURCE_VIEW: self._name, SOURCE_VERSION: version}
             if key:
                 options[SOURCE_KEY] = " ".join(str(new.column_names.index(each)) for each in key)
-            new = replace(new, name=name, options=(*options.items(), *[INVOKER] * is_invoker))
+            columns = tuple(replace(x, collation=collations.get(x.name, x.collation)) for x in new.columns)
+            new = replace(
+                new, name=name, columns=columns, options=(*options.items(), *[INVOKER] * is_invoker)
+            )
             if (old := catalog.get(name)) is None:
                 return Change([_without_wider_grants(new, catalog)])
             if name not in self.views():
                 raise RefusedError(Refused.TABLE_EXISTS(table=name))
-            new = replace(new, owner=old.owner, acls=old.acls, first_id=old.stable_id)
+            new = with_gap(replace(new, owner=old.owner, acls=old.acls, first_id=old.stable_id), gap_of(old))
             if not (is_parent or _columns_read(new) <= _columns_read(old)):
                 new = _without_wider_grants(new, catalog)
             return Change([new], [old, *_expendable(catalog, name, new)])
@@ -113,6 +125,67 @@ class Entries:
         self.commit(
             lambda catalog: Change(dropped=[table_of(catalog, name), *_expendable(catalog, name, None)])
         )
+
+    def redefine_table(
+        self, table: str, name: str, columns: Sequence[ColumnDef], options: Mapping[str, str], note: str
+    ) -> None:
+        """See `Mirror.redefine`."""
+
+        def change_of(catalog: Catalog) -> Change:
+            old, kept, dropped = table_of(catalog, table), {each.id for each in columns}, []
+            if lost := [each.name for each in old.columns if each.id not in kept]:
+                for each in lost:
+                    old = old.without_column(each)
+                dropped = _expendable(catalog, table, old)
+                # A new copy can keep the views of a column whose name has passed to another.
+                if dropped and any(each.name in lost for each in columns):
+                    raise RefusedError(
+                        Refused.SOURCE_OF_VIEW(kind="table", table=table, view=dropped[0].name)
+                    )
+                catalog = {x: entry for x, entry in catalog.items() if entry not in dropped} | {table: old}
+            return Change(redefinition(self._link, catalog, old, name, columns, options), dropped)
+
+        self.commit(change_of, note)
+
+    def replace_enum(self, old: EnumType, new: EnumType) -> None:
+        """Give an enum another name or further labels. Unlike ALTER TYPE, this waits for no table lock."""
+
+        def change_of(catalog: Catalog) -> Change:
+            users = {each.id for each in catalog.values() if old in each.used_types}
+            return Change([x for x in with_type_replaced(catalog, old, new).values() if x.id in users])
+
+        self.commit(change_of)
+
+    def set_gap(self, name: str, gap: Gap | None) -> None:
+        """Have statements on a table or view warn that it lacks rows, or end that."""
+        self.commit(lambda catalog: Change([with_gap(table_of(catalog, name), gap)]))
+
+    def reunite_views(self) -> dict[str, list[str]]:
+        """Have local views return to the former names that other entries of this mirror have taken.
+
+        Return the former names that remain to each view which has followed a rename of this mirror.
+        """
+        catalog = self._link.backend.catalog()
+        own = {*self.views(), *(name for name, each in catalog.items() if each.followed == self._name)}
+        marked = (each for each in catalog.values() if FORMER_SOURCES in dict(each.options))
+        found = {
+            x.name: list(former_sources(x)) for x in marked if any(y.table in own for y in x.view_sources)
+        }
+        for view, names in found.items():
+            for name in sorted(own.intersection(names)):
+                # A view that keeps the old name alive for the source's clients is no successor.
+                read = {catalog[each].stable_id for each in sources_of(catalog, [catalog[name]])}
+                with suppress(RefusedError):
+                    if former_sources(catalog[view])[name] not in read:
+                        self.commit(partial(self._reunion, view, name))
+                    names.remove(name)
+        return found
+
+    def _reunion(self, view: str, name: str, catalog: Catalog) -> Change:
+        is_marked = view in catalog and name in former_sources(catalog[view])
+        if not is_marked or (new := reunited(self._link, catalog, catalog[view], name)) is None:
+            raise RefusedError(f"view {view!r} cannot read {name!r}")
+        return Change([with_gap(new, None)])
 
     def describe(self, name: str, description: str, key_name: str, constraints: Sequence[Constraint]) -> None:
         """Set the `SOURCE_DESCRIPTION` of a table or view, and its keys, of which none is enforced."""

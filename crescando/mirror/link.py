@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import time
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from itertools import count
@@ -26,6 +27,11 @@ from crescando.transactions.sender import Sender
 T = TypeVar("T")
 
 WHAT = "the update of the followed tables"
+
+LOCK_WAIT_S = 3.0
+"""How long a mirror waits for a transaction's uncommitted DDL, before that transaction loses its locks."""
+
+_LOCK_POLL_S = 0.02
 
 
 class Link:
@@ -78,12 +84,31 @@ class Link:
         with suppress(ClosedError):
             self.backend.publish(owner)
 
+    def await_unlocked(self, ids: Container[int]) -> None:
+        """Wait until no draft holds these entries. After `LOCK_WAIT_S`, such drafts cannot commit any more.
+
+        All tables advance together, so one forgotten transaction would otherwise stop them all.
+        """
+        end_s = time.monotonic() + LOCK_WAIT_S
+        while locked := [x.id for x in self.backend.catalog().values() if x.locked_by and x.id in ids]:
+            if time.monotonic() > end_s:
+                owner = self.new_draft()
+                try:
+                    self.result(self.backend.stage(owner, preempted=locked))
+                finally:
+                    self.discard(owner)
+                return
+            time.sleep(_LOCK_POLL_S)
+            self.result(self.backend.refresh_catalog())
+
     @contextmanager
     def locking(self, tables: Iterable[TableSchema], merged: Sequence[int] = ()) -> Iterator[int]:
         """Yield a draft, which the block must publish, with these versions and the `merged` drafts."""
+        versions = {each.id: each.version for each in tables}
+        self.await_unlocked(versions)
         owner = self.new_draft()
         try:
-            self.result(self.backend.stage(owner, [(x.id, x.version) for x in tables], merged=merged))
+            self.result(self.backend.stage(owner, list(versions.items()), merged=merged))
             yield owner
         except BaseException:
             self.discard(owner)

@@ -8,6 +8,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Self
@@ -19,13 +20,13 @@ from crescando.catalog.names import (
     COLLATION,
     EXTENDED_KEY,
     FOLLOWED,
+    GAP,
     RESTORED,
     SOURCE_DESCRIPTION,
     STALLED,
     SUSPENDED,
 )
 from crescando.catalog.namespaces import located
-from crescando.catalog.sources import settings_of
 from crescando.catalog.user_types import TYPE_ENTRY, EnumType
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import rooms
@@ -35,7 +36,7 @@ from crescando.errors import ClosedError, Refused, RefusedError, SpecError, Unkn
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.mirror.changes import Changes, DivergedError, RawRow
 from crescando.mirror.copies import HiddenCopy
-from crescando.mirror.definitions import broken_views, is_expendable, redefinition, respelled_views
+from crescando.mirror.definitions import broken_views, is_expendable, respelled_views
 from crescando.mirror.entries import Change, Entries
 from crescando.mirror.labels import relabelling
 from crescando.mirror.link import WHAT, Link
@@ -47,6 +48,7 @@ from crescando.session.store import Session
 from crescando.transactions.commit import STEP_BYTES
 
 _KEPT_OPTIONS = COLLATION, EXTENDED_KEY
+_LARGE_BYTES = 1 << 20
 _FREED = "its rows were freed to make room for a new copy; see the follower's status"
 
 
@@ -93,6 +95,7 @@ class Mirror:
         self._freeing: set[str] = set()
         self._respellings: list[tuple[EnumType, Mapping[str, str]]] = []
         self.pending = self._n_bytes = 0
+        self._rewritten_bytes = Counter[str]()
         self.tables = self._own_tables()
 
     def _own_tables(self) -> dict[str, TableSchema]:
@@ -114,9 +117,27 @@ class Mirror:
         self._row.settings = dict(settings)
 
     @property
+    def is_partial(self) -> bool:
+        """Whether the first copy is incomplete although it has a position. The next `flush` stores it."""
+        return self._row.is_partial
+
+    @is_partial.setter
+    def is_partial(self, is_partial: bool) -> None:
+        self._row.is_partial = is_partial
+
+    @property
     def is_full(self) -> bool:
         """Whether the batch should end with the current transaction."""
         return 8 * self._n_bytes > self._bytes_max
+
+    @property
+    def rewritten(self) -> str:
+        """The table whose new versions of stored rows make up most of a large batch, or an empty string.
+
+        Until the commit, the store needs memory for both versions.
+        """
+        table, n_bytes = (self._rewritten_bytes.most_common(1) or [("", 0)])[0]
+        return table if n_bytes > max(self._n_bytes // 2, _LARGE_BYTES) else ""
 
     def room(self) -> int | None:
         """Return the bytes of rows that the fullest storage process can still take; None for any number."""
@@ -145,7 +166,9 @@ class Mirror:
 
     def update(self, table: str, old: RawRow | None, new: RawRow) -> None:
         """Replace a row. `old` needs only its identifying values, and can be None if a primary key stays."""
-        self._buffer(table, size_of(new) + (size_of(old) if old else 0)).update(old, new)
+        n_bytes = size_of(new) + (size_of(old) if old else 0)
+        self._buffer(table, n_bytes).update(old, new)
+        self._rewritten_bytes[table] += n_bytes
 
     def delete(self, table: str, old: RawRow) -> None:
         """Remove a row."""
@@ -168,6 +191,8 @@ class Mirror:
             if (copy := self._copies.get(table)) is None:
                 stored = table_of(self._link.backend.catalog(), table)
                 copy = self._copies[table] = HiddenCopy(self._link, stored)
+                # The copy has a second version of every row, which outweighs any buffer.
+                self._rewritten_bytes[table] += self._bytes_max
                 if not changes.is_truncated:
                     copy.copy_rows()
             self.converting = table
@@ -197,8 +222,16 @@ class Mirror:
     def add_column(self, table: str, column: ColumnDef, value: Any = None) -> None:
         """Append a column, with a raw value for the existing rows."""
         changes = self._buffer(table, 0)
-        changes.add_column(column, value)
+        changes.add_column(replace(column, id=self._next_column_id(changes.schema)), value)
         self.tables[table] = changes.schema
+
+    def _next_column_id(self, table: TableSchema) -> int:
+        """The ids of dropped columns are not used again."""
+        stored = self._link.backend.stored_catalog()
+        unused = (
+            n for each, n in zip(stored.tables, stored.next_columns, strict=True) if each.id == table.id
+        )
+        return max(table.columns[-1].id + 1, next(unused, 0))
 
     def drop(self, table: str) -> None:
         """Drop a table."""
@@ -236,15 +269,11 @@ class Mirror:
     ) -> None:
         """Commit a note, and new names, string lengths and collations for a table. Its views follow.
 
+        The columns whose ids are missing are dropped, with the mirror's own views of them.
         It requires that nothing is `pending`. After a `RefusedError`, the mirror is unchanged and usable.
         """
         assert not self.pending
-
-        def change_of(catalog: Catalog) -> Change:
-            old = table_of(catalog, table)
-            return Change(redefinition(self._link, catalog, old, name, columns, {COLLATION: collation}))
-
-        self.entries.commit(change_of, note)
+        self.entries.redefine_table(table, name, columns, {COLLATION: collation}, note)
         self.note, self.tables = note, self._own_tables()
 
     def rename_label(self, enum: str, label: str, new_label: str, note: str) -> None:
@@ -282,7 +311,9 @@ class Mirror:
         """Return the next definition of a table, with its present comments and privileges."""
         new, old = self.tables[table], self._existing(catalog, table)
         options = ((FOLLOWED, self._name), *(each for each in new.options if each[0] in _KEPT_OPTIONS))
-        options += tuple(each for each in (old.options if old else ()) if each[0] == SOURCE_DESCRIPTION)
+        options += tuple(
+            each for each in (old.options if old else ()) if each[0] in (SOURCE_DESCRIPTION, GAP)
+        )
         if table in self._freeing:
             options += (STALLED, str(self.position)), (SUSPENDED, _FREED)
         if (copy := self._copies.get(table)) is None:
@@ -320,6 +351,7 @@ class Mirror:
             raise
         self._changes, self._copies, self._dropped, self._stalling = {}, {}, set(), set()
         self.pending, self._n_bytes, self._respellings, self._freeing = 0, 0, [], set()
+        self._rewritten_bytes.clear()
 
     def _commit(self, state: State, catalog: Catalog) -> None:
         if self._is_closed:
@@ -327,8 +359,7 @@ class Mirror:
         writes = self._writes(catalog)
         is_widened = any(len(self.tables[x].columns) != len(catalog[x].columns) for x in self._changes)
         changes_tables = self._copies or self._dropped or self._stalling or is_widened
-        has_new_settings = self.settings != settings_of(self._row.table(catalog))
-        if changes_tables or has_new_settings or bool(state.position) != bool(self.position):
+        if changes_tables or self._row.options(state) != self._row.table(catalog).options:
             self._publish(state, catalog, writes)
         else:
             self._row.commit(catalog, state, writes)

@@ -49,13 +49,14 @@ class SupersededError(CrescandoError):
 class StateRow:
     """Creates or takes over the state of a mirror.
 
-    `state` is the committed one, and `settings` are those that the next `publish` stores.
+    `state` is the committed one. The next `publish` stores `settings` and `is_partial`; see `Mirror`.
     """
 
     def __init__(self, link: Link, name: str) -> None:
         self._link, self._name = link, name
         self.state, self._stamp = State(), 0
         self.settings: dict[str, str] = {}
+        self.is_partial = False
         link.retrying(self._take_over)
 
     def _take_over(self, catalog: Catalog) -> None:
@@ -65,6 +66,7 @@ class StateRow:
                 return
             _, self._stamp, *state = _row_of(self._link, self.table(catalog))
             self.state, self.settings = State(*state), settings_of(self.table(catalog))
+            self.is_partial = bool(self.state.position) and COPYING in self.table(catalog).options
             self.commit(catalog, self.state, [])
         except (SupersededError, RefusedError) as error:
             if isinstance(error, RefusedError) and Refused.of(error.reason) is not Refused.TABLE_EXISTS:
@@ -124,6 +126,13 @@ class StateRow:
 
         self._link.retrying(attempt)
 
+    def options(self, state: State) -> tuple[tuple[str, str], ...]:
+        """Return the options that `publish` gives to the table of a state."""
+        options = [(FOLLOWED, self._name), *((SETTING + x, y) for x, y in sorted(self.settings.items()))]
+        if self.is_partial or not state.position:
+            options.append(COPYING)
+        return tuple(options)
+
     def publish(
         self,
         owner: int,
@@ -134,10 +143,7 @@ class StateRow:
         writes: Sequence[Request],
     ) -> None:
         """Store a state together with a draft. That takes no guard, so `verify` under the lock of `table`."""
-        options = [(FOLLOWED, self._name), *((SETTING + x, y) for x, y in sorted(self.settings.items()))]
-        if not state.position:
-            options.append(COPYING)
-        final, stamp = replace(table, options=tuple(options)), self._link.sender.seed()
+        final, stamp = replace(table, options=self.options(state)), self._link.sender.seed()
         self._link.publish(owner, [final, *tables], dropped, [self._write(table, stamp, state), *writes])
         self.state, self._stamp = state, stamp
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.catalog.access import with_initial_access
-from crescando.catalog.names import SOURCE_KEY, SOURCE_VERSION, SOURCE_VIEW, SUSPENDED
+from crescando.catalog.names import FORMER_SOURCES, GAP, SOURCE_KEY, SOURCE_VERSION, SOURCE_VIEW, SUSPENDED
 from crescando.catalog.namespaces import located
 from crescando.catalog.originals import Original
 from crescando.catalog.user_types import EnumType
@@ -212,7 +212,7 @@ def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> Tab
     if any(x.type is not new.type for x, new in zip(columns, view.columns, strict=True)):
         columns = view.columns  # Another type needs a new id, and ids must ascend.
     # A view that has arrived from a source becomes a local one, which its follower leaves alone.
-    of_source = SOURCE_VIEW, SOURCE_VERSION, SOURCE_KEY, SUSPENDED
+    of_source = SOURCE_VIEW, SOURCE_VERSION, SOURCE_KEY, SUSPENDED, GAP, FORMER_SOURCES
     options = tuple(each for each in old.options if each[0] not in of_source)
     return replace(
         old,

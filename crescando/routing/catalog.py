@@ -54,7 +54,7 @@ from crescando.routing.control import (
     Stage,
 )
 from crescando.routing.definitions import canonical, check_layout, checked, locked, reserved
-from crescando.routing.drafts import Draft, published, released, staged
+from crescando.routing.drafts import Draft, preempted, published, released, staged
 from crescando.routing.followed import check_followed
 from crescando.routing.loads import Loads
 from crescando.routing.named_locks import NamedLock, after_set_lock
@@ -167,11 +167,13 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
     def _drafted(self, message: Stage | Publish, draft: Draft) -> Catalog:
         drafts = tuple(each for each in self.drafts if each is not draft)
         next_columns = dict(zip(map(_id_of, self.tables), self.next_columns, strict=True))
+        lost: set[int] = set()
         if isinstance(message, Stage):
+            drafts, lost = preempted(drafts, message.preempted)
             merged = [x for x in drafts if x.process == draft.process and x.owner in message.merged]
             drafts = tuple(each for each in drafts if each not in merged)
             draft = draft._replace(held=tuple(key for x in (draft, *merged) for key in x.held))
-            tables, after = staged(self.tables, draft, message, next_columns, self.next_table)
+            tables, after = staged(released(self.tables, lost), draft, message, next_columns, self.next_table)
             drafts = (*drafts, after)
         else:
             tables = published(self.tables, draft, message, next_columns)
@@ -179,7 +181,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         if isinstance(message, Publish):
             _check_sequences(changed.tables, self.tables)
         is_mirror = isinstance(message, Publish) and message.is_mirror
-        return self._respecting_locks(changed, set(draft.held), is_mirror)
+        return self._respecting_locks(changed, {*draft.held, *lost}, is_mirror)
 
     def _respecting_locks(self, after: Catalog, own: Container[int], is_mirror: bool = False) -> Catalog:
         """Return the next catalog, unless it changes a followed table, or a locked entry besides `own`."""

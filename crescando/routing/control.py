@@ -136,6 +136,8 @@ class Stage(msgspec.Struct, frozen=True, array_like=True, tag="stage"):
     released: tuple[int, ...] = ()
     merged: tuple[int, ...] = ()
     """Other drafts of the sender, which end and pass their entries to this one."""
+    preempted: tuple[int, ...] = ()
+    """Entries that a mirror needs. The other drafts that hold any of them lose all that they hold."""
 
 
 class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):

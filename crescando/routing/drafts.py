@@ -6,7 +6,7 @@ hidden tables and columns, so abandoning it needs no undo log.
 Invariants:
 
 - An entry belongs to at most one draft, and only that draft's messages change it.
-- A draft ends with its process, and at a restart.
+- A draft ends with its process, and at a restart. It loses its entries if a mirror preempts it.
 """
 
 from __future__ import annotations
@@ -43,6 +43,13 @@ def released(tables: Iterable[TableSchema], ids: Collection[int]) -> list[TableS
         for each in tables
         if not (each.id in ids and each.is_hidden)
     ]
+
+
+def preempted(drafts: tuple[Draft, ...], ids: Collection[int]) -> tuple[tuple[Draft, ...], set[int]]:
+    """Empty the drafts that hold any of these entries. Return all drafts, and the entries that they lose."""
+    losers = [each for each in drafts if any(key in each.held for key in ids)]
+    kept = tuple(each._replace(held=()) if each in losers else each for each in drafts)
+    return kept, {key for each in losers for key in each.held}
 
 
 def staged(

@@ -186,6 +186,7 @@ class Backend(Protocol):
         tables: Sequence[TableSchema] = (),
         released: Sequence[int] = (),
         merged: Sequence[int] = (),
+        preempted: Sequence[int] = (),
     ) -> Future[Any]:
         """Change what a draft holds, without waiting for locks; see `routing.control.Stage`."""
         ...

@@ -11,6 +11,7 @@ from itertools import count
 import psycopg
 from postgres_source import SourceServer
 
+from benchmarks.peers.databases.postgres_server import program_folder
 from benchmarks.peers.processes import HOST, free_ports
 from tests.nodes.clusters import until
 
@@ -148,6 +149,23 @@ class Site(SourceServer):
         self.run("SELECT pg_promote() WHERE pg_is_in_recovery()")
         self.proxy.target = self.ports[name]
         self.add_standby()
+
+    def upgrade(self):
+        """Replace the primary by a cluster of the same version that pg_upgrade has filled."""
+        [(end,)] = self.run("SELECT pg_current_wal_flush_lsn()")
+        consumed = f"SELECT bool_and(confirmed_flush_lsn >= '{end}') FROM pg_replication_slots"
+        until(lambda: self.run(consumed)[0][0], "the slot has no pending changes")
+        process, name = self._processes[self.primary], f"data{next(self._names)}"
+        process.send_signal(signal.SIGINT)  # The fast shutdown.
+        process.wait()
+        self.stop(self.primary)
+        self._call("initdb", "-D", name, "-A", "trust", "-U", "bench", "-E", "UTF8", "--locale=C", "-N")
+        clusters = "-b", str(program_folder()), "-d", self.primary, "-D", name, "-U", "bench", "-N"
+        old_port, new_port = map(str, free_ports(2))
+        settings = "-c wal_level=logical"
+        self._call("pg_upgrade", *clusters, "-p", old_port, "-P", new_port, "-o", settings, "-O", settings)
+        self.start(name)
+        self.primary, self.proxy.target = name, self.ports[name]
 
     def close(self):
         if proxy := getattr(self, "proxy", None):

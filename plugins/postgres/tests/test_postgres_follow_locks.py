@@ -88,7 +88,7 @@ def test_a_copy_releases_its_locks_when_it_meets_another(pair, monkeypatch, firs
         pair.check("plain", "tree")
 
 
-@pytest.mark.parametrize("change", ["TRUNCATE low", "ALTER TABLE tree DROP v"])
+@pytest.mark.parametrize("change", ["TRUNCATE low", "ALTER TABLE tree ALTER v TYPE bigint"])
 def test_a_new_copy_of_a_locked_table_is_postponed_and_counts_as_lag(pair, change):
     pair.start(TABLES, VIA_ROOT)
     pair.check()

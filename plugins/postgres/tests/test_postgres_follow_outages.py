@@ -8,7 +8,15 @@ from random import Random
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import Follower, FollowError, acknowledgments, driver, follower, verify
+from crescando_postgres.follow import (
+    Follower,
+    FollowError,
+    acknowledgments,
+    driver,
+    follower,
+    polling,
+    verify,
+)
 from postgres_failover import SYNC_VERSION, Site
 from postgres_pair import WAIT_S, warnings_of
 
@@ -143,6 +151,7 @@ class Trial:
 @pytest.fixture
 def site(monkeypatch):
     monkeypatch.setattr(driver, "SILENCE_S", 1.0)
+    monkeypatch.setattr(acknowledgments, "ADVANCE_S", 2.0)
     with closing(Site()) as running:
         yield running
 
@@ -164,7 +173,7 @@ def test_random_outages(site, tmp_path, seed):
 
 
 def test_a_planted_synchronous_follower_is_found(site, tmp_path, monkeypatch):
-    monkeypatch.setattr(acknowledgments, "standby_role", lambda link: "named")
+    monkeypatch.setattr(polling, "role_of", lambda *_: "named")
     monkeypatch.setattr(driver, "SILENCE_S", 60)
     monkeypatch.setitem(globals(), "COMMIT_S", 0.5)
     with trial(site, tmp_path) as running:
@@ -184,7 +193,6 @@ def test_a_planted_blindness_to_forks_is_found(site, tmp_path, monkeypatch):
 def test_no_commit_is_released_before_the_standby_has_it(site, tmp_path):
     with trial(site, tmp_path) as running, running._writing, closing(site.open()) as connection:
         site.stop(site.standby)
-        time.sleep(1.5)  # The follower reads the setting every second.
         connection.pgconn.send_query(b"INSERT INTO ballast (body) VALUES ('waiting')")
         until(lambda: running.store.table("ballast").count(), "the follower has the row")
         time.sleep(2.5)

@@ -1,28 +1,42 @@
-"""Acknowledge the source's log without becoming one of its synchronous standbys.
+"""Release the source's log without becoming one of its synchronous standbys.
 
-PostgreSQL lets any replication connection match ``*`` in ``synchronous_standby_names``, but considers only
-those with a valid flush position. A follower therefore withdraws that position together with sending it,
-which still advances the slot. It also sends no position for which a commit could be waiting, since that would
-release the commit before a real standby has it.
+Any replication connection matches ``*`` in ``synchronous_standby_names``, but PostgreSQL considers only those
+that have reported a flush position. The setting can change at any time, so a follower reports none unless the
+setting lists its name. It calls ``pg_replication_slot_advance`` instead, which needs an idle slot and
+therefore interrupts the stream.
 """
 
 from __future__ import annotations
 
 import re
+from math import inf
+from time import monotonic
 from typing import Literal
 
 from crescando_postgres.follow.driver import Link
-from crescando_postgres.follow.source import writers
+from crescando_postgres.follow.problems import SourceError
+from crescando_postgres.follow.source import Slot, writers
 
 Role = Literal["named", "matched", "unrelated"]
 """Whether the setting lists the follower's ``application_name``, or else ``*``, or neither."""
 
+ADVANCE_S, ADVANCE_BYTES = 30.0, 256 << 20
+"""The slot is advanced after this time, or this much log."""
 
-def standby_role(link: Link) -> Role:
-    """Return how the source's ``synchronous_standby_names`` concerns this follower."""
-    [[setting, own]] = link.run(
-        "SELECT current_setting('synchronous_standby_names'), current_setting('application_name')"
-    )
+INTERRUPTED_SHARE, SPACING_S_MAX = 0.05, 600.0
+"""Advances are spaced so that they interrupt the stream for at most this share of the time, up to a limit."""
+
+IDLE_S, IDLE_BURST = 1.0, 10
+"""The slot is also advanced once the log has been idle for this long, since pg_upgrade refuses one that has
+pending changes. Beyond a burst of this many, such advances are `ADVANCE_S` apart.
+"""
+
+NAMES = "current_setting('synchronous_standby_names'), current_setting('application_name')"
+"""The arguments of `role_of`, as a select list."""
+
+
+def role_of(setting: str, own: str) -> Role:
+    """Return how a value of ``synchronous_standby_names`` concerns the standby named ``own``."""
     listed = re.sub(r"(?is)^\s*(?:first|any)?\s*\d+\s*\((.*)\)\s*$", r"\1", setting)
     found = re.findall(r'"((?:[^"]|"")*)"|([^\s,]+)', listed)
     names = {(plain or quoted.replace('""', '"')).lower() for quoted, plain in found}
@@ -32,9 +46,9 @@ def standby_role(link: Link) -> Role:
 def lacks_standby(link: Link) -> str | None:
     """Return a problem if the source's commits wait, and only this follower could release them."""
     others = "SELECT FROM pg_stat_replication WHERE application_name <> current_setting('application_name')"
-    if standby_role(link) != "matched" or link.run(others):
+    [[setting, own]] = link.run(f"SELECT {NAMES}")
+    if role_of(setting, own) != "matched" or link.run(others):
         return None
-    [[own]] = link.run("SHOW application_name")
     return (
         "the source has * in synchronous_standby_names and no standby, so its commits wait; "
         f'start a standby, clear the setting, or list "{own}" in it to make this follower a synchronous one'
@@ -42,24 +56,60 @@ def lacks_standby(link: Link) -> str | None:
 
 
 class Acknowledgments:
-    """The positions to report. One thread updates them, and another calls `current`."""
+    """Advances the slot, and decides when the stream is interrupted for that.
 
-    def __init__(self, link: Link, stored: int) -> None:
-        self._link, self.stored = link, stored
-        self._role, self._released = standby_role(link), 0
-        self._candidate: tuple[int, set[int]] | None = None
-        """A stored position, and the transactions that were open or waiting after it."""
+    Attributes
+    ----------
+    stored : int
+        The position up to which the source may free its log.
+    problem : str or None
+        Why the latest advance has failed.
+    """
 
-    def refresh(self) -> None:
-        """Read the source's setting, and find the position up to which no commit is waiting."""
-        self._role = standby_role(self._link)
-        if self._role == "matched":
-            stored, open_now = self.stored, writers(self._link)
-            if self._candidate is not None and open_now.isdisjoint(self._candidate[1]):
-                self._released, self._candidate = self._candidate[0], None
-            self._candidate = self._candidate or (stored, open_now)
+    def __init__(self, link: Link, slot: Slot, stored: int) -> None:
+        self._link, self._slot, self.stored = link, slot, stored
+        self.problem: str | None = None
+        self._confirmed = self._retained = self._reached = 0
+        self._advanced_s = self._moved_s = monotonic()
+        self._resumed_s = self._burst_end_s = self._next_check_s = -inf
+        self._pinning: set[int] = set()
+        """The open transactions, if the latest advance has freed nothing."""
 
-    def current(self) -> tuple[int, int, bool]:
-        """Return the stored position, that up to which the slot may advance, and whether commits await it."""
-        stored, role = self.stored, self._role
-        return stored, self._released if role == "matched" else stored, role == "named"
+    def advance(self) -> None:
+        """Advance the idle slot to `stored`."""
+        now_s = self._advanced_s = monotonic()
+        self._burst_end_s = min(max(self._burst_end_s, now_s), now_s + IDLE_BURST * ADVANCE_S) + ADVANCE_S
+        self._confirmed, self._resumed_s = self.stored, inf
+        try:
+            retained = self._slot.advance(self.stored)
+        except SourceError as error:
+            self.problem = (
+                f'the replication slot "{self._slot.name}" retains the log, because {error}; '
+                "GRANT the source's user EXECUTE on pg_replication_slot_advance"
+            )
+            return
+        self._pinning = writers(self._link) if retained == self._retained else set()
+        self._retained, self.problem = retained, None
+
+    def record_progress(self) -> None:
+        """Record that the stream delivers again."""
+        self._resumed_s = min(self._resumed_s, monotonic())
+
+    def is_due(self, reached: int) -> bool:
+        """Return whether the stream, which has reached a position, should end for an `advance`."""
+        now_s = monotonic()
+        if reached != self._reached:
+            self._reached, self._moved_s = reached, now_s
+        if now_s < self._next_check_s or (reached <= self._confirmed and self.problem is None):
+            return False
+        age_s = now_s - self._advanced_s
+        spacing_s = min((self._resumed_s - self._advanced_s) / INTERRUPTED_SHARE, SPACING_S_MAX)
+        is_behind = age_s > ADVANCE_S or reached - self._confirmed > ADVANCE_BYTES
+        is_idle = now_s - self._moved_s > IDLE_S and self._burst_end_s < now_s + IDLE_BURST * ADVANCE_S
+        if not (is_idle or (is_behind and age_s > spacing_s)):
+            return False
+        # A long transaction retains the log anyway, and each new stream would decode all of that again.
+        if self._pinning and not self._pinning.isdisjoint(writers(self._link)):
+            self._next_check_s = now_s + IDLE_S
+            return False
+        return True

@@ -36,7 +36,8 @@ class Collations:
     def check(self, link: Link, tables: Iterable[Table]) -> list[str]:
         """Compare the collations of some tables with the source, each once; return all `doubts`."""
         for table in tables:
-            for each, column in ((table.collation, ""), *((x.collation, x.name) for x in table.columns)):
+            columns = [*((x.name, x.collation) for x in table.columns), *table.generated_collations]
+            for column, each in (("", table.collation), *columns):
                 if each is not None and each not in self._names:
                     [[encoding]] = link.run("SHOW server_encoding")
                     name = _name(each, encoding)

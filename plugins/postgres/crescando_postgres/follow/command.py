@@ -105,10 +105,12 @@ class Following:
             partition_by=args.partition_by or (),
             reference=args.reference or (),
         )
-        with follower:
-            yield
-        if args.db == ":memory:":  # Nothing could resume from the slot.
-            self.end(store)
+        try:
+            with follower:
+                yield
+        finally:
+            if args.db == ":memory:":  # Nothing could resume from the slot.
+                self.end(store)
 
     def verify(self, store: crescando.Session) -> bool:
         """Serve ``--verify``, and return whether all tables are equal."""

@@ -125,6 +125,7 @@ class Link:
     def __init__(self, address: Address, stop: threading.Event, *, is_replication: bool = False) -> None:
         self._address, self._stop, self._lock = address, stop, threading.RLock()
         self._backend: Backend | None = None
+        self._abortion: FollowError | None = None
         self._open(is_replication=is_replication)
         try:
             if self.version < VERSION_MIN:
@@ -165,6 +166,20 @@ class Link:
             raise FollowError(
                 "the source's URL names a pooler without replication; connect to PostgreSQL directly"
             ) from None
+
+    @property
+    def pid(self) -> int:
+        """The ID of the source's process."""
+        return self._pq.backend_pid if self._backend is None else self._backend.pid
+
+    def abort(self, error: FollowError) -> None:
+        """Have the present and all later calls raise an error. Any thread may call this."""
+        self._abortion = error
+
+    def terminate(self, other: Link) -> None:
+        """Terminate the backend of another connection."""
+        if other._backend is not None:
+            self.run(f"SELECT pg_terminate_backend(pid) {other._backend.source}")
 
     def end_survivors(self) -> None:
         """Terminate the backends whose connections this follower has closed."""
@@ -218,22 +233,26 @@ class Link:
             self.wait(_IDLE_S)
         return messages
 
-    def send(self, *messages: bytes) -> None:
-        """Send COPY messages together. Any thread may call this."""
+    def send(self, message: bytes) -> None:
+        """Send a COPY message. Any thread may call this."""
         with self._using():
-            for each in messages:
-                self._pq.put_copy_data(each)
+            self._pq.put_copy_data(message)
             self._pq.flush()
 
     def wait(self, timeout_s: float = _POLL_S) -> None:
         """Wait until input arrives."""
         has_input = bool(self._selector.select(timeout_s))
-        if self._stop.is_set():
-            raise StoppedError
+        self._check_stop()
         if has_input or not (self._is_waiting or self.is_copying):
             self._heard_s = monotonic()
         elif monotonic() > self._heard_s + SILENCE_S:
             self._check_silence()
+
+    def _check_stop(self) -> None:
+        if self._stop.is_set():
+            raise StoppedError
+        if self._abortion is not None:
+            raise self._abortion
 
     def _check_silence(self) -> None:
         """Raise unless the backend is at work. One that waits for its client has lost the connection."""
@@ -271,13 +290,13 @@ class Link:
 
     @contextmanager
     def _using(self) -> Iterator[None]:
-        if self._stop.is_set():
-            raise StoppedError
+        self._check_stop()
         try:
             with self._lock:
                 yield
         except psycopg.Error as error:
-            raise TransientError(f"lost the connection to the source: {_first_line(error)}") from None
+            lost = TransientError(f"lost the connection to the source: {_first_line(error)}")
+            raise self._abortion or lost from None
 
     def _results(self) -> list[list[str]]:
         last, self._is_waiting = None, True
@@ -295,7 +314,7 @@ class Link:
         if last is None:
             return []
         if last.status == pq.ExecStatus.FATAL_ERROR:
-            raise _error_of(last)
+            raise self._abortion or _error_of(last)
         return [
             [(last.get_value(row, column) or b"").decode() for column in range(last.nfields)]
             for row in range(last.ntuples)

@@ -37,9 +37,10 @@ from crescando_postgres.follow.replication import Replication
 from crescando_postgres.follow.source import Options, Slot
 from crescando_postgres.follow.source_settings import read_settings
 from crescando_postgres.follow.status import Status, running
-from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError
+from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError
 from crescando_postgres.follow.timelines import has_forked, read_timelines
 from crescando_postgres.follow.tracker import Tracker
+from crescando_postgres.follow.upgrades import is_upgrade_of
 from crescando_postgres.follow.values import convert_changed
 
 _log = logging.getLogger(__name__)
@@ -114,6 +115,10 @@ class Follower:
             self._mapper.restored = {each.name for each in tables if (RESTORED, publication) in each.options}
         self._is_full = False
         """Whether the last attempt has run out of memory."""
+        self._has_slot = False
+        """Whether this is the active follower, and may have created the slot."""
+        self._source = note.source if note else ""
+        """The identity of the database with that slot."""
         if note is None:
             self._register()
         self._tracker.activate(mirror_times(store).get(publication))
@@ -145,6 +150,9 @@ class Follower:
         self._stop.set()
         self._tracker.wake.set()
         self._thread.join()
+        if self._has_slot:
+            self._has_slot = False
+            _log.warning("unless a follower resumes, %s", source.left_behind(self._options.slot))
 
     def __enter__(self) -> Self:
         return self
@@ -152,7 +160,7 @@ class Follower:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _register(self) -> None:
+    def _register(self, *, owns_slot: bool = False) -> None:
         """Check the source, and record the slot's name before it exists, so that no crash can orphan it."""
         options = self._options
         with Link(options.address, self._stop) as link:
@@ -165,7 +173,7 @@ class Follower:
                 raise FollowError(problem)
         if _note(self._store, options.publication) is not None:  # Another server was faster.
             return
-        if is_taken:
+        if is_taken and not owns_slot:
             raise slot.taken(is_first_start=True)
         if unknown := options.as_text - {
             f"{table}.{each.name}" for table in tables for each in table.columns
@@ -179,6 +187,7 @@ class Follower:
             if not mirror.note:
                 mirror.note, mirror.settings = note.encode(), settings
                 mirror.flush(0)
+        self._source = note.source
 
     def _run(self) -> None:
         tracker = self._tracker
@@ -207,6 +216,7 @@ class Follower:
         with Link(self._options.address, self._stop) as link:
             link.end_survivors()
             while not Slot(link, self._options.slot).try_lock():
+                self._has_slot = False
                 self._tracker.stand_by()
                 link.wait(_STANDBY_S)
             self._tracker.activate(mirror_times(self._store).get(self._options.publication))
@@ -215,28 +225,54 @@ class Follower:
                 self._mapper.notice(problem)
             suspects: set[int] = set()
             wait_s: int | None = COPY_WAIT_S
+            failed: TableError | None = None
             while True:
                 position = self._tracker.position
                 try:
-                    self._replicate(link, suspects, wait_s)
+                    self._replicate(link, suspects, wait_s, failed)
+                except TableError as error:
+                    suspects, wait_s, failed = set(), COPY_WAIT_S, error
                 except OutdatedError as error:
                     # Without a flush since, the copies of the earlier suspects were discarded.
                     suspects = {*error.oids, *(suspects if self._tracker.position == position else ())}
-                    wait_s = error.wait_s
+                    wait_s, failed = error.wait_s, None
 
-    def _replicate(self, link: Link, suspects: set[int], wait_s: int | None) -> NoReturn:
+    def _register_again(self, link: Link) -> Note:
+        """Handle a store that has lost its state, by `unfollow` or by a restart without files."""
         options = self._options
-        if (note := _note(self._store, options.publication)) is None:
-            _log.warning('the store no longer follows publication "%s"', options.publication)
+        ended = f'the store no longer follows publication "{options.publication}"'
+        if source.identify(link) != self._source or not Slot(link, options.slot).exists():
+            _log.warning("%s", ended)
+            self._has_slot = False
             raise StoppedError
+        problem = f"{ended}, and {source.left_behind(options.slot)}"
+        if not options.may_recopy:
+            raise FollowError(problem)
+        try:
+            self._register(owns_slot=True)
+        except TransientError:
+            raise
+        except FollowError as error:
+            raise FollowError(f"{problem}. It cannot begin again: {error}") from None
+        return followed_note(self._store, options.publication)
+
+    def _replicate(
+        self, link: Link, suspects: set[int], wait_s: int | None, failed: TableError | None
+    ) -> NoReturn:
+        options = self._options
+        note = _note(self._store, options.publication) or self._register_again(link)
         # Checked first, because the lock of another database gives no right to take over the mirror.
         identity = source.identify(link)
-        if identity != note.source and not options.may_recopy:
+        is_upgraded = identity != note.source and is_upgrade_of(link, note)
+        is_other = identity != note.source and not is_upgraded
+        if is_other and not options.may_recopy:
             raise FollowError(f"{OTHER_SOURCE}; correct it, or start with --recopy to replace the tables")
         slot = Slot(link, options.slot)
-        is_other = identity != note.source
         if is_other and slot.exists():
             raise slot.taken()  # This store has created no slot in that database.
+        if identity != note.source:
+            self._mapper.notice(f"if the former source still runs, {source.left_behind(options.slot)}")
+        self._source, self._has_slot = identity, True
         with Link(options.address, self._stop, is_replication=True) as other:
             timelines = read_timelines(other)
         with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
@@ -247,18 +283,26 @@ class Follower:
                 # As at the first start, the slot is recorded before it exists.
                 mirror.note = replace(note, source=identity, is_foreign=True, timelines=timelines).encode()
                 mirror.flush(mirror.position and source.REWOUND)
-            elif is_rewound and (options.may_recopy or slot.exists()):
+            elif is_upgraded:
+                # The new slot does not show whether the store has all that the old one had confirmed.
+                self._mapper.notice("the source has been upgraded, so all tables are copied again")
+                mirror.note = replace(note, source=identity, timelines=timelines).encode()
+                mirror.flush(mirror.position and source.UPGRADED)
+            elif is_rewound and mirror.position != source.UPGRADED and (options.may_recopy or slot.exists()):
                 mirror.flush(mirror.position and source.REWOUND)
             self._tracker.position, self._tracker.end = mirror.position, end
-            loss = slot.loss(mirror.position) if mirror.position else None
+            is_resumed = mirror.position not in (0, source.UPGRADED)
+            loss = slot.loss(mirror.position) if is_resumed else None
             if loss and not options.may_recopy:
                 raise loss
-            is_new = bool(loss) or not mirror.position
+            is_new = bool(loss) or not is_resumed
             self._warn_of_advice(link)
             replication = Replication(mirror, self._mapper, link, options, self._tracker, self._stop)
             is_full, self._is_full = self._is_full, False
             if is_full:
                 replication.make_room(needs_slot=is_new)
+            if failed is not None:
+                replication.leave_behind(failed)
             replication.copy(suspects, wait_s, needs_slot=is_new)
             try:
                 replication.follow()
@@ -294,7 +338,7 @@ def unfollow(store: crescando.Session, url: str | None, publication: str, *, pas
         _log.warning("if the source still exists, run SELECT pg_drop_replication_slot('%s') there", note.slot)
         return
     with Link(Address(url, password), threading.Event()) as link:
-        if source.identify(link) != note.source:
+        if source.identify(link) != note.source and not is_upgrade_of(link, note):
             raise FollowError(f"{OTHER_SOURCE}; correct it, or omit it if that database is gone")
         slot, end_s = Slot(link, note.slot), monotonic() + _UNLOCK_S
         while not slot.try_lock():

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from time import time
 from typing import NamedTuple
 
 import crescando
 from crescando import mirror
 from crescando.catalog.names import DATABASE
-from crescando.catalog.sources import OWN_SETTINGS, database_named, source_settings
+from crescando.catalog.sources import OWN_SETTINGS, database_named, gap_of, source_settings
 from crescando.schema import sources_of
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.freshness import HINT
+from crescando_postgres.follow.freshness import HINT, MAX_LAG
 
 
 def session_defaults(catalog: Mapping[str, crescando.TableSchema], name: str) -> tuple[str, dict[str, str]]:
@@ -24,11 +25,20 @@ def session_defaults(catalog: Mapping[str, crescando.TableSchema], name: str) ->
 
 
 class Sources(NamedTuple):
-    """The publications that a statement reads, its stalled tables, and why its result can differ."""
+    """The publications that a statement reads, and why its result can differ.
+
+    `behind` has its stalled tables and incomplete views, each with the Unix time since when, or 0.
+    """
 
     publications: tuple[str, ...]
-    stalled: tuple[str, ...]
+    behind: tuple[tuple[str, float], ...]
     warnings: list[PgError]
+
+    def require_within(self, bound_s: float) -> None:
+        """Raise if one of the entries that are `behind` exceeds a bound of the lag."""
+        for problem, since in self.behind:
+            if 0 < bound_s < time() - since:
+                raise PgError("55000", f"{problem}, which {MAX_LAG} forbids", hint=HINT)
 
 
 def sources_read(
@@ -42,12 +52,19 @@ def sources_read(
     if not named:
         return Sources((), (), warnings)
     tables = {each.name: each for each in (*named, *map(catalog.__getitem__, sources_of(catalog, named)))}
-    stalled = tuple([name for name, table in tables.items() if table.stalled_at])
-    for name in stalled:
-        warnings.append(
-            PgError("01000", f'table "{name}" is behind its source', hint=HINT, severity="WARNING")
-        )
-    return Sources(tuple({each.followed for each in tables.values()} - {""}), stalled, warnings)
+    publications, behind = tuple({each.followed for each in tables.values()} - {""}), []
+    for name, entry in tables.items() if publications else ():
+        subject = f'{entry.kind} "{name}"'
+        if entry.stalled_at:
+            warnings.append(
+                PgError("01000", f"{subject} is behind its source", hint=HINT, severity="WARNING")
+            )
+            behind.append((f"{subject} is behind its source", 0.0))
+        elif gap := gap_of(entry):
+            warnings.append(PgError("01000", f"{subject} {gap.reason}", severity="WARNING"))
+            if gap.since:
+                behind.append((f"{subject} lacks rows of its source", gap.since))
+    return Sources(publications, tuple(behind), warnings)
 
 
 def is_copying(store: crescando.Session) -> bool:

@@ -33,9 +33,12 @@ class GeneratedColumns:
         self.known: dict[int, dict[str, Generation]] = {}
         """By the table's OID and the column's name."""
 
-    def read(self, table: Relation, stored: Collection[str]) -> None:
-        """Update what is `known` of a table with these stored columns. Raises `LockedError`."""
-        version = digest(table.sql, table.generated, table.columns, list(stored))
+    def read(self, table: Relation, stored: Collection[str], *, is_final: bool) -> None:
+        """Update what is `known` of a table with these stored columns. Raises `LockedError`.
+
+        Unless it `is_final`, the stored table is about to change, and the result holds only until then.
+        """
+        version = digest(table.sql, table.generated, table.columns, list(stored), is_final)
         if self._versions.get(table.oid) != version:
             found = {}
             for name in (each for each in table.generated if each not in stored):

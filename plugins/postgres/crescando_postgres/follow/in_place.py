@@ -12,14 +12,7 @@ from crescando import ColumnDef, TableSchema
 from crescando.sql.postgres import oids
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.publication import Column, Table
-from crescando_postgres.follow.records import Record
-
-_STRINGS = oids.VARCHAR, oids.TEXT
-
-
-def layout_of(oid: int, modifier: int) -> tuple[int, int]:
-    """Return what a column's type keeps under these migrations."""
-    return (oids.TEXT, -1) if oid in _STRINGS else (oid, modifier)
+from crescando_postgres.follow.records import STRINGS, Record
 
 
 def redefined(record: Record, stored: TableSchema, table: Table, mapper: Mapper) -> list[ColumnDef] | None:
@@ -41,14 +34,17 @@ def redefined(record: Record, stored: TableSchema, table: Table, mapper: Mapper)
     )
     if not record.leads_to(before, mapper):
         return None
-    columns = []
-    for (column, own), old in zip(pairs, before.columns, strict=False):
+    for (column, _), old in zip(pairs, before.columns, strict=False):
         if mapper.is_text(table, column) != mapper.is_text(before, old):
             return None
-        new = mapper.column(table, column) if column.oid in _STRINGS else own
-        own = replace(own, name=column.name, declared=new.declared, max_length=new.max_length)
-        columns.append(mapper.with_meaning(own, table, column))
-    return columns
+    return [as_published(own, table, column, mapper) for column, own in pairs]
+
+
+def as_published(own: ColumnDef, table: Table, column: Column, mapper: Mapper) -> ColumnDef:
+    """Return a stored column with the name, the length and the collation that it now has."""
+    new = mapper.column(table, column) if column.oid in STRINGS else own
+    own = replace(own, name=column.name, declared=new.declared, max_length=new.max_length)
+    return mapper.with_meaning(own, table, column)
 
 
 def renamed(record: Record, stored: TableSchema, table: Table) -> list[ColumnDef] | None:
@@ -64,7 +60,7 @@ def renamed(record: Record, stored: TableSchema, table: Table) -> list[ColumnDef
 
 def _as_stored(column: Column, stored: ColumnDef) -> Column:
     column = replace(column, name=stored.name)
-    if column.oid not in _STRINGS:
+    if column.oid not in STRINGS:
         return column
     if not stored.declared.lower().startswith(("varchar", "character varying")):
         return replace(column, oid=oids.TEXT, modifier=-1)

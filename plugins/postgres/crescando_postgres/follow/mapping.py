@@ -14,6 +14,7 @@ from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PRECISION_MAX
+from crescando.mirror import Mirror
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.meanings import FOREIGN_MONEY, MONEY
 from crescando.sql.postgres.reader import column_type_of
@@ -32,6 +33,9 @@ _STRINGS = ("text", "varchar")
 
 _KEPT_LETTERS = 12
 """With an OID, so many characters fit into the 63 bytes of a name."""
+
+Step = str | tuple[EnumType, EnumType]
+"""A statement that creates something, or the old and the new definition of a stored enum."""
 
 
 class Mapper:
@@ -80,35 +84,39 @@ class Mapper:
                     "drop or rename it, or remove the table from the publication"
                 )
 
-    def prerequisites(self, tables: Iterable[Table]) -> list[str]:
-        """Return the DDL for the schemas, enums and labels that the store lacks."""
+    def prerequisites(self, tables: Iterable[Table]) -> list[Step]:
+        """Return the steps for the schemas, enums and labels that the store lacks."""
         schemas, enums = set(), dict[Enum, None]()
         for table in tables:
             schemas.add(table.schema)
             enums |= {enum: None for each in table.columns if (enum := self.enum_of(table, each))}
         catalog = self.session.schemas()
-        return [
+        steps: list[Step] = [
             f"CREATE SCHEMA {quoted(each)}"
             for each in sorted(schemas | {each.schema for each in enums})
             if not Namespace(schema=each).exists_in(catalog)
-        ] + [statement for each in enums for statement in self._enum_ddl(each)]
+        ]
+        return steps + [step for each in enums for step in self._enum_steps(each)]
 
-    def prepare(self, tables: Iterable[Table]) -> None:
+    def prepare(self, tables: Iterable[Table], mirror: Mirror) -> None:
         """Run the `prerequisites`."""
         with self.session.subsession(dialect="postgres") as session:
-            for statement in self.prerequisites(tables):
-                session.sql(statement)
+            for step in self.prerequisites(tables):
+                if isinstance(step, str):
+                    session.sql(step)
+                else:
+                    mirror.entries.replace_enum(*step)
 
-    def rename_enum(self, oid: int, enum: Enum, in_use: Set[Enum]) -> None:
+    def rename_enum(self, oid: int, enum: Enum, in_use: Set[Enum], mirror: Mirror) -> None:
         """Rename a stored type as an enum of its schema, unless another enum has either name."""
         for entry in self.session.schemas().values():
             stored = entry.columns[0].enum if entry.kind == "type" else None
             if stored and stored.oid == oid and entry.namespace.schema == enum.schema:
                 is_needed = any(self._stored_enum(each) == stored for each in in_use)
                 if not is_needed and self._stored_enum(enum) is None:
-                    name = f"{quoted(enum.schema)}.{quoted(entry.local_name)}"
-                    with self.session.subsession(dialect="postgres") as session:
-                        session.sql(f"ALTER TYPE {name} RENAME TO {quoted(enum.name)}")
+                    mirror.entries.replace_enum(
+                        stored, replace(stored, name=entry.namespace.prefix + enum.name)
+                    )
 
     def table(self, table: Table) -> TableSchema:
         """Return a table without constraints other than its key, since the source enforces them."""
@@ -172,7 +180,7 @@ class Mapper:
     def _is_followed(self, enum: EnumType) -> bool:
         return any(each.followed and enum in each.used_types for each in self.session.schemas().values())
 
-    def _enum_ddl(self, enum: Enum) -> list[str]:
+    def _enum_steps(self, enum: Enum) -> list[Step]:
         """Labels are only added. If a renamed one needs new copies, the old rows keep it until then."""
         name, labels = f"{quoted(enum.schema)}.{quoted(enum.name)}", [label for _, label in enum.labels]
         creation = f"CREATE TYPE {name} AS ENUM ({', '.join(map(literal, labels))})"
@@ -185,18 +193,21 @@ class Mapper:
             self.notice(
                 f"the source has replaced type {enum.schema}.{enum.name}; the old one is now {unused}"
             )
-            return [f"ALTER TYPE {name} RENAME TO {quoted(unused)}", creation]
+            return [(stored, replace(stored, name=Namespace(schema=enum.schema).prefix + unused)), creation]
         if ranks != sorted(ranks):
             raise FollowError(
                 f"the labels of enum {name} have another order in the store than on the source; "
                 "rename the type on the source, or name its columns in --as-text"
             )
-        places = [f" BEFORE {literal(each)}" for each in labels[1:]] + [""]
-        return [
-            f"ALTER TYPE {name} ADD VALUE {literal(label)}{place}"
-            for label, place in reversed(list(zip(labels, places, strict=False)))
-            if label not in stored.ranks
-        ]
+        if len(ranks) == len(labels):
+            return []
+        merged, place = list(stored.labels), len(stored.labels)
+        for label in reversed(labels):
+            if label in stored.ranks:
+                place = stored.ranks[label]
+            else:
+                merged.insert(place, label)
+        return [(stored, replace(stored, labels=tuple(merged)))]
 
 
 def _traits(base: Base) -> str:

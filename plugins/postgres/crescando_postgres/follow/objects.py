@@ -12,6 +12,7 @@ from crescando.errors import RefusedError
 from crescando.mirror import Mirror
 from crescando_postgres.follow.description import Description
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.gaps import Gaps
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.relations import KINDS, Key, Relation
@@ -35,6 +36,7 @@ class Objects:
     def __init__(self, store: Session, mirror: Mirror, mapper: Mapper, link: Link, slot: str) -> None:
         self._store, self._mirror, self._mapper = store, mirror, mapper
         self.views = Views(store, mirror, link, slot, mapper.collations)
+        self.gaps = Gaps(store, mirror, link)
 
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
@@ -42,6 +44,7 @@ class Objects:
             if each.identity and each.oid in tables.current:  # A view can rely on the primary key.
                 self._record_keys(each, tables.current, frozenset())
         reasons, current = self.views.update(relations, tables), tables.current
+        self.gaps.update(relations, current.values(), {*tables.new, *failed})
         found = [Omission(KINDS[x.kind], str(x), reason) for x, reason in reasons.items() if x.oid >= 0]
         of_tables = {-view.oid: reason for view, reason in reasons.items() if view.oid < 0}
         for oid, table in current.items():

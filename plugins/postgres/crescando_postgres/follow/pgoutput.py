@@ -30,17 +30,18 @@ _size = struct.Struct(">xI").unpack_from
 
 
 class Relation(NamedTuple):
-    """The name, type and modifier of the columns of later rows, and their key unless it is the whole row."""
+    """The name, type and modifier of the columns of later rows, and their key unless that `is_full`."""
 
     columns: list[tuple[str, int, int]]
     key: set[str]
+    is_full: bool
 
 
 def relation(message: bytes) -> Relation:
     """Decode a Relation message."""
     at = message.index(0, message.index(0, KIND + 5) + 1) + 1
     identity, count = struct.unpack_from(">BH", message, at)
-    found, at = Relation([], set()), at + 3
+    found, at = Relation([], set(), identity == _FULL), at + 3
     for _ in range(count):
         end = message.index(0, at + 1)
         name = message[at + 1 : end].decode()

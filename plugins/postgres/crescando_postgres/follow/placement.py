@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -99,6 +100,15 @@ def small_tables(sizes: Mapping[int, int], room: int | None) -> set[int]:
         if (budget := budget - sizes[oid]) >= 0:
             found.add(oid)
     return found
+
+
+def small_families(tables: Collection[Table], sizes: Mapping[int, int], room: int | None) -> set[int]:
+    """Like `small_tables`, but a partition counts with its siblings, since a new one will grow like them."""
+    totals = Counter[int]()
+    for each in tables:
+        totals[each.root] += sizes[each.oid]
+    roots = small_tables(totals, room)
+    return {each.oid for each in tables if each.root in roots}
 
 
 def read_sizes(link: Link, tables: Collection[Table]) -> dict[int, int]:

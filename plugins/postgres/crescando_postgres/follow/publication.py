@@ -97,6 +97,10 @@ class Table(Struct, frozen=True):
         The default of the database.
     prints_dollars : bool
         Whether the source prints ``money`` as in the locale C.
+    generated_collations : tuple of pairs
+        The name and the collation of each of the `generated` columns that has another one than the default.
+    root : int
+        The topmost ancestor of a partition, or else the table itself.
     """
 
     oid: int
@@ -118,6 +122,8 @@ class Table(Struct, frozen=True):
     prints_dollars: bool = True
     has_unlogged_partition: bool = False
     has_identity_index: bool = False
+    generated_collations: tuple[tuple[str, Collation], ...] = ()
+    root: int = 0
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -288,6 +294,10 @@ def _query(version: int, publication: str) -> str:
                         IS NOT FALSE, {_BASE}, {_COLLATION}, attnotnull)
                 FROM {attributes} AND {is_sent} ORDER BY attnum),
             'generated', ARRAY(SELECT attname FROM {attributes} AND attgenerated <> '' AND NOT ({is_sent})),
+            'generated_collations', ARRAY(
+                SELECT json_build_array(attname, {_COLLATION})
+                FROM {attributes} AND attgenerated <> '' AND NOT ({is_sent})
+                    AND attcollation NOT IN (0, 100)),
             'index', {_INDEX},
             'filter_oid', {"CASE WHEN r.prqual IS NOT NULL THEN r.oid::int8 END" if has_filters else "NULL"},
             'membership', concat(p.xmin, {_SCHEMA_MEMBERSHIP if has_filters else "NULL"},
@@ -309,6 +319,7 @@ def _query(version: int, publication: str) -> str:
             'prints_dollars', '-1234.5'::numeric::money::text = '-$1,234.50',
             'has_unlogged_partition', EXISTS (
                 SELECT FROM pg_class WHERE oid = ANY (tree[2:]) AND (relpersistence <> 'p' OR relkind = 'f')),
+            'root', lineage[cardinality(lineage)]::int8,
             'has_identity_index', c.relreplident = 'i',
             'has_policy', row_security_active(c.oid))
         FROM pg_publication p CROSS JOIN unnest(ARRAY({_members(schemas)})) member

@@ -6,14 +6,39 @@ The log has no DDL. A table whose definition no longer matches its record is the
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando.sql.postgres import oids
 from crescando_postgres.follow.mapping import Mapper
-from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.publication import Column, Table
+
+STRINGS = oids.VARCHAR, oids.TEXT
+
+
+def layout_of(oid: int, modifier: int) -> tuple[int, int]:
+    """Return what a column's type keeps under the migrations that apply in place."""
+    return (oids.TEXT, -1) if oid in STRINGS else (oid, modifier)
+
+
+class Layout(Struct, frozen=True, array_like=True):
+    """The `layout_of` a column, and a digest of what else gives its values their meaning."""
+
+    oid: int
+    modifier: int
+    digest: str
+
+
+class Dropped(Struct, frozen=True, array_like=True):
+    """A column that the store has dropped."""
+
+    number: int
+    name: str
+    oid: int
+    modifier: int
 
 
 class Record(Struct, frozen=True, array_like=True):
@@ -22,6 +47,8 @@ class Record(Struct, frozen=True, array_like=True):
     `numbers` identify the columns on the source; the records of release 0.3.0 lack them.
     `renamed` has each enum label that was renamed in place: its name in the digest, and in the rows.
     `parts` covers the types inside composite and range types; the records of release 0.4.0 lack it.
+    `layouts` and `frame` cover each column and the rest of the table without any names, so that columns can
+    be dropped; older records lack them. `dropped` has such columns while the log can have their values.
     """
 
     name: str
@@ -34,6 +61,9 @@ class Record(Struct, frozen=True, array_like=True):
     numbers: tuple[int, ...] = ()
     renamed: dict[int, tuple[str, str]] = {}
     parts: str = ""
+    layouts: tuple[Layout, ...] = ()
+    frame: str = ""
+    dropped: tuple[Dropped, ...] = ()
 
     @staticmethod
     def of(
@@ -60,6 +90,8 @@ class Record(Struct, frozen=True, array_like=True):
             table.n_attributes if columns == table.columns else table.columns[len(columns)].number - 1
         )
         versions = digest([each.version for each in columns])
+        known = {oid: name for oid, name in labels if oid <= last}
+        keys = [_numbers(table, each) for each in (table.key, *table.leaf_keys)]
         return Record(
             table.stored_name,
             len(columns),
@@ -70,6 +102,8 @@ class Record(Struct, frozen=True, array_like=True):
             versions,
             tuple(each.number for each in columns),
             parts=digest([each.base.parts for each in columns]),
+            layouts=tuple(_layout(each, mapper.is_text(table, each), known) for each in columns),
+            frame=digest(table.schema, keys[0], sorted(keys[1:]), table.membership + links, files),
         )
 
     def _digested(self, oid: int, name: str) -> str:
@@ -90,6 +124,29 @@ class Record(Struct, frozen=True, array_like=True):
             # A rewrite can compute new values without logging them, and erases the columns' missing values.
             return not added and now.versions == self.versions
         return not added or (added[0].number > self.n_attributes and not table.is_partitioned)
+
+    def kept_in(self, table: Table, mapper: Mapper) -> list[int] | None:
+        """Return the positions of the columns that remain, if dropping the others suffices for the log."""
+        present = {each.number for each in table.columns}
+        kept = [at for at, number in enumerate(self.numbers) if number in present]
+        if not (self.frame and 0 < len(kept) < self.n_columns):
+            return None
+        now, added = Record.of(table, mapper, len(kept), self), table.columns[len(kept) :]
+        if now.numbers != tuple(self.numbers[at] for at in kept) or now.frame != self.frame:
+            return None
+        if added and (added[0].number <= self.n_attributes or table.is_partitioned):
+            return None
+        return kept if now.layouts == tuple(self.layouts[at] for at in kept) else None
+
+
+def _layout(column: Column, is_text: bool, labels: dict[int, str]) -> Layout:
+    base, enum = column.base, column.base.enum
+    own = enum and (enum.schema, enum.name, [(oid, labels[oid]) for oid, _ in enum.labels if oid in labels])
+    return Layout(*layout_of(column.oid, column.modifier), digest(is_text, own, base.fields, base.parts))
+
+
+def _numbers(table: Table, names: Sequence[str]) -> list[int]:
+    return [each.number for name in names for each in table.columns if each.name == name]
 
 
 class Note(Struct, array_like=True):

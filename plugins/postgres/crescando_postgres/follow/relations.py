@@ -5,6 +5,7 @@ As in `publication`, the query that is polled locks no user table.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from typing import Literal
 
 import msgspec
@@ -155,6 +156,15 @@ def read_relations(link: Link) -> dict[int, Relation]:
     """Return the relations of the source's users, by OID."""
     [[found]] = link.run_when_unlocked(_QUERY)
     return {each.oid: each for each in msgspec.json.decode(found, type=list[Relation])}
+
+
+def leaves(parent: Relation, relations: Mapping[int, Relation]) -> Iterator[int]:
+    """Yield the partitions that hold a table's rows, at any depth."""
+    for oid in parent.needs:
+        if oid in relations and relations[oid].kind == "p":
+            yield from leaves(relations[oid], relations)
+        else:
+            yield oid
 
 
 def generation_of(link: Link, table: Relation, column: str) -> tuple[str, str]:

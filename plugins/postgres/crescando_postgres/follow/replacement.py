@@ -41,7 +41,7 @@ class Replacement:
         self.oids = {*leaving, *(each.oid for each in arriving)}
         self._arriving = {each.oid: each for each in arriving}
         self._check_tables()
-        mapper.prepare(self.arriving)
+        mapper.prepare(self.arriving, mirror)
         self._schemas = {each.oid: mapper.table(each) for each in self.arriving}
         self._settle()
 

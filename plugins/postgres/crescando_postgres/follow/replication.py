@@ -20,17 +20,19 @@ from time import monotonic, process_time, thread_time, time
 from typing import NamedTuple, NoReturn
 
 from crescando.cluster.embedded import Cluster
-from crescando.errors import CrescandoError, StatementError
+from crescando.errors import CrescandoError, MemoryFullError, StatementError
 from crescando.mirror import Mirror
 from crescando_postgres.follow import pgoutput
 from crescando_postgres.follow.acknowledgments import Acknowledgments
 from crescando_postgres.follow.additions import Addition
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.giving_way import GAVE_WAY
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.objects import Objects
 from crescando_postgres.follow.partition_keys import read_keys
 from crescando_postgres.follow.partitions import began_empty
-from crescando_postgres.follow.placement import read_sizes, small_tables
+from crescando_postgres.follow.placement import read_sizes, small_families
+from crescando_postgres.follow.polling import Poller
 from crescando_postgres.follow.problems import (
     FollowError,
     LockedError,
@@ -39,16 +41,16 @@ from crescando_postgres.follow.problems import (
     is_transient,
     retry_delay_s,
 )
-from crescando_postgres.follow.publication import Table, describe
+from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.relations import read_relations
 from crescando_postgres.follow.replacement import Replacement
 from crescando_postgres.follow.snapshot import Copied, copy_tables
 from crescando_postgres.follow.source import Options, Slot, probe, writers
 from crescando_postgres.follow.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
-from crescando_postgres.follow.stream import streaming
-from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, Tables
-from crescando_postgres.follow.tracker import FULL, Tracker, explained
+from crescando_postgres.follow.stream import Progress, streaming
+from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError, Tables
+from crescando_postgres.follow.tracker import FULL, REWRITTEN, Tracker, explained
 from crescando_postgres.follow.values import UnfitValueError
 from crescando_postgres.follow.views import Followed
 
@@ -68,8 +70,11 @@ QUIET_S = 2.0
 RECORD_S = 0.9
 """How often the time of the copy is stored, for other servers and for the next start."""
 
-CATALOG_S, CATALOG_SHARE = 1.0, 0.02
-"""The source's catalog is read at most this often, and for at most this share of the time."""
+CATALOG_S, CATALOG_SHARE = 1.0, 0.1
+"""The source's catalog is polled at most this often, and for at most this share of the source's time."""
+
+OBJECTS_SHARE = 0.02
+"""While that catalog stays the same, views and keys are compared for at most this share of the time."""
 
 _UNSENDABLE = ("22P05", "22021")
 """The errors for a string that has no form in UTF-8."""
@@ -112,6 +117,11 @@ class _Batch:
         return process_time() - thread_time() - self._others_s > BUSY_SHARE * self.age_s
 
 
+def _has_failed(replacement: Replacement) -> bool:
+    """Return whether a table is left out for a reason that an immediate retry would meet again."""
+    return bool(replacement.problems) and GAVE_WAY not in replacement.problems.values()
+
+
 class Replication:
     """Brings one `Mirror` up to date and keeps it so, until any exception."""
 
@@ -129,10 +139,13 @@ class Replication:
         self._slot = Slot(link, options.slot)
         self._altering: set[int] = set()  # The received transactions that may have changed the catalog.
         self._seen = set(read_relations(link))
+        self._poller = Poller(link, options.publication)
+        self._settings_version = self._objects_version = ""
         self._tables = Tables(mirror, mapper, self._describe)
         self._objects = Objects(mapper.session, mirror, mapper, link, options.slot)
         self._next_objects_s = self._objects_s = -inf
-        self._horizon, self._acknowledgments = mirror.position, Acknowledgments(link, mirror.position)
+        self._horizon = mirror.position
+        self._acknowledgments = Acknowledgments(link, self._slot, mirror.position)
         self._doubts: list[Omission] = []
         self._zone_doubts: dict[str, list[Omission]] = {}
         self._addition_wait_s, self._recorded_s = COPY_WAIT_S, -inf
@@ -140,13 +153,15 @@ class Replication:
         self._probes: deque[_Probe] = deque()
         self._extended: dict[int, Table] | None = None
         self._flushed_s = self._described_s = self._next_catalog_s = self._next_addition_s = -inf
-        self._catalog_costs_s = deque([0.0], maxlen=5)
+        self._catalog_pauses_s = deque([0.0], maxlen=5)
         self._postponement: _Postponement | None = None
         self._addition: Addition | None = None
         self._problems = dict(self._tables.note.stalled)
         """By OID, why a table is stalled or has not been added."""
+        self._delays = {GAVE_WAY}
+        """The problems that pass by themselves."""
         self._added_s = self._probed_s = -inf
-        self._clock_offset_s = 0.0
+        self._clock_offset_s = self._addition_s = 0.0
         self._notices: list[str] = []  # Logged after the next flush, which can fail.
 
     def make_room(self, *, needs_slot: bool) -> None:
@@ -158,6 +173,14 @@ class Replication:
         if leaving:
             self._mirror.flush(self._mirror.position)
 
+    def leave_behind(self, error: TableError) -> None:
+        """Stall the table at which the previous stream has ended, until it is copied in the background."""
+        self._problems[error.oid] = str(error)
+        self._stall()
+        self._mirror.flush(self._mirror.position)
+        self._added_s = monotonic()
+        self._next_addition_s = self._added_s + retry_delay_s(error, error.wasted_s)
+
     def copy(self, suspects: Set[int], wait_s: int | None, *, needs_slot: bool) -> None:
         """Copy the tables that the log cannot update; if it ``needs_slot``, all of them.
 
@@ -168,17 +191,19 @@ class Replication:
         if not needs_slot:
             tables.rename_enums()
             tables.rename_labels()
-        self._mapper.prepare(tables.followed())
+        self._mapper.prepare(tables.followed(), self._mirror)
         if not needs_slot:
             tables.redefine(partial(began_empty, self._link))
+            if old := tables.outdated() | (tables.since.keys() & suspects):
+                # A parent must first let go of dropped partitions and columns, or it would be dropped too.
+                self._update_objects(old & tables.published.keys())
+                tables.drop_columns()
+                self._next_objects_s = self._objects_s = -inf
         old = set(tables.since) if needs_slot else tables.outdated() | (tables.since.keys() & suspects)
         if not (old or needs_slot):
             self._report()
             return
         copied = [each for each in tables.followed() if each.oid in old]
-        if not needs_slot:
-            # A parent must first let go of dropped partitions and columns, or it would be dropped too.
-            self._update_objects(old & tables.published.keys())
         # A new table may be the replacement of a dropped or renamed one.
         if needs_slot or set(tables.names(old).values()) - {each.stored_name for each in copied}:
             old |= tables.note.stalled.keys()
@@ -193,11 +218,13 @@ class Replication:
             if not is_same_source:
                 tables.note.is_foreign, tables.note.labels, tables.note.former_labels = False, {}, {}
             self._horizon = self._first_copy(replacement)
+            if not self._mirror.position:
+                self._mirror.is_partial = GAVE_WAY in replacement.problems.values()
         elif not replacement.arriving:
             self._horizon = probe(self._link)[0]
         elif not self._copy_again(replacement, wait_s):
             return
-        if replacement.problems:
+        if _has_failed(replacement):
             self._next_addition_s = monotonic() + retry_delay_s(FollowError(), monotonic() - started_s)
         self._apply(replacement, self._horizon)
         self._report()
@@ -209,8 +236,11 @@ class Replication:
         self, leaving: Mapping[int, str], arriving: list[Table], *, stops_all: bool
     ) -> Replacement:
         if arriving:
-            sizes = read_sizes(self._link, self._tables.published.values())
-            self._mapper.small_tables = small_tables(sizes, self._mirror.room())
+            published = self._tables.published.values()
+            sizes = read_sizes(self._link, published)
+            self._mapper.small_tables = small_families(published, sizes, self._mirror.room())
+            # A copy that gives way keeps its finished tables.
+            arriving = sorted(arriving, key=lambda each: sizes[each.oid])
             # A key outside the primary key slows updates and lookups, which only several processes repay.
             is_embedded = isinstance(getattr(self._mapper.session, "cluster", None), Cluster)
             if not is_embedded or self._mirror.n_processes() > 1:
@@ -283,7 +313,7 @@ class Replication:
 
     def _stall(self) -> None:
         for oid, problem in self._problems.items():
-            if problem == FULL and oid in self._tables.note.tables:
+            if problem in (FULL, REWRITTEN) and oid in self._tables.note.tables:
                 self._tables.free(oid, problem)  # The next attempt may fit without the old copy.
             else:
                 self._tables.stall(oid, problem)
@@ -299,11 +329,16 @@ class Replication:
         names = tables.names(self._problems)
         self._tracker.report_tables({names[x]: problem for x, problem in self._problems.items()}, started_s)
 
+    def _arriving(self) -> set[int]:
+        """Return the new tables, except those whose problem needs a fix."""
+        new = {each.oid for each in self._tables.added()} - self._tables.note.tables.keys()
+        return {oid for oid in new if oid not in self._problems or self._problems[oid] in self._delays}
+
     def _update_objects(self, outdated: Set[int]) -> None:
         """Follow the source's views and keys, except for the tables that are about to be copied again."""
         tables, self._objects_s = self._tables, monotonic()
         relations = read_relations(self._link)
-        self._next_objects_s = self._objects_s + (monotonic() - self._objects_s) / CATALOG_SHARE
+        self._objects_version = self._poller.version
         behind, current, changing = set(tables.note.stalled), dict[int, Table](), dict[int, set[str]]()
         for table in tables.followed():
             if table.oid in outdated:
@@ -312,16 +347,21 @@ class Replication:
                 current[table.oid] = table
             else:
                 behind.add(table.oid)
-        new = {each.oid for each in tables.added()} - self._problems.keys()
+        new = self._arriving()
         # A table that was created since the publication was read may be in it.
         new |= {oid for oid in relations if oid not in self._seen and oid not in tables.published}
         self._seen = set(relations)
-        followed = Followed(current, changing, behind, new)
-        omissions = self._objects.update(relations, followed, self._problems.keys())
+        followed = Followed(current, changing, behind, new, tables.published)
+        omissions = self._objects.update(
+            relations, followed, self._problems.keys() - tables.note.tables.keys()
+        )
         self._tracker.omissions = (*omissions, *self._doubts)
+        self._tracker.incomplete_since = self._objects.gaps.since
+        self._next_objects_s = self._objects_s + (monotonic() - self._objects_s) / OBJECTS_SHARE
 
     def _read_settings(self) -> None:
         settings, doubts = read_settings(self._link)
+        self._settings_version = self._poller.version
         if (zone := settings["timezone"]) not in self._zone_doubts:
             self._zone_doubts[zone] = zone_doubts(self._link, zone)
         self._doubts = doubts + self._zone_doubts[zone]
@@ -335,10 +375,23 @@ class Replication:
         try:
             while True:
                 self._slot.wait_until_free()
-                with streaming(
-                    self._options, self._start(), self._acknowledgments.current, self._stop
-                ) as stream:
+                self._acknowledgments.advance()
+                self._tracker.slot_problem = problem = self._acknowledgments.problem
+                if problem:
+                    self._mapper.notice(problem)
+                with streaming(self._options, self._start(), self._progress, self._stop) as stream:
                     self._receive(stream)
+        except TableError as error:
+            if self._options.stops_all:
+                raise OutdatedError(error.oid) from None
+            error.wasted_s = self._addition_s
+            raise
+        except MemoryFullError:
+            # A new copy needs less memory than both versions of the rows do, unless one is filling it now.
+            oids = self._tables.named(self._mirror.rewritten)
+            if not oids or self._addition is not None or self._options.stops_all:
+                raise
+            raise TableError(oids[0], REWRITTEN, self._addition_s) from None
         except SourceError as error:
             if not error.sqlstate.startswith(_UNSENDABLE):
                 raise
@@ -358,11 +411,14 @@ class Replication:
             if self._addition is not None:
                 self._addition.close()
 
+    def _progress(self) -> Progress:
+        return Progress(self._acknowledgments.stored, self._poller.is_synchronous)
+
     def _start(self) -> int:
         return min(self._tables.since.values(), default=self._horizon)
 
     def _receive(self, stream: Link) -> None:
-        """Return when the stream must be read again for added tables."""
+        """Return when the stream must restart, for added tables or to advance the slot."""
         reached, transaction, xid, apply = self._start(), 0, 0, self._tables.apply
         batch = _Batch()
         while stream.is_copying:
@@ -383,7 +439,7 @@ class Replication:
                     self._committed_s = time_us / 1e6
                     is_full = self._mirror.is_full and reached >= self._horizon
                     if is_full or batch.age_s > BACKLOG_BATCH_S:
-                        if self._step(reached):
+                        if self._step(reached) or self._pauses(reached):
                             return
                         batch = _Batch()
             if messages or transaction:
@@ -391,10 +447,20 @@ class Replication:
             if batch.age_s < BUSY_BATCH_S and batch.is_busy:
                 self._stop.wait(_BUSY_POLL_S)
             elif batch.age_s > BATCH_S:
-                if self._step(reached):
+                if self._step(reached) or self._pauses(reached):
                     return
                 batch = _Batch()
         raise TransientError("the source has shut down")
+
+    def _pauses(self, reached: int) -> bool:
+        """Return whether the slot is due to advance; if so, the next stream continues from a position."""
+        if self._poller.is_synchronous or self._addition is not None or reached < self._horizon:
+            return False
+        if not self._acknowledgments.is_due(reached):
+            return False
+        self._flush(reached)
+        self._tables.since, self._horizon = dict.fromkeys(self._tables.since, reached), reached
+        return True
 
     def _step(self, reached: int) -> bool:
         """Do what is due between transactions, and return whether tables were added."""
@@ -410,9 +476,14 @@ class Replication:
             if published is not None:
                 # Only now have all rows arrived that were written without the added columns.
                 for table in () if published is self._extended else published.values():
-                    tables.extend(table, len(table.columns))
+                    tables.settle(table)
                 self._extended, settled_s = published, time_s
+        if self._mirror.is_partial and not self._arriving():
+            self._mirror.is_partial, tables.has_changed = False, True
         is_due = reached > self._mirror.position and monotonic() - self._flushed_s > QUIET_S
+        if self._objects_version != self._poller.version and tables.added():
+            # The batch may have moved rows into a new partition.
+            self._objects.gaps.await_partitions(x for x in tables.added() if x.oid not in tables.note.tables)
         if is_due or self._n_transactions or tables.has_changed:
             self._flush(reached)
         tracker.position, tracker.current_s = reached, max(tracker.current_s, current_s)
@@ -424,13 +495,15 @@ class Replication:
             self._report()
         if has_progressed:
             tracker.state, tracker.progressed_s = "following", monotonic()
+            self._acknowledgments.record_progress()
             if not self._postponement:
                 tracker.recover()
         if self._postponement:
             if settled_s is not None and self._postponement.blockers.isdisjoint(writers(self._link)):
                 raise OutdatedError(wait_s=self._postponement.next_wait_s)
             return False
-        if settled_s is not None and (tracker.wanted_s > self._objects_s or settled_s > self._next_objects_s):
+        has_objects_due = tracker.wanted_s > self._objects_s or self._objects_version != self._poller.version
+        if settled_s is not None and (has_objects_due or settled_s > self._next_objects_s):
             self._update_objects(frozenset())
         if settled_s is not None and not is_incomplete:
             tracker.settle(min(settled_s, self._objects_s))
@@ -451,12 +524,12 @@ class Replication:
             or self._tracker.wanted_s > self._described_s
         ):
             tables.refresh()
-            self._read_settings()
-            self._acknowledgments.refresh()
+            if self._settings_version != self._poller.version:
+                self._read_settings()
             self._described_s, published = now_s, tables.published
             # The minimum is the query's cost; a stall of either side must not delay the next read.
-            self._catalog_costs_s.append(monotonic() - now_s)
-            self._next_catalog_s = now_s + max(CATALOG_S, min(self._catalog_costs_s) / CATALOG_SHARE)
+            self._catalog_pauses_s.append(max(self._poller.cost_s / CATALOG_SHARE, 2 * (monotonic() - now_s)))
+            self._next_catalog_s = now_s + max(CATALOG_S, min(self._catalog_pauses_s))
         elif not self._n_transactions and now_s - self._probed_s < CATALOG_S:
             return
         self._probed_s = monotonic()
@@ -473,7 +546,7 @@ class Replication:
         while self._altering and self._altering & writers(self._link) and monotonic() < end_s:
             self._link.wait(0.02)
         self._altering.clear()
-        tables = describe(self._link, self._options.publication)
+        tables = self._poller.tables()
         for doubt in self._mapper.collations.check(self._link, tables.values()):
             self._mapper.notice(doubt)
         return tables
@@ -506,6 +579,7 @@ class Replication:
 
     def _end_addition(self, addition: Addition, reached: int) -> bool:
         self._addition, replacement = None, addition.replacement
+        self._addition_s = monotonic() - self._added_s
         with closing(addition):
             try:
                 copied: Copied = addition.copied.result()
@@ -526,10 +600,10 @@ class Replication:
         if replacement.leaving or replacement.arriving:
             self._apply(replacement, position)
         self._problems |= replacement.problems
-        self._addition_wait_s = COPY_WAIT_S
+        self._addition_wait_s, self._next_objects_s = COPY_WAIT_S, -inf
         self._stall()
-        self._report(self._added_s)
-        if replacement.problems:
+        self._report(self._added_s if _has_failed(replacement) else -inf)
+        if _has_failed(replacement):
             self._next_addition_s = monotonic() + retry_delay_s(FollowError(), monotonic() - self._added_s)
 
     def _fail_addition(self, oids: Set[int], error: CrescandoError) -> None:
@@ -538,6 +612,8 @@ class Replication:
             names = ", ".join(sorted(self._tables.names(oids & self._tables.published.keys()).values()))
             problem = f"the copy of {names} waits for open transactions on the source; see pg_locks there"
             self._addition_wait_s = min(2 * self._addition_wait_s, _COPY_WAIT_S_MAX)
+        if is_transient(error):
+            self._delays.add(problem)
         self._problems |= dict.fromkeys(oids, problem)
         self._report(-inf if is_transient(error) else self._added_s)
         self._next_addition_s = monotonic() + retry_delay_s(error, monotonic() - self._added_s)

@@ -24,6 +24,7 @@ from crescando_postgres.copy.incoming import BLOCK_BYTES
 from crescando_postgres.copy.splitting import splitter
 from crescando_postgres.copy.tables import LEASE_S, quoted_names
 from crescando_postgres.follow.driver import Link, replication_link
+from crescando_postgres.follow.giving_way import GAVE_WAY, GaveWayError, giving_way
 from crescando_postgres.follow.problems import FollowError, SourceError, TransientError
 from crescando_postgres.follow.publication import Table, describe
 from crescando_postgres.follow.source import Options, position_of
@@ -54,13 +55,17 @@ def copy_tables(
 
     Raises `LockedError` if a table is locked, or a transaction delays the snapshot by more than ``wait_s``.
     Given a replication connection as ``exporter``, the slot is a temporary one that lasts as long as that.
+
+    If a session of the source waits for the copy, the unfinished tables have the problem `GAVE_WAY`. That too
+    raises `LockedError` if no table is finished, or all are required.
     """
+    requires_all = options.stops_all or exporter is not None
     tables = [table for table, _ in targets]
     shows_progress = options.shows_progress and sys.stderr.isatty()
     slot = quoted(options.slot) if keeps_slot else f"crescando_copy_{secrets.token_hex(8)} TEMPORARY"
     if exporter is not None:
         slot = f"{quoted(options.slot)} TEMPORARY"
-    with Link(options.address, stop) as link:
+    with Link(options.address, stop) as link, giving_way(options.address, link):
         with _spinner(shows_progress), replication_link(options.address, stop, exporter) as exporter:
             position = _open_snapshot(link, exporter, slot, wait_s)
             # A rewritten table looks empty to an older snapshot. The locks prevent a rewrite, and the
@@ -69,18 +74,22 @@ def copy_tables(
             current = describe(exporter, options.publication)
         if any(current.get(each.oid) != each for each in tables):
             raise TransientError(_CHANGED)
-        problems = {}
-        with _bar(link, tables, shows_progress) as advance:
-            for table, target in targets:
-                link.run("SAVEPOINT copying")
-                try:
-                    _fill(link, table, target, tracker, partial(advance, table))
-                except (FollowError, MemoryFullError) as error:
-                    if options.stops_all or isinstance(error, TransientError):
-                        raise
-                    problems[table.oid] = explained(error)
-                    _abandon(link)
-                link.run("RELEASE copying")
+        problems = dict.fromkeys((each.oid for each in tables), GAVE_WAY)
+        try:
+            with _bar(link, tables, shows_progress) as advance:
+                for table, target in targets:
+                    link.run("RELEASE copying; SAVEPOINT copying")
+                    try:
+                        _fill(link, table, target, tracker, partial(advance, table))
+                        del problems[table.oid]
+                    except (FollowError, MemoryFullError) as error:
+                        if options.stops_all or isinstance(error, TransientError):
+                            raise
+                        problems[table.oid] = explained(error)
+                        _abandon(link)
+        except GaveWayError:
+            if requires_all or len(problems) == len(tables):
+                raise
     return Copied(position, problems)
 
 
@@ -126,7 +135,7 @@ def _lock(link: Link, tables: Sequence[Table]) -> None:
     locks += [f"SELECT FROM {_relation(each)} LIMIT 0" for each in tables]
     link.run("SAVEPOINT unlocked")
     try:
-        link.run_when_unlocked(";".join(locks), undo="ROLLBACK TO unlocked")
+        link.run_when_unlocked(";".join([*locks, "SAVEPOINT copying"]), undo="ROLLBACK TO unlocked")
     except SourceError as error:
         raise TransientError(_CHANGED) if error.sqlstate in ("42P01", "3F000") else error from None
 

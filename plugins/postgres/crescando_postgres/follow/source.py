@@ -14,6 +14,9 @@ from crescando_postgres.follow.problems import FollowError, TransientError, cann
 REWOUND = 1
 """Replaces a stored position that the source has lost, since its log will reach that position again."""
 
+UPGRADED = 2
+"""Replaces the stored position after pg_upgrade, from which on the log continues only new copies."""
+
 _RELEASE_S = 5.0
 
 
@@ -60,6 +63,14 @@ def identify(link: Link) -> str:
     )[0][0]
 
 
+def left_behind(slot: str) -> str:
+    """Return the consequence of a slot that no follower uses, and the fix."""
+    return (
+        f'the replication slot "{slot}" retains the log of the source, and can fill its disk; '
+        f"run SELECT pg_drop_replication_slot('{slot}') there"
+    )
+
+
 def probe(link: Link) -> tuple[int, float]:
     """Return the end of the source's durable log, and its clock in seconds since 2000."""
     [[lsn, now_s]] = link.run("SELECT pg_current_wal_flush_lsn(), extract(epoch FROM now() - '2000-01-01')")
@@ -76,11 +87,11 @@ class Slot:
     """A replication slot, seen through an ordinary connection."""
 
     def __init__(self, link: Link, name: str) -> None:
-        self._link, self._name = link, name
+        self._link, self.name = link, name
 
     def try_lock(self) -> bool:
         """Exclude other followers until the connection ends. The slot itself is not held during a copy."""
-        key = int.from_bytes(hashlib.sha256(f"crescando {self._name}".encode()).digest()[:7])
+        key = int.from_bytes(hashlib.sha256(f"crescando {self.name}".encode()).digest()[:7])
         return self._link.run(f"SELECT pg_try_advisory_lock({key})") == [["t"]]
 
     def exists(self) -> bool:
@@ -91,14 +102,14 @@ class Slot:
         """Return the error for a slot that this store has not created."""
         other = "choose another name with --slot" if is_first_start else "follow into a new store with --slot"
         return FollowError(
-            f'the source already has a replication slot "{self._name}"; {other}, '
-            f"or, if nothing uses it, run SELECT pg_drop_replication_slot('{self._name}') there"
+            f'the source already has a replication slot "{self.name}"; {other}, '
+            f"or, if nothing uses it, run SELECT pg_drop_replication_slot('{self.name}') there"
         )
 
     def loss(self, position: int) -> FollowError | None:
         """Return the reason why the slot lacks changes after ``position``, if it does."""
         found = self._read("wal_status, confirmed_flush_lsn, to_jsonb(slot) ->> 'invalidation_reason'")
-        name = f'the replication slot "{self._name}"'
+        name = f'the replication slot "{self.name}"'
         if not found:
             return cannot_resume(f"{name} no longer exists on the source")
         if found[2] == "idle_timeout":
@@ -109,7 +120,8 @@ class Slot:
             return cannot_resume(f"the source has discarded the log of {name} (see max_slot_wal_keep_size)")
         if position == REWOUND:
             return cannot_resume(
-                "the source has lost commits, in a failover or by being restored from a backup"
+                "the source has lost commits, in a failover or by being restored from a backup, "
+                "or has a new timeline and does not send its history"
             )
         if not found[1] or position_of(found[1]) > position:
             return cannot_resume(f"{name} is ahead of the store, which may have been restored from a backup")
@@ -121,10 +133,21 @@ class Slot:
         while process := "".join(self._read("active_pid")):
             if monotonic() > end_s:
                 raise TransientError(
-                    f'the replication slot "{self._name}" is in use; if that lasts, '
+                    f'the replication slot "{self.name}" is in use; if that lasts, '
                     f"run SELECT pg_terminate_backend({process}) on the source"
                 )
             self._link.wait(0.02)
+
+    def advance(self, position: int) -> int:
+        """Confirm a position for the idle slot, and return the one from which it retains the log.
+
+        A call frees only the log before the previous position, so a second one frees the rest.
+        """
+        lsn = literal(lsn_of(position))
+        own = f"FROM pg_replication_slots WHERE slot_name = {literal(self.name)}"
+        call = f"SELECT pg_replication_slot_advance(slot_name, {lsn}) {own} AND confirmed_flush_lsn <= {lsn}"
+        rows = self._link.run(f"{call}; {call}; SELECT restart_lsn {own} AND restart_lsn IS NOT NULL")
+        return position_of(rows[0][0]) if rows else 0
 
     def drop(self) -> None:
         """Drop the slot if it exists."""
@@ -135,6 +158,6 @@ class Slot:
 
     def _read(self, columns: str) -> list[str]:
         rows = self._link.run(
-            f"SELECT {columns} FROM pg_replication_slots slot WHERE slot_name = {literal(self._name)}"
+            f"SELECT {columns} FROM pg_replication_slots slot WHERE slot_name = {literal(self.name)}"
         )
         return rows[0] if rows else []

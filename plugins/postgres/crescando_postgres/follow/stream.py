@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from time import time
+from typing import NamedTuple
 
 from crescando.catalog.constraints import quoted
 from crescando.sql.printer import quoted as literal
@@ -21,15 +22,22 @@ _FEEDBACK_S = 0.25
 _YEAR_2000_S = 946_684_800
 
 
+class Progress(NamedTuple):
+    """The stored position, and whether the source has named this follower as a synchronous standby."""
+
+    stored: int
+    is_synchronous: bool = False
+
+
 @contextmanager
 def streaming(
     options: Options,
     start: int,
-    positions: Callable[[], tuple[int, int, bool]],
+    progress: Callable[[], Progress],
     stop: threading.Event,
     given: Link | None = None,
 ) -> Iterator[Link]:
-    """Receive the transactions that commit from ``start`` on, and report the `Acknowledgments`.
+    """Receive the transactions that commit from ``start`` on, and report the `Progress`.
 
     A thread sends the feedback, so that a long write to the store does not exceed ``wal_sender_timeout``.
     """
@@ -37,15 +45,10 @@ def streaming(
 
     def acknowledge() -> None:
         with suppress(TransientError, StoppedError):  # The receiving thread gets these too.
-            sent = 0
             while not ended.is_set():
-                (stored, flushed, is_synchronous), now_s = positions(), time() - _YEAR_2000_S
-                advance = pgoutput.feedback(flushed, flushed, now_s)
-                if is_synchronous:
-                    link.send(advance)
-                else:
-                    link.send(*[advance] * (flushed > sent), pgoutput.feedback(stored, 0, now_s))
-                sent = flushed
+                stored, is_synchronous = progress()
+                # Only a flush position makes a connection a synchronous standby; see `acknowledgments`.
+                link.send(pgoutput.feedback(stored, stored if is_synchronous else 0, time() - _YEAR_2000_S))
                 ended.wait(_FEEDBACK_S)
 
     with replication_link(options.address, stop, given) as link:

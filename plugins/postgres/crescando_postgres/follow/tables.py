@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -12,12 +13,13 @@ from crescando.catalog.names import COLLATION, Namespace
 from crescando.errors import RefusedError
 from crescando.mirror import UNCHANGED, Mirror
 from crescando_postgres.follow import pgoutput
-from crescando_postgres.follow.in_place import layout_of, redefined, renamed
+from crescando_postgres.follow.dropped import kept_positions
+from crescando_postgres.follow.in_place import as_published, redefined, renamed
 from crescando_postgres.follow.labels import enums_of, has_reused_name, is_ambiguous, relabeller
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.partitions import earlier_forms
 from crescando_postgres.follow.publication import Enum, Table
-from crescando_postgres.follow.records import Note, Record
+from crescando_postgres.follow.records import Dropped, Note, Record
 
 COPY_WAIT_S = 1
 """How long a new copy first waits for a transaction of the source before it is postponed."""
@@ -32,6 +34,17 @@ class OutdatedError(Exception):
     def __init__(self, *oids: int, wait_s: int | None = None) -> None:
         super().__init__()
         self.oids, self.wait_s = oids, wait_s
+
+
+class TableError(Exception):
+    """The stream has a change that one table cannot take, and must restart without that table.
+
+    ``wasted_s`` is the duration of its previous copy.
+    """
+
+    def __init__(self, oid: int, problem: str, wasted_s: float = 0.0) -> None:
+        super().__init__(problem)
+        self.oid, self.wasted_s = oid, wasted_s
 
 
 class Tables:
@@ -61,7 +74,10 @@ class Tables:
         self._relations: dict[int, pgoutput.Relation] = {}
         self._verified: dict[int, str] = {}
         """The stored names of the tables whose columns are those of their latest Relation message."""
-        self._relabellers: dict[int, Callable[[pgoutput.Row], pgoutput.Row] | None] = {}
+        self._adapters: dict[int, list[Callable[[pgoutput.Row], pgoutput.Row]]] = {}
+        """What turns their logged rows into those of their present definitions."""
+        self._unidentified: set[int] = set()
+        """Those among them whose log does not identify the old rows."""
         self._announced: list[int] = []
         """The tables of the Relation messages since the last change."""
         self._written_partitions: dict[int, set[int]] = {}
@@ -128,7 +144,7 @@ class Tables:
                 # Labels keep their OIDs, so a type without a known one has replaced the old type.
                 known = {self.note.labels[oid] for oid, _ in enum.labels if oid in self.note.labels}
                 if old and old.enum and known and known <= set(old.enum.labels):
-                    self._mapper.rename_enum(old.enum.oid, enum, in_use)
+                    self._mapper.rename_enum(old.enum.oid, enum, in_use, self._mirror)
 
     def rename_labels(self) -> None:
         """Rename enum labels in place. It must precede all changes of the mirror, and of its types."""
@@ -170,11 +186,29 @@ class Tables:
             if is_succeeded or stored.namespace.schema != table.schema:
                 continue
             if oid in self.since and (columns := self._in_place(table, stored, began_empty)):
-                new = Record.of(table, self._mapper, record.n_columns)
+                new = replace(Record.of(table, self._mapper, record.n_columns), dropped=record.dropped)
                 self._redefine(table, columns, self._mapper.collations.name(table.collation), new)
             elif columns := renamed(record, stored, table):
                 new = replace(record, name=table.stored_name, definition="")
                 self._redefine(table, columns, stored.collation, new)
+
+    def drop_columns(self) -> None:
+        """Drop columns in place, after `redefine`. The views of the source must have let go of them."""
+        for oid in sorted(self.outdated() & self.published.keys()):
+            record, table = self.note.tables[oid], self.published[oid]
+            stored, kept = self._mirror.tables[record.name], record.kept_in(table, self._mapper)
+            if kept is None or record.name != table.stored_name:
+                continue
+            facts = enumerate(zip(record.numbers, stored.column_names, record.layouts, strict=True))
+            dropped = [
+                Dropped(number, name, x.oid, x.modifier) for at, (number, name, x) in facts if at not in kept
+            ]
+            if any(each.name in stored.key_columns for each in dropped):
+                continue
+            pairs = zip(kept, table.columns, strict=False)
+            columns = [as_published(stored.columns[at], table, each, self._mapper) for at, each in pairs]
+            new = replace(Record.of(table, self._mapper, len(kept)), dropped=(*record.dropped, *dropped))
+            self._redefine(table, columns, self._mapper.collations.name(table.collation), new)
 
     def _in_place(
         self, table: Table, stored: TableSchema, began_empty: Callable[[Table, Set[int]], bool]
@@ -239,7 +273,11 @@ class Tables:
             self._record_labels(table)
         self._mirror.note, self.has_changed = self.note.encode(), True
 
-    def extend(self, table: Table, n_columns: int) -> None:
+    def settle(self, table: Table) -> None:
+        """Adopt a definition, once all rows have arrived that were written under earlier ones."""
+        self._extend(table, len(table.columns), is_settled=True)
+
+    def _extend(self, table: Table, n_columns: int, *, is_settled: bool) -> None:
         """Add the columns that a table lacks among its first ones, and update its record."""
         old = self.note.tables[table.oid] if table.oid in self.since else None
         if old is None or n_columns < old.n_columns or not old.leads_to(table, self._mapper):
@@ -249,7 +287,8 @@ class Tables:
             self._mirror.add_column(old.name, self._mapper.column(table, column), value)
             self._verified.pop(table.oid, None)
         has_new_labels = self._record_labels(table)
-        if (new := Record.of(table, self._mapper, n_columns)) != old or has_new_labels:
+        new = replace(Record.of(table, self._mapper, n_columns), dropped=() if is_settled else old.dropped)
+        if new != old or has_new_labels:
             self.note.tables[table.oid] = new
             self._mirror.note, self.has_changed = self.note.encode(), True
 
@@ -281,11 +320,17 @@ class Tables:
             if announced and announced[-2:-1] == [oid]:
                 self._written_partitions.setdefault(oid, set()).add(announced[-1])
             name = self._verified.get(oid) or self._verify(oid)
+            if kind != pgoutput.INSERT and oid in self._unidentified:
+                raise TableError(
+                    oid,
+                    f"the source does not send the generated key of table {self.published[oid]}, so its "
+                    "updates and deletes need a new copy; run ALTER TABLE ... REPLICA IDENTITY FULL there",
+                )
             old, row = (
                 pgoutput.update(message) if kind == pgoutput.UPDATE else (None, pgoutput.row(message)[0])
             )
-            if relabelled := self._relabellers[oid]:
-                old, row = old and relabelled(old), relabelled(row)
+            for adapted in self._adapters[oid]:
+                old, row = old and adapted(old), adapted(row)
             if kind == pgoutput.UPDATE:
                 self._mirror.update(name, old, row)
             elif kind == pgoutput.DELETE:
@@ -307,27 +352,40 @@ class Tables:
                     self._mirror.truncate(self.note.tables[oid].name)
 
     def _verify(self, oid: int) -> str:
-        (columns, key), record = self._relations[oid], self.note.tables[oid]
+        (columns, key, is_full), record = self._relations[oid], self.note.tables[oid]
         written = self._written_partitions.pop(oid, set())
-        if len(columns) > len(self.published[oid].columns) or self._lacks_partition(oid, written):
+        if kept_positions(columns, self.published[oid], record) is None or self._lacks_partition(
+            oid, written
+        ):
             self.refresh()
         if self._lacks_partition(oid, written):
             raise OutdatedError(oid)  # It has come and gone, and the log omits the removal of its rows.
         table = self.published[oid]
-        expected = table.columns[: max(len(columns), record.n_columns)]
-        if [layout_of(*each[1:]) for each in columns] != [layout_of(x.oid, x.modifier) for x in expected]:
+        if (kept := kept_positions(columns, table, record)) is None:
             raise OutdatedError(oid)
-        # The message may precede a rename. Only the name identifies an added column, however.
-        names = [(name, each.name) for (name, _, _), each in zip(columns, expected, strict=True)]
-        has_other_column = any(sent != own for sent, own in names[record.n_columns :])
-        has_other_key = key and any((sent in key) != (own in table.index) for sent, own in names)
+        own_key = {
+            columns[at][0] for at, each in zip(kept, table.columns, strict=False) if each.name in table.index
+        }
         # Without its index, the identity may have had duplicates.
-        if has_other_column or has_other_key or (table.has_identity_index and table.key and not key):
+        if (key and key != own_key) or (table.has_identity_index and table.key and not key):
             raise OutdatedError(oid)
-        self.extend(table, len(columns))
-        self._verified[oid], self._relabellers[oid] = record.name, relabeller(table, self._mapper, self.note)
+        self._extend(table, len(kept), is_settled=False)
+        adapters = self._adapters[oid] = []
+        if len(kept) < len(columns):
+            adapters.append(partial(_projected, kept))
+        if relabelled := relabeller(table, self._mapper, self.note):
+            adapters.append(relabelled)
+        if table.index and not table.key and not is_full:
+            self._unidentified.add(oid)
+        else:
+            self._unidentified.discard(oid)
+        self._verified[oid] = record.name
         return record.name
 
     def _lacks_partition(self, oid: int, written: Set[int]) -> bool:
         table = self.published[oid]
         return table.is_partitioned and not written <= {own for own, _ in table.files}
+
+
+def _projected(positions: list[int], row: pgoutput.Row) -> pgoutput.Row:
+    return tuple([row[at] for at in positions])

@@ -19,6 +19,8 @@ _SILENCE_S = 2.0
 
 FULL = "the store's memory is full; give it more, or publish fewer tables, columns or rows"
 
+REWRITTEN = "a large change needs more memory than is free, so the table is copied again"
+
 active: dict[tuple[int, str], Tracker] = {}
 """The followers of this process that are not standing by, by the id of the store and the publication."""
 
@@ -41,6 +43,10 @@ class Tracker:
         self.wake = threading.Event()
         """Ends the pause before a retry."""
         self.omissions: tuple[Omission, ...] = ()
+        self.slot_problem: str | None = None
+        """Why the source cannot free its log. The tables are current nevertheless."""
+        self.incomplete_since = inf
+        """The Unix time since which some view has lacked rows of the source."""
         self._problem: str | None = None
         self._table_problems: dict[str, str] = {}
         self._settled_s = self._failed_s = -inf
@@ -78,7 +84,7 @@ class Tracker:
 
     def status(self) -> Status:
         """Return the present state."""
-        lag_s, n_bytes = self.lag_s(), max(0, self.end - self.position)
+        lag_s, n_bytes = max(self.lag_s(), time() - self.incomplete_since), max(0, self.end - self.position)
         return Status(
             self._publication,
             self.state,
@@ -93,7 +99,8 @@ class Tracker:
         )
 
     def _any_problem(self) -> str | None:
-        return self._problem or "; ".join(dict.fromkeys(self._table_problems.values())) or None
+        others = dict.fromkeys([*self._table_problems.values(), self.slot_problem])
+        return self._problem or "; ".join(filter(None, others)) or None
 
     def report_tables(self, problems: dict[str, str], started_s: float = -inf) -> None:
         """Report all tables that are left out. The waits that precede ``started_s`` fail if there are any."""
@@ -134,6 +141,7 @@ class Tracker:
         """Record that another follower is active, which alone knows the lag."""
         self.state, self.end, self.current_s, self.progressed_s = "standby", 0, -inf, monotonic()
         self._table_problems, self.omissions = {}, ()
+        self.slot_problem, self.incomplete_since = None, inf
         self._deactivate()
         self.recover()
 

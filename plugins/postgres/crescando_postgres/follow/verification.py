@@ -26,8 +26,8 @@ from crescando_postgres.follow.records import Note
 from crescando_postgres.follow.replacement import Replacement
 from crescando_postgres.follow.snapshot import copy_tables
 from crescando_postgres.follow.source import Options
-from crescando_postgres.follow.stream import streaming
-from crescando_postgres.follow.tables import OutdatedError, Tables
+from crescando_postgres.follow.stream import Progress, streaming
+from crescando_postgres.follow.tables import OutdatedError, TableError, Tables
 from crescando_postgres.follow.tracker import Tracker
 from crescando_postgres.follow.values import UnfitValueError, convert_changed
 
@@ -115,6 +115,8 @@ def _compare_patiently(
                 Link(options.address, threading.Event(), is_replication=True) as own,
             ):
                 return _Comparer(store, scratch, options, link, own).compare(batch)
+        except TableError as error:
+            reason = str(error)
         except (OutdatedError, UnfitValueError):
             reason = "migrations or values that the store cannot hold"
         except TransientError as error:
@@ -165,9 +167,7 @@ class _Comparer:
     def _replay(self, tables: Tables, start: int, end: int) -> None:
         """Apply the transactions that commit before a position."""
         reached, transaction = start, 0
-        with streaming(
-            self._options, start, lambda: (start, 0, False), threading.Event(), self._own
-        ) as stream:
+        with streaming(self._options, start, lambda: Progress(start), threading.Event(), self._own) as stream:
             while reached < end:
                 for message in map(bytes, stream.receive(_RECEIVE_BYTES)):
                     if message[0] == pgoutput.KEEPALIVE:

@@ -6,7 +6,7 @@ A view is created under a provisional name by ordinary DDL, and then replaces it
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
@@ -18,9 +18,10 @@ from msgspec.structs import replace
 from crescando import Session
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace
-from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, READERS_ZONE
+from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, READERS_ZONE, generated_view
 from crescando.errors import CrescandoError, RefusedError, StatementError
 from crescando.mirror import Mirror
+from crescando.schema import dependent_views
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.tables import quoted_names
 from crescando_postgres.follow.collations import Collations
@@ -29,7 +30,7 @@ from crescando_postgres.follow.generated import GeneratedColumns
 from crescando_postgres.follow.problems import LockedError, is_transient
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import digest
-from crescando_postgres.follow.relations import Relation, query_of
+from crescando_postgres.follow.relations import Relation, leaves, query_of
 
 
 class _OmittedError(Exception):
@@ -60,12 +61,15 @@ class Followed(NamedTuple):
         Those that are stalled, or whose latest definition the follower has yet to read.
     new : set
         Those that are being added.
+    published : mapping
+        The definitions of all of them.
     """
 
     current: Mapping[int, Table]
     outdated: Mapping[int, Set[str]]
     behind: Set[int]
     new: Set[int]
+    published: Mapping[int, Table]
 
 
 class Views:
@@ -94,20 +98,21 @@ class Views:
         self._free_names(wanted, relations.keys())
         for view in _in_order(wanted):
             is_parent = view.kind == "p"
-            needs = [x for x in _leaves(view, relations) if x not in tables.new] if is_parent else view.needs
+            needs = [x for x in leaves(view, relations) if x not in tables.new] if is_parent else view.needs
             awaits_copy = not tables.outdated.keys().isdisjoint(needs)
             try:
                 self._follow_names(view)
                 if view.oid < 0 and -view.oid not in self.generated.known:
                     raise LockedError(view.name)
-                if not frozen.isdisjoint(needs) or (awaits_copy and not is_parent):
+                lets_go = is_parent or (view.oid < 0 and self._has_readers(view))
+                if not frozen.isdisjoint(needs) or (awaits_copy and not lets_go):
                     frozen.add(view.oid)
                     if view.stored_name not in self._own:
                         reasons[view] = "it reads a table that is behind its source"
                 else:
                     if is_parent and not needs:
                         raise _OmittedError("it reads no followed table")
-                    self._update(view, _sources(needs, relations, tables.current, available), tables.outdated)
+                    self._update(view, _sources(needs, relations, tables.current, available), tables)
                     available.add(view.oid)
             except LockedError:
                 frozen.add(view.oid)
@@ -122,19 +127,22 @@ class Views:
         return reasons | self._drop_others(kept, wanted)
 
     def _generated_views(self, relations: Mapping[int, Relation], tables: Followed) -> dict[int, Relation]:
-        """Return the views that add generated columns. They change only if their table is current."""
+        """Return the views that add generated columns, without the columns that a new copy will change."""
         catalog, found = self._store.schemas(), {}
         for oid in sorted({*tables.current, *tables.outdated, *tables.behind} & relations.keys()):
             table = relations[oid]
             if table.generated and table.stored_name in catalog:
                 stored = catalog[table.stored_name].column_names
-                if oid in tables.current:
+                if oid not in tables.behind:
                     with suppress(LockedError):
-                        self.generated.read(table, stored)
+                        self.generated.read(table, stored, is_final=oid in tables.current)
                 known = self.generated.known.get(oid)
                 if known is None or not all(each.problem for each in known.values()):
-                    found[-oid] = self.generated.view(table, stored)
+                    found[-oid] = self.generated.view(table, tables.outdated.get(oid, stored))
         return found
+
+    def _has_readers(self, view: Relation) -> bool:
+        return bool(dependent_views(self._store.schemas().values(), view.stored_name))
 
     def _obstacle(self, schema: str, query: str) -> str:
         try:
@@ -176,12 +184,16 @@ class Views:
             self._own[name] = replace(self._own[name], digest=reason)
             self._mirror.entries.suspend_view(name, self._own[name].encode(), reason)
 
-    def _update(self, view: Relation, sources: list[Relation], outdated: Mapping[int, Set[str]]) -> None:
+    def _update(self, view: Relation, sources: list[Relation], tables: Followed) -> None:
         catalog = self._store.schemas()
         stored = {x.oid: catalog[x.stored_name].column_names for x in sources if x.stored_name in catalog}
         columns = dict(zip(view.numbers, view.columns, strict=True))
         if view.kind == "p":
-            shared = set(view.columns).intersection(*(outdated.get(x, y) for x, y in stored.items()))
+            shared = set(view.columns)
+            for each in (x for x in sources if x.oid in stored):
+                with_generated = generated_view(catalog, catalog[each.stored_name])
+                generated = set(with_generated.column_names if with_generated else ()) - set(stored[each.oid])
+                shared &= {*tables.outdated.get(each.oid, stored[each.oid]), *generated}
             columns = {number: name for number, name in columns.items() if name in shared}
         names = [each.stored_name for each in sources]
         keys = (each.columns for each in view.keys if each.kind == "p" and not each.is_deferrable)
@@ -194,7 +206,11 @@ class Views:
         settings = [
             self._mirror.settings.get(each) for each in (FORMATS_SETTING, DOMAINS_SETTING, "datestyle")
         ]
-        version = _Version(view.oid, tuple(columns), digest(*facts, meanings, computed, settings))
+        collations = (
+            self._generated_collations(tables.published[-view.oid]) if -view.oid in tables.published else {}
+        )
+        extra = [collations] if collations else []
+        version = _Version(view.oid, tuple(columns), digest(*facts, meanings, computed, settings, *extra))
         if self._own.get(view.stored_name) == version:
             return
         if view.stored_name not in self._own and (local := catalog.get(view.stored_name)):
@@ -226,11 +242,17 @@ class Views:
                 is_parent=view.kind == "p",
                 key=key,
                 is_invoker=view.has_option(INVOKER[0]),
+                collations=collations,
             )
         except RefusedError as error:
             self._drop_provisional()
             raise _OmittedError(f"the store refuses its new definition: {error}") from None
         self._read_own()
+
+    def _generated_collations(self, table: Table) -> dict[str, str]:
+        """A generated column has its own collation, whatever that of its expression."""
+        own = {name: self._collations.name(each) for name, each in table.generated_collations}
+        return dict.fromkeys(table.generated, "") | own
 
     def _create(self, schema: str, query: str, path: str) -> str:
         namespace, name = Namespace(schema=schema), self._provisional + secrets.token_hex(8)
@@ -264,15 +286,6 @@ class Views:
                 else:
                     reasons[gone] = f"it stays, although the source has dropped it: {error}"
         return reasons
-
-
-def _leaves(parent: Relation, relations: Mapping[int, Relation]) -> Iterator[int]:
-    """Yield the partitions that hold a table's rows, at any depth."""
-    for oid in parent.needs:
-        if oid in relations and relations[oid].kind == "p":
-            yield from _leaves(relations[oid], relations)
-        else:
-            yield oid
 
 
 def _in_order(views: Mapping[int, Relation]) -> list[Relation]:

@@ -31,7 +31,6 @@ from crescando_postgres.access.roles import Catalog, roles_of
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.copy.tables import find_table
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
-from crescando_postgres.follow.freshness import HINT, MAX_LAG
 from crescando_postgres.follow.gate import Sources, sources_read
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
@@ -259,16 +258,14 @@ class Executor:
 
     def _is_fresh(self, sources: Sources) -> bool:
         bound_s = self.settings.max_lag_s
-        return not (bound_s and sources.stalled) and self._shared.freshness.are_fresh(
+        return not (bound_s and sources.behind) and self._shared.freshness.are_fresh(
             sources.publications, bound_s
         )
 
     async def check_lag(self, sources: Sources) -> None:
         """Warn if followed tables are behind, or wait and fail if they exceed the session's bound."""
         if sources.publications and not self._is_fresh(sources):
-            if (bound_s := self.settings.max_lag_s) and sources.stalled:
-                message = f'table "{sources.stalled[0]}" is behind its source, which {MAX_LAG} forbids'
-                raise PgError("55000", message, hint=HINT)
+            sources.require_within(bound_s := self.settings.max_lag_s)
             for warning in await self.interrupts.run(
                 self._shared.freshness.check(sources.publications, bound_s)
             ):

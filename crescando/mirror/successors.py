@@ -1,0 +1,58 @@
+"""Local views read whichever table has a name, also if the source first renames the old one.
+
+A rename takes the views along, since it is usually just that. Each of them records the former name, and
+returns to it once another table of the source has it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from crescando.catalog.names import FORMER_SOURCES, SOURCE_VIEW
+from crescando.catalog.sources import with_option
+from crescando.client.execution.dispatcher import Catalog
+from crescando.mirror.link import Link
+from crescando.schema import ColumnDef, TableSchema
+
+
+def meaning_of(column: ColumnDef) -> object:
+    """Return what a view needs to stay the same in a column that it reads."""
+    return column.name, column.type, column.enum and column.enum.oid
+
+
+def former_sources(view: TableSchema) -> dict[str, int]:
+    """Return the stable id of each renamed entry that a view has followed, by its former name."""
+    return msgspec.json.decode(dict(view.options).get(FORMER_SOURCES, "{}"), type=dict[str, int])
+
+
+def _with_former(view: TableSchema, former: dict[str, int]) -> TableSchema:
+    return with_option(view, FORMER_SOURCES, msgspec.json.encode(former).decode() if former else None)
+
+
+def after_rename(view: TableSchema, old: TableSchema, name: str) -> TableSchema:
+    """Record in a local view that it follows an entry to a new name."""
+    is_reader = any(each.table == name for each in view.view_sources)
+    if name == old.name or not is_reader or SOURCE_VIEW in dict(view.options):
+        return view
+    former = former_sources(view) | {old.name: old.stable_id}
+    return _with_former(view, {x: key for x, key in former.items() if (x, key) != (name, old.stable_id)})
+
+
+def reunited(link: Link, catalog: Catalog, view: TableSchema, name: str) -> TableSchema | None:
+    """Return a view that reads the entry with a former name, if that has the columns which it needs."""
+    former, successor = former_sources(view), catalog[name]
+    source = next((x for x in view.view_sources if catalog[x.table].stable_id == former[name]), None)
+    if source is None or any(each.table == name for each in view.view_sources):
+        return None
+    renamed = catalog[source.table]
+    if not {meaning_of(renamed.column(each)) for each in source.columns} <= set(
+        map(meaning_of, successor.columns)
+    ):
+        return None
+    others = {x: entry for x, entry in catalog.items() if x != name}
+    followers = link.dispatcher.root.view_planner.following_views(
+        others, renamed, replace(renamed, name=name)
+    )
+    new = next(each for each in followers if each.name == view.name)
+    return _with_former(new, {x: key for x, key in former.items() if key != renamed.stable_id})

@@ -1,0 +1,75 @@
+"""Mark the tables and views whose answers lack rows that their names have on the source."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from math import inf
+from time import time
+
+from crescando import Session
+from crescando.catalog.names import GENERATED_VIEW
+from crescando.catalog.sources import Gap, gap_of
+from crescando.errors import RefusedError
+from crescando.mirror import Mirror
+from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.relations import Relation, leaves, read_relations
+
+
+class Gaps:
+    """The `Gap` of each entry that one mirror affects. `since` is the earliest time of any."""
+
+    def __init__(self, store: Session, mirror: Mirror, link: Link) -> None:
+        self._store, self._entries, self._link = store, mirror.entries, link
+        self._awaited: set[int] = set()
+        self.since = inf
+
+    def await_partitions(self, new: Iterable[Table]) -> None:
+        """Mark the parents of the partitions among some new tables."""
+        oids = {each.oid for each in new if each.links}
+        if not oids <= self._awaited:
+            self._mark(self._of_parents(read_relations(self._link), oids))
+        self._awaited = oids
+
+    def update(
+        self, relations: Mapping[int, Relation], tables: Iterable[Table], new: Collection[int]
+    ) -> None:
+        """Set and remove all marks. ``tables`` are the current ones, and the ``new`` ones are awaited."""
+        gaps: dict[str, Gap | None] = dict.fromkeys(self._entries.views())
+        gaps |= self._of_parents(relations, new)
+        for table in tables:
+            reason = "lacks the rows of its child tables; combine them in a view"
+            gaps[table.stored_name] = Gap(reason, 0) if table.has_children else None
+        names = {each.stored_name for each in relations.values()}
+        for view, former in self._entries.reunite_views().items():
+            taken = sorted({each.removesuffix(GENERATED_VIEW) for each in former} & names)
+            gaps[view] = None
+            if taken:
+                reason = f'reads the table that the source has renamed from "{taken[0]}", not its successor'
+                gaps[view] = Gap(f"{reason}; publish that, or replace the view", time())
+        self._mark(gaps)
+        catalog = self._store.schemas()
+        marked = (gap_of(catalog[name]) for name in gaps if name in catalog)
+        self.since = min((each.since for each in marked if each and each.since), default=inf)
+
+    def _of_parents(self, relations: Mapping[int, Relation], new: Collection[int]) -> dict[str, Gap]:
+        found, own = {}, self._entries.views()
+        for parent in relations.values():
+            if parent.kind == "p" and parent.stored_name in own:
+                missing = [relations[x] for x in leaves(parent, relations) if x in new and x in relations]
+                if missing:
+                    found[parent.stored_name] = Gap(
+                        f"lacks partition {missing[0]} until that is copied", time()
+                    )
+        return found
+
+    def _mark(self, gaps: Mapping[str, Gap | None]) -> None:
+        catalog = self._store.schemas()
+        for name, gap in gaps.items():
+            if name in catalog:
+                old = gap_of(catalog[name])
+                new = gap._replace(since=old.since) if gap and old else gap
+                if new != old:
+                    with suppress(RefusedError):  # The next update tries again.
+                        self._entries.set_gap(name, new)
