@@ -11,7 +11,7 @@ from crescando.catalog.sources import require_current
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import UnknownColumnError, counted
 from crescando.expressions.expression import Literal, Ordering
-from crescando.query.bind.correlation import filtered_item, needs_inner_filter, rank_correlated_limit
+from crescando.query.bind.correlation import rank_correlated_limit
 from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
 from crescando.query.bind.expressions import ExpressionBinder, NodeLocation, Use, session_key
 from crescando.query.bind.grouping import determined_fields
@@ -409,11 +409,7 @@ class QueryBinder:
             raise self._parsed.error(node, "the join needs exactly one of ON, USING and NATURAL")
         both = left.joined(right)
         if on:
-            condition = self.expressions(outer.over(both)).expression(on)
-            if not needs_inner_filter(item, side, condition):
-                return Join(source, item, side, condition), both
-            item, right = filtered_item(item, right, condition, self.at(on))
-            return Join(source, item, side, Literal(True)), left.joined(right)
+            return Join(source, item, side, self.expressions(outer.over(both)).expression(on)), both
         using = [
             (a, b, Field(a.name, None, b.item) if side == "FULL" else b if side == "RIGHT" else a)
             for a, b in self._equated(node, left, right)

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from crescando.expressions.expression import Expr, Ordering, call, references
-from crescando.query.bind.scope import Names
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of, with_outputs
 from crescando.query.logical.volatility import are_volatile, has_effect
@@ -99,29 +98,6 @@ def _is_within(position: Expr, limit: plan.Limit) -> Expr:
     if limit.count is not None:
         tests.append(call("coalesce", position <= call("limit_count", limit.count), True))
     return tests[0] & tests[1] if tests[1:] else tests[0]
-
-
-def needs_inner_filter(item: plan.Operator, side: str, condition: Expr) -> bool:
-    """Return whether a join is lateral, and has a subquery in its condition."""
-    is_lateral = isinstance(item, plan.Leaf) and walk.is_dependent(item)
-    return is_lateral and side in ("INNER", "LEFT") and bool(walk.queries_in([condition]))
-
-
-def filtered_item(
-    item: plan.Operator, names: Names, condition: Expr, location: plan.Location
-) -> tuple[plan.SubqueryScan, Names]:
-    """Return a lateral subquery of the rows of an item that satisfy a join's condition, and its names."""
-    root = plan.Project(plan.Filter(item, condition, location), outputs_of(names.fields, location))
-    inner = item.query.outer if isinstance(item, plan.SubqueryScan) else item.terms()
-    outer = [
-        each
-        for each in _uses([*inner, condition])
-        if isinstance(each.target, plan.Field) and each.target not in names.fields
-    ]
-    fields = tuple(replace(x, definition=y) for x, y in zip(names.fields, root.outputs, strict=True))
-    query = plan.Query(root, location, outer, is_nested=True)
-    scan = plan.SubqueryScan(fields, query, range(len(fields)), is_lateral=True)
-    return scan, Names(fields, ((names.tables[0][0], fields),))
 
 
 def _uses(terms: Sequence[Expr]) -> Iterator[plan.Reference]:

@@ -13,7 +13,7 @@ from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import arrays, locales, meanings, operators, overloads, rules, values
+from crescando.sql.postgres import arrays, locales, long_lists, meanings, operators, overloads, rules, values
 from crescando.sql.postgres.bound_values import Meaning, Strength, is_draw
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
@@ -157,6 +157,7 @@ class Expressions(ABC):
             case "number":
                 return values.number(Literal(self.inputs, node.value, node.start))
             case "string":
+                self.size += node.value.count(",")  # An array literal can become a list of its elements.
                 return values.string(Literal(self.inputs, node.value, node.start))
             case "placeholder":
                 return self._parameter(node.value)
@@ -313,7 +314,7 @@ class Expressions(ABC):
         if "query" in args:
             operand, query = self._with_query(left, args["query"])
             return Node("in", node.start, this=operand, query=query)
-        return operators.among(left, self.listed(node.expressions))
+        return long_lists.among(left, self.listed(node.expressions))
 
     def _with_query(self, left: Value, node: Node, symbol: str = "=") -> tuple[Node, Node]:
         """Return the two sides of a comparison with the rows of a subquery."""

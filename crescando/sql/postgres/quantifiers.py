@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import arrays, meanings, operators
+from crescando.sql.postgres import arrays, long_lists, meanings, operators
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.sets import unnested
@@ -45,7 +45,7 @@ def quantified(
             return predicate(literal(is_all))
         items = [replace(each, meaning=meaning) for each in array.items] if meaning else array.items
         if is_membership:
-            return predicate(operators.among(value, items), is_negated=is_all)
+            return predicate(long_lists.among(value, items), is_negated=is_all)
         return predicate(connected("and" if is_all else "or", [test(value, x).node for x in items]))
     is_membership = is_membership and not (meanings.is_loose(value.meaning) or meanings.source_type(value))
     if array.parameter and is_membership and _needs_no_conversion(value, kind):

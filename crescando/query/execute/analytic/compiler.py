@@ -18,7 +18,7 @@ from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import Cause
 from crescando.expressions.expression import Expr, Ordering
 from crescando.expressions.parameters import Value
-from crescando.query.execute.analytic import row_order
+from crescando.query.execute.analytic import lateral, row_order
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.draws import is_random
 from crescando.query.execute.analytic.extracts import TableExtract
@@ -534,6 +534,8 @@ class QueryCompiler:
         # The condition removes no rows from the preserved side of an outer join.
         filtered = {"INNER": both.scans, "LEFT": right.scans, "RIGHT": left.scans, "FULL": ()}[side]
         condition = "TRUE" if join.on is None else ScalarCompiler(self._context).condition(join.on, filtered)
+        if lateral.needs_inner_filter(join, condition):
+            both, condition = left.joined(f" {side} JOIN", lateral.filtered_item(right, condition)), "TRUE"
         for each in join.merged:
             column = self._typing.of(each.field)
             listed = ", ".join(self._context.coerced(fields[x], column.type) for x in (each.left, each.right))

@@ -34,6 +34,9 @@ SQL_MAX = 4 << 20
 LIST_MAX = 32
 """A longer IN list is one parameter."""
 
+_JUNCTION_MAX = 128
+"""A longer AND or OR is hidden from DuckDB's optimizer, which takes quadratic time for its operands."""
+
 _EQUIVALENTS = {
     "not": "(NOT {})",
     "is_null": "({} IS NULL)",
@@ -372,7 +375,9 @@ class TermWriter:
         safe = word.join(self.write(arg) for arg in term.args if not can_fail(arg))
         risky = word.join(self.write(arg) for arg in term.args if can_fail(arg))
         if not safe or not risky:
-            return f"({safe or risky})"
+            return (
+                f"coalesce({safe or risky}, NULL)" if len(term.args) > _JUNCTION_MAX else f"({safe or risky})"
+            )
         decisive = term.op == "or"
         return f"CASE WHEN ({safe}) IS {decisive} THEN {decisive} ELSE {safe}{word}{risky} END"
 
