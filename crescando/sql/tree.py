@@ -51,6 +51,9 @@ BINARY = {**COMPARISONS, "add": "+", "sub": "-", "mul": "*", "div": "/", "mod": 
 COMPARISON_SYMBOLS = frozenset(COMPARISONS.values())
 OPERATOR_KEYS = {symbol: key for key, symbol in BINARY.items()}
 
+ONE_VALUE = "evaluated_once"
+"""In a stored view, the calls ``evaluated_once(n, x)`` with one number in one query share a value of x."""
+
 NODES_MAX = 1_000_000
 """Nodes in a copy. Only a builder that repeats operands can exceed the number of tokens."""
 

@@ -29,7 +29,7 @@ from crescando.query.logical.plan import (
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.sequence_functions import is_sequence_call, routine_of
 from crescando.sql.aggregates import AGGREGATES, ARRAY_OF_ROWS, SIGNATURES
-from crescando.sql.tree import COMPARISONS, GROUPINGS, QUERIES, Node, Parsed
+from crescando.sql.tree import COMPARISONS, GROUPINGS, ONE_VALUE, QUERIES, Node, Parsed
 
 _CLAUSES = ("over", "filter", "within")
 _HINTS = {"min": "; use least() for several", "max": "; use greatest() for several"}
@@ -112,6 +112,8 @@ class ExpressionBinder(StatementTranslator):
         self._uses, self._column_names = uses, column_names
         self.calls: list[Aggregation] = []
         self._subqueries: list[_BoundSubquery] = []
+        self._shared: dict[object, Expr] = {}
+        """The operand of `ONE_VALUE` for each number."""
 
     def _reference(self, target: Operand, node: Node) -> Reference:
         return Reference(target, NodeLocation(self.parsed, node))
@@ -226,6 +228,9 @@ class ExpressionBinder(StatementTranslator):
         if name in SIGNATURES or any(map(node.args.get, _CLAUSES)):
             self.calls.append(aggregation := self._aggregate(node))
             return self._reference(aggregation, node)
+        if name == ONE_VALUE and [each.key for each in node.expressions[:-1]] == ["literal"]:
+            number, operand = node.expressions
+            return self._shared.setdefault(number.value, self.expression(operand))
         if name == "generate_series":
             raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
         if name in ("unnest", ARRAY_OF_ROWS) and len(node.expressions) != 1:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, repeat
 from typing import Any
 
@@ -20,7 +20,7 @@ from crescando.engine.expressions.python_values import python_values
 from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
 from crescando.engine.statement.shape import Column
 from crescando.expressions.binder.template import Params
-from crescando.expressions.expression import Literal
+from crescando.expressions.expression import ColumnName, Literal
 from crescando.expressions.values.columns import column_from_list, take
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.one_state import reading_one_state
@@ -34,6 +34,7 @@ from crescando.query.rewrite.postponement import (
     Calls,
     Compute,
     EffectCall,
+    Fetch,
     Page,
     Postponed,
     Test,
@@ -45,6 +46,7 @@ from crescando.query.rewrite.postponement import (
 )
 from crescando.query.sequence_functions import Call as SequenceCall
 from crescando.query.sequence_functions import SequenceFunctions
+from crescando.query.typer import Typing
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.information_schema import is_system_table
 
@@ -55,21 +57,51 @@ def plan_effects(context: PlanContext, query: plan.Query, plan_part: Planner) ->
     """Plan a query whose effects depend on the order of its rows; return None for any other."""
     if not has_effect(query):
         return None
-    if divided := postponed(query):
-        return PostponedCalls(context, EffectSteps(divided), plan_part(divided.input))
-    query = with_filters_below_effects(query)
+    divided = postponed(query)
+    if divided is None or divided.branches:  # The steps move conditions into any subquery but a union.
+        query = with_filters_below_effects(query, enters_unions=context.is_postgres)
+        divided = divided and postponed(query)
+    if divided:
+        return PostponedCalls(context, divided, plan_part)
     early = _early_queries(query)
     return EarlyQueries(context, query, early, plan_part) if early else None
+
+
+class _Execution:
+    """What the steps of one execution share. `read` returns the rows of one of `Postponed.queries`."""
+
+    def __init__(self, run: StatementRun, values: ParamValues, read: Callable[[plan.Query], Answer]) -> None:
+        self.run, self.values, self._read = run, values, read
+        self.answers: dict[plan.Query, Answer] = {}
+        self._typing = Typing(values)
+
+    def answer(self, query: plan.Query) -> Answer:
+        """Run a query, unless it has run."""
+        if query not in self.answers:
+            self.answers[query] = self._read(query)
+            self.run.dispatcher.after_reads()
+        return self.answers[query]
+
+    def types(self, query: plan.Query) -> list[DataType]:
+        return [each.type for each in self._typing.statement(query)]
+
+    @cached_property
+    def functions(self) -> SequenceFunctions:
+        return SequenceFunctions(
+            self.run.dispatcher, self.run.left_s, partial(self.run.check, is_change=False)
+        )
 
 
 class EffectSteps:
     """Applies the steps of a query to the result of its `input`."""
 
-    def __init__(self, divided: Postponed) -> None:
+    def __init__(self, divided: Postponed, n_later_calls: int = 0) -> None:
         self.input, self._steps, self._outputs = divided.input, divided.steps, divided.outputs
         self._bound: BoundTerms = {}
+        n_calls = n_later_calls + sum(isinstance(each, Calls | Fetch) for each in self._steps)
         # Batches would make the first call of all rows before the second one of any.
-        self._is_row_wise = sum(isinstance(each, Calls) for each in self._steps) > 1
+        self._is_row_wise = n_calls > 1
+        self._branches = [EffectSteps(each, n_calls) for each in divided.branches]
 
     @classmethod
     def of_outputs(cls, query: plan.Query) -> EffectSteps | None:
@@ -78,30 +110,49 @@ class EffectSteps:
         return divided and cls(divided)
 
     def completed(self, run: StatementRun, values: ParamValues, answer: Answer) -> Answer:
-        """Return the result of the query, given that of `input`."""
-        run.dispatcher.after_reads()
-        functions = SequenceFunctions(run.dispatcher, run.left_s, partial(run.check, is_change=False))
+        """Return the result of steps from `of_outputs`, given that of `input`."""
+        return self.result(_Execution(run, values, lambda _: answer))
+
+    def result(self, execution: _Execution) -> Answer:
+        """Return the result of the query."""
+        columns = list(map(_concatenated, zip(*self._batches(execution, []), strict=True)))
+        position = next(iter(execution.answers.values())).position
+        return Answer.of(position, tuple(name for name, _ in self._outputs), columns)
+
+    def _batches(self, execution: _Execution, later_pages: Sequence[_Counter]) -> Iterator[list[Column]]:
+        """Yield at least one batch of the result, and stop when a page is full."""
+        values = execution.values
         pages = [_Counter(*row_bounds(each, values)) for each in self._steps if isinstance(each, Page)]
-        start, batches = 0, []
+        inputs = self._branch_batches if self._branches else self._input_batches
+        for columns in inputs(execution, [*pages, *later_pages]):
+            yield self._applied(_Batch(columns, values, self._bound), iter(pages), execution)
+
+    def _input_batches(self, execution: _Execution, pages: Sequence[_Counter]) -> Iterator[list[Column]]:
+        start, answer = 0, execution.answer(self.input)
         while True:
-            run.check(is_change=False)
+            execution.run.check(is_change=False)
             # Each row of the input adds at most one to a page, so PostgreSQL would reach all of these.
             size = min([len(answer) - start, *(each.n_wanted for each in pages if each.n_wanted is not None)])
             stop = start + (min(size, 1) if self._is_row_wise else size)
-            batch = _Batch([each.slice(start, stop) for each in answer._columns], values, self._bound)
-            batches.append(self._applied(batch, iter(pages), functions))
+            yield [each.slice(start, stop) for each in answer._columns]
             if (start := stop) == len(answer) or any(each.n_wanted == 0 for each in pages):
-                break
-        names = tuple(name for name, _ in self._outputs)
-        return Answer.of(answer.position, names, list(map(_concatenated, zip(*batches, strict=True))))
+                return
 
-    def _applied(
-        self, batch: _Batch, pages: Iterator[_Counter], functions: SequenceFunctions
-    ) -> list[Column]:
+    def _branch_batches(self, execution: _Execution, pages: Sequence[_Counter]) -> Iterator[list[Column]]:
+        kinds = execution.types(self.input)
+        for branch in self._branches:
+            for columns in branch._batches(execution, pages):
+                yield list(map(_converted, columns, kinds))
+            if any(each.n_wanted == 0 for each in pages):
+                return
+
+    def _applied(self, batch: _Batch, pages: Iterator[_Counter], execution: _Execution) -> list[Column]:
         for step in self._steps:
             match step:
                 case Calls():
-                    _make_calls(step.calls, batch, functions)
+                    _make_calls(step.calls, batch, execution.functions)
+                case Fetch():
+                    batch.add(step.label, _fetched(step, batch, execution))
                 case Compute():
                     batch.add(step.label, batch.rows().compute(step.term))
                 case Test():
@@ -110,6 +161,26 @@ class EffectSteps:
                     batch.keep(next(pages).take(batch.n_rows))
         rows = batch.rows()
         return [rows.compute(term) for _, term in self._outputs]
+
+
+def _nulls(kind: DataType, n_rows: int) -> Column:
+    return column_from_list([None] * n_rows, ColumnDef("", kind))
+
+
+def _converted(column: Column, kind: DataType) -> Column:
+    """Give a column of a branch the type that all branches share. That of a bare NULL is arbitrary."""
+    if column.type is kind:
+        return column
+    if not len(column) or (column.valid is not None and not column.valid.any()):
+        return _nulls(kind, len(column))
+    return RowEvaluator(["value"], [column], "SELECT", {}).compute(ColumnName("value").cast(kind))
+
+
+def _fetched(step: Fetch, batch: _Batch, execution: _Execution) -> Column:
+    """Return the value of a subquery for each row, or NULL if no row needs it."""
+    if not (batch.n_rows if step.guard is None else len(batch.rows().matching(step.guard))):
+        return _nulls(execution.types(step.query)[0], batch.n_rows)
+    return take(execution.answer(step.query)._columns[0], np.zeros(batch.n_rows, np.int64))
 
 
 class _Counter:
@@ -212,20 +283,33 @@ def _as_string(value: object) -> str | None:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-class PostponedCalls(SqlPlan):
-    """Runs `query`, which is the plan of `EffectSteps.input`, and then the steps."""
+def _stored_tables(query: plan.Query) -> list[str]:
+    """Return the table of each scan that reads storage."""
+    stored = (each for each in walk.scans(query) if not (each.is_served or each.rows))
+    return [each.schema.name for each in stored if not is_system_table(each.schema)]
 
-    def __init__(self, context: PlanContext, steps: EffectSteps, query: SqlPlan) -> None:
+
+class PostponedCalls(SqlPlan):
+    """Runs the steps of a query, and each of `Postponed.queries` when they first need it."""
+
+    def __init__(self, context: PlanContext, divided: Postponed, plan_part: Planner) -> None:
         super().__init__(context)
-        self._steps, self.query = steps, query
+        self._steps = EffectSteps(divided)
+        self._parts = {each: plan_part(each) for each in dict.fromkeys(divided.queries)}
+        readers = list(filter(None, map(_stored_tables, self._parts)))
+        self._tables = list(chain.from_iterable(readers)) if len(readers) > 1 else []
+        """The tables that need a snapshot, because several parts read them."""
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""
-        return self._steps.completed(run, self.values(params), self.query.run(run, params))
+        execution = _Execution(run, self.values(params), lambda query: self._parts[query].run(run, params))
+        with reading_one_state(run, self._tables) if self._tables else nullcontext():
+            return self._steps.result(execution)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """See `SqlPlan.explain`."""
-        return [*self.query.explain(run, params), "Make the calls with effects in the client, row by row"]
+        lines = [line for each in self._parts.values() for line in each.explain(run, params)]
+        return [*lines, "Make the calls with effects in the client, row by row"]
 
 
 def _tested_queries(queries: Sequence[plan.Query]) -> list[plan.Query]:
@@ -242,14 +326,13 @@ def _early_queries(root: plan.Query) -> list[plan.Query]:
             continue
         if query not in common and count_uses(query, root) > 1:
             continue  # Each use of a view makes its own calls.
-        if query in tested and not any(
-            map(is_effect, plan.operands(walk.tests_of(query.pipeline.row_filter)))
-        ):
-            continue  # EXISTS does not evaluate a select list.
+        has_late_test = any(map(is_effect, plan.operands(walk.tests_of(query.pipeline.row_filter))))
+        if query in tested and query.pipeline.project and not has_late_test:
+            continue  # EXISTS does not evaluate the select list of a plain query.
         divided = postponed(first_row_of(query) if query in tested else query)
         if divided and divided.depends_on_order:
             early.add(query)
-            absorbed.update(divided.levels)
+            absorbed.update(walk.queries(query))  # Its own plan takes care of those.
     if early:  # All readers of a volatile WITH query must see the same rows.
         shared = (each for each in common if is_volatile(each) and count_uses(each, root) > 1)
         early.update(filter(_can_run_alone, shared))
@@ -274,8 +357,7 @@ class EarlyQueries(SqlPlan):
         super().__init__(context)
         self._query, self._early, self._plan_part = query, early, plan_part
         self._tested = _tested_queries(evaluated_queries(query))
-        stored = (each for each in walk.scans(query) if not (each.is_served or each.rows))
-        self._tables = [each.schema.name for each in stored if not is_system_table(each.schema)]
+        self._tables = _stored_tables(query)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""

@@ -20,7 +20,9 @@ _RELATION_ID = -2
 
 def first_row_of(query: plan.Query) -> plan.Query:
     """Return as much of a query as EXISTS needs."""
-    return with_limit(query, Literal(1)) if query.pipeline.project and not query.pipeline.limit else query
+    if isinstance(query.root, plan.Values | plan.SetOperation):
+        query = query.with_root(plan.SubqueryScan.of(query))
+    return query if query.pipeline.limit else with_limit(query, Literal(1))
 
 
 def scan_of(columns: Sequence[Column]) -> plan.Scan:

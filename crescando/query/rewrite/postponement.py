@@ -7,6 +7,7 @@ skips the first. Storage and DuckDB evaluate whole batches before they sort and 
 pulls one row at a time through the select list, and through the subqueries that only filter and project.
 
 A call that a sort, group, join or aggregate needs runs for all rows anyway, and stays in the input.
+Below a limit, each branch of UNION ALL or VALUES is divided in the same way.
 """
 
 from __future__ import annotations
@@ -15,16 +16,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import reduce
 from operator import add
-from typing import NamedTuple
+from typing import NamedTuple, TypeGuard
 
 from msgspec.structs import replace
 
 from crescando.expressions.expression import Call, ColumnName, Expr, Literal, call, references, with_children
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import standalone, used_tables, with_limit, with_outputs
+from crescando.query.logical.building import selecting, standalone, used_tables, with_limit, with_outputs
 from crescando.query.logical.copying import copied
 from crescando.query.logical.laziness import argument_guards, is_sorted_by_index, may_fail
-from crescando.query.logical.volatility import are_volatile, call_identity, has_effect, is_effect
+from crescando.query.logical.volatility import are_volatile, call_identity, has_effect, is_effect, is_volatile
+from crescando.query.rewrite.branches import branches, only_appends
+from crescando.query.rewrite.normalize import unwrapped
 
 _ROWS_MAX = 1 << 56
 """Replaces a larger bound, so that a sum of bounds cannot overflow."""
@@ -43,6 +46,14 @@ class Calls(NamedTuple):
     """Calls that are made row by row. None of them uses the result of another."""
 
     calls: list[EffectCall]
+
+
+class Fetch(NamedTuple):
+    """Adds the value of a `query` with effects, which runs once, when the first row passes the `guard`."""
+
+    query: plan.Query
+    guard: Expr | None
+    label: str
 
 
 class Compute(NamedTuple):
@@ -65,7 +76,7 @@ class Page(NamedTuple):
     limit: Expr
 
 
-Step = Calls | Compute | Test | Page
+Step = Calls | Fetch | Compute | Test | Page
 
 
 class Postponed(NamedTuple):
@@ -76,10 +87,20 @@ class Postponed(NamedTuple):
     outputs: Sequence[tuple[str, Expr]]
     levels: Sequence[plan.Query]
     """The query, and the subqueries that the steps have absorbed."""
+    branches: Sequence[Postponed] = ()
+    """If there are any, they supply the rows of the input, which supplies only the types."""
+
+    @property
+    def queries(self) -> list[plan.Query]:
+        """The queries that an execution may run."""
+        inputs = [query for each in self.branches for query in each.queries] or [self.input]
+        return [*inputs, *(each.query for each in self.steps if isinstance(each, Fetch))]
 
     @property
     def depends_on_order(self) -> bool:
         """Whether it is more than one call for all rows, or the calls of a single row."""
+        if self.branches or any(isinstance(each, Fetch) for each in self.steps):
+            return True
         if isinstance(self.input.pipeline.source, plan.OneRow) and not _unnests(self.input):
             return False
         if any(each.pipeline.sort or each.pipeline.limit for each in self.levels):
@@ -96,6 +117,14 @@ class _Guards(NamedTuple):
     early: tuple[Expr, ...] = ()
     """Those that the input can evaluate, for its subqueries and routines, which can fail."""
 
+    @property
+    def combined(self) -> Expr | None:
+        """The `late` ones as a condition that is never NULL, and evaluates them in order."""
+        guard: Expr | None = None
+        for each in reversed(self.late):
+            guard = call("case", each, True if guard is None else guard, False)
+        return guard
+
 
 class _DeclinedError(Exception):  # A signal, not an error.
     """The client cannot evaluate a part of the query."""
@@ -106,8 +135,10 @@ def input_label(position: int) -> str:
     return f"\0input {position}"
 
 
-def postponed(query: plan.Query) -> Postponed | None:
+def postponed(query: plan.Query, following: Sequence[Step] = ()) -> Postponed | None:
     """Divide an uncorrelated query; return None if it has no call to postpone.
+
+    `following` are the steps that its rows then pass through, if it is a branch.
 
     Before: SELECT nextval('tickets'), kind FROM sales ORDER BY id LIMIT 2
     After:  SELECT nextval('tickets'), kind FROM (SELECT kind FROM sales ORDER BY id LIMIT 2) input
@@ -117,8 +148,32 @@ def postponed(query: plan.Query) -> Postponed | None:
         levels.append(inner)
     for depth in range(len(levels), 0, -1):
         with suppress(_DeclinedError):
-            return _Builder(filters_late=True).build(levels[:depth])
+            return _Builder(filters_late=True).build(levels[:depth], following)
     return None
+
+
+def _branch(query: plan.Query, following: Sequence[Step]) -> Postponed:
+    """Like `postponed`, but a query without such a call becomes an input without steps."""
+    query = standalone(query)
+    if has_effect(query) and (divided := postponed(query, following)):
+        return divided
+    outputs = [(name, ColumnName(input_label(at))) for at, name in enumerate(query.names)]
+    return Postponed(_limited(query, following) if query.pipeline.project else query, [], outputs, [query])
+
+
+def _limited(source: plan.Query, steps: Sequence[Step]) -> plan.Query:
+    """Limit an input to the rows that fill the first page, unless a condition precedes that."""
+    bounds: list[Expr] = []
+    for step in steps:
+        if isinstance(step, Test) or source.pipeline.limit:
+            break
+        if isinstance(step, Page):
+            if not step.offset.same_as(Literal(None)):
+                bounds.append(call("least", call("coalesce", step.offset, 0), _ROWS_MAX))
+            if not step.limit.same_as(Literal(None)):
+                count = call("least", step.limit, _ROWS_MAX) if bounds else step.limit
+                return with_limit(source, reduce(add, bounds, count))
+    return source
 
 
 def postponed_outputs(query: plan.Query) -> Postponed | None:
@@ -153,6 +208,24 @@ def _streamed_query(query: plan.Query, root: plan.Query) -> plan.Query | None:
 def count_uses(query: plan.Query, root: plan.Query) -> int:
     """Return in how many places a plan reads a query."""
     return sum(walk.children(each).count(query) for each in walk.queries(root))
+
+
+def _shares_no_rows(part: plan.Query, root: plan.Query) -> bool:
+    """Return whether a part of a plan can run by itself without repeating a volatile WITH query."""
+    return all(count_uses(each, root) <= 1 for each in used_tables(walk.queries(part)) if is_volatile(each))
+
+
+def _conditional_subqueries(term: Expr, *, is_conditional: bool) -> Iterator[plan.Subquery]:
+    """Yield the subqueries that an expression needs only for some values of its other parts."""
+    if not isinstance(term, plan.Reference):
+        for at, each in enumerate(term.children()):
+            has_guard = isinstance(term, Call) and bool(argument_guards(term.op, term.args[:at], at))
+            yield from _conditional_subqueries(each, is_conditional=is_conditional or has_guard)
+    elif is_effect(term.target):
+        for each in term.target.arguments:
+            yield from _conditional_subqueries(each, is_conditional=is_conditional)
+    elif is_conditional and isinstance(term.target, plan.Subquery):
+        yield term.target
 
 
 def _only_selects(query: plan.Query) -> bool:
@@ -222,11 +295,24 @@ def _pushed_down(tests: Sequence[Expr], scan: plan.SubqueryScan) -> tuple[plan.Q
     return inner.with_root(walk.with_row_filter(inner, pushed)), kept
 
 
-def with_filters_below_effects(root: plan.Query) -> plan.Query:
+def _filtered(tests: Sequence[Expr], scan: plan.SubqueryScan, *, enters_unions: bool) -> plan.Query:
+    """Return the query of a scan, with those conditions on its fields that can precede its effects."""
+    query = scan.query
+    if not (enters_unions and isinstance(query.root, plan.SetOperation) and only_appends(query.root)):
+        return _pushed_down(tests, scan)[0]
+    operands = [
+        _filtered(tests, replace(scan, query=unwrapped(each)), enters_unions=True)
+        for each in query.root.operands
+    ]
+    return query.with_root(replace(query.root, operands=operands))
+
+
+def with_filters_below_effects(root: plan.Query, *, enters_unions: bool) -> plan.Query:
     """Return a plan whose subqueries of FROM make no calls for the rows that their readers reject.
 
     ``SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM jobs) j WHERE id < 3`` becomes
     ``SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM jobs WHERE id < 3) j WHERE id < 3``.
+    Only set `enters_unions` if the operands of each UNION ALL have its types, which a condition can rely on.
     """
     root = copied(root)
     pending = [root]
@@ -237,7 +323,7 @@ def with_filters_below_effects(root: plan.Query) -> plan.Query:
             if isinstance(scan, plan.SubqueryScan) and not (step.is_left or scan.common):
                 tests = [*step.conditions, *walk.tests_of(query.pipeline.row_filter)]
                 if tests and has_effect(scan.query):
-                    filtered = replace(scan, query=_pushed_down(tests, scan)[0])
+                    filtered = replace(scan, query=_filtered(tests, scan, enters_unions=enters_unions))
                     query.rewrite(walk.replaced(query.root, scan, filtered))
         common = used_tables([query])
         pending += (each for each in walk.children(query) if each not in common)
@@ -272,11 +358,38 @@ class _Builder:
         """The outputs of the input, while the steps can still add to them."""
         self._late_fields: set[plan.Field] = set()
         self._is_grouped = False
+        self._fetched: dict[plan.Location, plan.Query] = {}
+        """By the location of each subquery that the steps run, a query for its value. Copies share it."""
 
-    def build(self, levels: Sequence[plan.Query]) -> Postponed:
-        source, columns = self._level(levels[0], len(levels) - 1)
-        outputs = list(zip(levels[0].names, columns, strict=True))
-        return Postponed(standalone(self._limited(source)), self._steps, outputs, levels)
+    def build(self, levels: Sequence[plan.Query], following: Sequence[Step] = ()) -> Postponed:
+        root = levels[0]
+        if self._filters_late:
+            self._find_fetched_subqueries(levels)
+        source, columns = self._level(root, len(levels) - 1)
+        outputs, steps = list(zip(root.names, columns, strict=True)), [*self._steps, *following]
+        if not (parts := branches(source)):
+            return Postponed(standalone(_limited(source, steps)), self._steps, outputs, levels)
+        if not (any(isinstance(each, Page) for each in steps) and _shares_no_rows(source, root)):
+            raise _DeclinedError
+        return Postponed(standalone(source), self._steps, outputs, levels, [_branch(x, steps) for x in parts])
+
+    def _find_fetched_subqueries(self, levels: Sequence[plan.Query]) -> None:
+        """Choose the uncorrelated subqueries with effects that may not be needed at all."""
+        found: list[plan.Subquery] = []
+        for level in levels:
+            may_be_empty = not isinstance(level.pipeline.source, plan.OneRow)
+            for operator in plan.operators(level.root):
+                is_conditional = may_be_empty and isinstance(operator, plan.Project)
+                for term in operator.terms():
+                    found += _conditional_subqueries(term, is_conditional=is_conditional)
+        for each in found:
+            query, location = each.query, each.query.location
+            if has_effect(query) and not (query.outer or each.tested) and _shares_no_rows(query, levels[0]):
+                value = selecting(plan.OneRow(()), [plan.Reference(each, location)], location)
+                self._fetched[location] = standalone(value)
+
+    def _is_fetched(self, operand: plan.Operand) -> TypeGuard[plan.Subquery]:
+        return isinstance(operand, plan.Subquery) and operand.query.location in self._fetched
 
     def _level(self, query: plan.Query, depth: int) -> tuple[plan.Query, list[Expr]]:
         """Return the input, and the columns of a query that absorbs `depth` subqueries."""
@@ -294,6 +407,8 @@ class _Builder:
 
     def _innermost(self, query: plan.Query) -> tuple[plan.Query, list[Expr]]:
         pipeline = query.pipeline
+        if self._filters_late and branches(query):
+            return query, [ColumnName(input_label(at)) for at in range(len(query.names))]
         if pipeline.project is None or (pipeline.distinct and not pipeline.distinct.keys):
             raise _DeclinedError
         # A sort reads all rows before it returns one, unless an index has its order.
@@ -323,7 +438,7 @@ class _Builder:
             self._columns.update(zip(lateral.fields, columns, strict=True))
         self._add_tests(late_tests)
         self._add_outputs(late_outputs)
-        if not self._results:
+        if not any(isinstance(each, Calls | Fetch) for each in self._steps):
             raise _DeclinedError
 
         rows = pipeline.source.left if lateral and isinstance(pipeline.source, plan.Join) else pipeline.source
@@ -344,28 +459,20 @@ class _Builder:
         for operator in plan.operators(query.root):
             (terms if operator in movable else fixed).extend(operator.terms())
         operands = [each for term in terms for each in _operands(term) if not is_effect(each)]
-        self._early = _calls([*fixed, *(term for each in operands for term in plan.arguments(each))])
+        early = [*fixed, *(term for each in operands for term in plan.arguments(each))]
+        self._early = _calls(early)
+        for each in filter(self._is_fetched, plan.operands(early)):
+            del self._fetched[each.query.location]
         return set(plan.operands(fixed))
 
     def _is_late(self, term: Expr) -> bool:
         """Return whether the input cannot compute an expression."""
         if self._late_fields & walk.fields([term]):
             return True
-        return any(is_effect(each) and call_identity(each) not in self._early for each in _operands(term))
-
-    def _limited(self, source: plan.Query) -> plan.Query:
-        """Limit the input to the rows that fill the first page, unless a condition precedes that."""
-        bounds: list[Expr] = []
-        for step in self._steps:
-            if isinstance(step, Test) or source.pipeline.limit:
-                break
-            if isinstance(step, Page):
-                if not step.offset.same_as(Literal(None)):
-                    bounds.append(call("least", call("coalesce", step.offset, 0), _ROWS_MAX))
-                if not step.limit.same_as(Literal(None)):
-                    count = call("least", step.limit, _ROWS_MAX) if bounds else step.limit
-                    return with_limit(source, reduce(add, bounds, count))
-        return source
+        return any(
+            self._is_fetched(each) or (is_effect(each) and call_identity(each) not in self._early)
+            for each in _operands(term)
+        )
 
     # Steps.
     def _add_tests(self, tests: Sequence[Expr]) -> None:
@@ -412,6 +519,10 @@ class _Builder:
             return call(target.name)
         if is_effect(target) and call_identity(target) not in self._early:
             return self._call(target, guards)
+        if self._is_fetched(target):
+            label = f"\0subquery {len(self._steps)}"
+            self._steps.append(Fetch(self._fetched[target.query.location], guards.combined, label))
+            return ColumnName(label)
         if guards.early and isinstance(target, plan.Subquery | plan.Invocation) and _is_pure(reference):
             return self._exported(reference, guards)
         self._columns[target] = self._exported(reference, _Guards())
@@ -434,9 +545,7 @@ class _Builder:
         if earlier and earlier[0] is None:
             return earlier[1]
         arguments = [self._lowered(each, guards) for each in invocation.arguments]
-        guard: Expr | None = None
-        for each in reversed(guards.late):
-            guard = call("case", each, True if guard is None else guard, False)
+        guard = guards.combined
         label = f"\0call {sum(len(each.calls) for each in self._steps if isinstance(each, Calls))}"
         own_guard = guard
         result: Expr = ColumnName(label)

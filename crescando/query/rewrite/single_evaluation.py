@@ -26,6 +26,7 @@ from crescando.query.logical.volatility import (
     is_effect,
     is_volatile,
 )
+from crescando.query.rewrite.branches import skip_branches_beyond_limit
 from crescando.schema import TableSchema
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})
@@ -41,6 +42,7 @@ def evaluate_once(root: plan.Query) -> None:
         for table in walk.common_tables(query):
             if table.is_materialized is False and is_volatile(table.query):
                 table.is_materialized = True
+        skip_branches_beyond_limit(query)
         if query.pipeline.project:
             _materialize_repeated_subqueries(query)
             _share_group_keys(query)

@@ -29,6 +29,7 @@ from crescando.sql.postgres.scope import (
 )
 from crescando.sql.postgres.sequences import bind_sequence_names
 from crescando.sql.postgres.sources import renamed
+from crescando.sql.postgres.stages import with_copies_marked
 from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_type
 from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_of
 from crescando.sql.postgres.user_types import column_of
@@ -237,6 +238,6 @@ def _bind_view(node: Node, binder: Binder) -> None:
         if binder.collation and (meaning := each.meaning):
             collation = meaning.collation if meaning.strength > Strength.DEFAULT else ""
             columns[-1].args.update(collation=collation, source_type=source_type(each))
-    node.value = stored_sql(query)
+    node.value = stored_sql(with_copies_marked(query))
     record_query(binder, node.expression)
     node.args.update(expression=query, columns=columns)

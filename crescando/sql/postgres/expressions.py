@@ -20,7 +20,7 @@ from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of, selected_from
-from crescando.sql.postgres.stages import has_draw_or_nextval
+from crescando.sql.postgres.stages import changes_sequence, is_volatile
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
@@ -168,9 +168,9 @@ class Expressions(ABC):
             case "paren":
                 return self.expression(node.this)
             case "function":
-                self.scope.has_draws |= is_draw(node) or node.this == "nextval"
+                self.scope.has_draws |= is_draw(node) or changes_sequence(node)
                 if node.this in SIGNATURES:  # The calls in the subqueries of an aggregate count too.
-                    self.scope.has_draws |= has_draw_or_nextval(node)
+                    self.scope.has_draws |= is_volatile(node)
                 return self.call(node)
             case "cast":
                 return self._cast(node)
@@ -434,7 +434,7 @@ class Expressions(ABC):
 def _has_effect(node: Node) -> bool:
     if node.key == "routine":
         return bool(node.value.is_volatile)
-    return node.key == "function" and node.this in ("nextval", "setval")
+    return changes_sequence(node)
 
 
 def subscripted(form: str, operands: Sequence[Value]) -> Value:

@@ -47,7 +47,16 @@ from crescando.sql.postgres.values import (
     unified,
     widened,
 )
-from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, RowLock, connected, identifier, literal
+from crescando.sql.tree import (
+    GROUPINGS,
+    SET_OPERATIONS,
+    Node,
+    RowLock,
+    connected,
+    function,
+    identifier,
+    literal,
+)
 
 UNNAMED = "?column?"
 
@@ -59,6 +68,8 @@ class _Select(Query):
     """The expressions of the other keys."""
     computed: dict[Node, Node] = field(default_factory=dict)
     """The expression of each item of GROUP BY that `_is_computed_anew`."""
+    spellings: dict[tuple[str, str], Node] = field(default_factory=dict)
+    """By label and name, one spelling for all equal values of each key that must remain a column."""
 
 
 class _Recursion(NamedTuple):
@@ -99,8 +110,8 @@ class Queries(Sources):
             if scope.source_keyed and body.is_grouped:
                 tree = with_determined_keys(tree, scope, [each.node for each in outputs])
             tree = with_matching_keys(tree)
-            if (scope.has_draws or body.computed) and not scope.has_outer_aggregate:
-                tree = with_early_values(tree, scope, body.computed)
+            if (scope.has_draws or body.computed or body.spellings) and not scope.has_outer_aggregate:
+                tree = with_early_values(tree, scope, body.computed, body.spellings)
             return with_late_sets(tree) if has_late_sets(node) else tree
 
         outputs = [replace(each, is_required=False) if each.is_required else each for each in body.outputs]
@@ -216,7 +227,9 @@ class Queries(Sources):
                 clauses["from_"] = with_presence(bound["from_"], scope)
                 clauses["joins"] = [with_presence(each, scope) for each in bound["joins"]]
             if not documents:
-                is_expanded = sets or scope.marked or scope.has_draws or computed or has_late_sets(node)
+                is_expanded = (
+                    sets or scope.marked or scope.has_draws or computed or spellings or has_late_sets(node)
+                )
                 return Node("select", expressions=select_list(final, () if is_expanded else stars), **clauses)
             final = [replace(each, node=regrouped(each.node, documents, others)) for each in final]
             late = {
@@ -228,7 +241,12 @@ class Queries(Sources):
 
         query: _Select = _Select(outputs, build, scope=self.scope)
         # `build` must not refer to `query`, which would form a reference cycle.
-        documents, others, computed = query.documents, query.others, query.computed
+        documents, others, computed, spellings = (
+            query.documents,
+            query.others,
+            query.computed,
+            query.spellings,
+        )
         if (distinct := args.get("distinct")) and (on := distinct.args["on"]):
             keys = [equality_key(self._sort_value(each, query)) for each in on.expressions]
             bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
@@ -359,7 +377,9 @@ class Queries(Sources):
             # These clauses are not bound yet, so only the name can be compared.
             later = filter(None, map(select.args.get, ("having", "order")))
             is_correlated |= any(each.name == own.name for each in _columns_of_subqueries(later))
-            if is_correlated or own.name in self.primary_key(value):
+            if is_correlated or own.name in self.scope.primary_keys.get(own.table, ()):
+                over = Node("window", 0, partition_by=[key], order=None)
+                query.spellings[own.table, own.name] = function("min", own, over=over)
                 return None
         query.documents.append(value)
         return key

@@ -14,7 +14,9 @@ from crescando.sql.postgres.families import intervals
 from crescando.sql.postgres.scope import Scope
 from crescando.sql.tree import (
     GROUPINGS,
+    ONE_VALUE,
     QUERIES,
+    SET_OPERATIONS,
     Node,
     binary,
     column,
@@ -31,6 +33,9 @@ _FRAGMENTS = ("if", "tuple", "any", "all")
 
 _JUNCTIONS = ("and", "or", "between", "in", "nullsafeeq")
 """The nodes that the store can bind as AND or OR."""
+
+_ROW_READERS = ("from", "join", "lateral", "cte", "subquery", *SET_OPERATIONS)
+"""The nodes whose subqueries are no expressions."""
 
 _CLAUSES = ("distinct", "where", "window", "order", "ordered")
 
@@ -107,11 +112,14 @@ def with_late_sets(select: Node) -> Node:
     return Node("select", select.start, select.value, expressions=items, **source, **outer)
 
 
-def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> Node:
+def with_early_values(
+    select: Node, scope: Scope, keys: Mapping[Node, Node], spellings: Mapping[tuple[str, str], Node]
+) -> Node:
     """Compute once per input row what the store would compute anew for each of its copies.
 
     Those are the volatile calls in aggregates, which can repeat their arguments, and any of `keys` that the
     query repeats. `keys` has the expression of each item of GROUP BY that is volatile or has a subquery.
+    Outside aggregates, `spellings` replace the columns with these labels and names.
     """
     inner, outer = _divided(select, ("from_", "joins", "where"))
     items = [_named(each.unalias(), each.alias or each.name) for each in select.expressions]
@@ -124,33 +132,37 @@ def with_early_values(select: Node, scope: Scope, keys: Mapping[Node, Node]) -> 
     if is_grouped:
         windows = [each for each in calls if each.args.get("over")]
         if per_group := _volatile_arguments(windows) - _own_parts(aggregates):
-            return _with_late_windows(select, scope, keys, per_group)
+            return _with_late_windows(select, scope, keys, spellings, per_group)
     per_row = aggregates if is_grouped else calls
     arguments = _own_parts(per_row)
-    early = {each: each for each in _volatile_arguments(per_row) | _volatile_subqueries(per_row)}
+    early = {each: each for each in _volatile_arguments(per_row)}
     if keys:
         grouped = parts - arguments - set(aggregates)
         operands = [x for each in grouped for x in _children(each) if not _is_set_operand(x, each)]
         for item, key in keys.items():
             if len(uses := [each for each in operands if is_same(each, key)]) > 1:
                 early |= dict.fromkeys([item, *uses], early.get(uses[0], key))
-    if not early:
+    determined, dependents = _determined(select, scope), list[Node]()
+    # A whole primary key has only one spelling of each value.
+    spellings = {key: each for key, each in spellings.items() if key[0] not in determined}
+    if not (early or spellings):
         return select
     stage, labels = _Stage(f"{_LABEL} {len(scope.levels())}"), set(scope.labels.values())
-    determined, dependents = _determined(select, scope), list[Node]()
 
     @cache
-    def lowered(node: Node) -> Node:
+    def lowered(node: Node, is_per_group: bool) -> Node:
         if node in early:
             return stage.column(early[node])
         if node.key != "column":
-            return _mapped(node, lowered)
+            return _mapped(node, lambda child: lowered(child, is_per_group and node not in aggregates))
+        if is_per_group and (node.table, node.name) in spellings:
+            return stage.column(spellings[node.table, node.name])
         if node.table in determined:
             dependents.append(stage.column(node))
         # An outer column among the arguments makes the stage draw again for each outer row.
         return stage.column(node) if node.table in labels or node in arguments else node
 
-    result = lowered(result)
+    result = lowered(result, bool(spellings))
     if dependents:
         result.args["group"].args["expressions"] += dependents
     result.args.update(stage.source(stage.query(inner)), with_=ctes)
@@ -243,38 +255,68 @@ def _reads_only(node: Node, keys: Sequence[Node]) -> bool:
 
 
 def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:
-    """Return the volatile calls in aggregates that can be evaluated for all rows without another effect."""
-    unfiltered = [each for each in calls if not each.args.get("filter")]
-    certain = _own_parts(unfiltered, _certain_children)
-    numbers = {each for each in certain if each.key == "function" and each.this == "nextval"}
-    return numbers.union(filter(is_draw, _own_parts(calls)))
+    """Return the volatile parts of aggregates that can be evaluated for all rows without another effect.
 
-
-def _volatile_subqueries(calls: Sequence[Node]) -> set[Node]:
-    """Return the volatile subqueries that several aggregates share, as those of an expanded variance do.
-
-    The binder recognizes such copies by their offsets, which the stored definition of a view does not keep.
+    A condition moves together with the subqueries that it guards, which DuckDB would run in any case.
     """
     unfiltered = [each for each in calls if not each.args.get("filter")]
-    uses = Counter(subquery for call in unfiltered for subquery in _certain_subqueries(call))
-    return {each for each, n_uses in uses.items() if n_uses > 1 and has_draw_or_nextval(each)}
-
-
-def _certain_subqueries(call: Node) -> set[Node]:
-    """Return the scalar subqueries and EXISTS tests that are evaluated whenever a call is."""
-    found = set[Node]()
-    for node in {call, *_own_parts([call], _certain_children)}:
-        if node.key == "exists":
+    found = set(filter(is_draw, _own_parts(calls)))
+    for node in _own_parts(unfiltered, _certain_children):
+        guarded = [each for each in _children(node) if each not in _certain_children(node)]
+        subqueries = [x for each in guarded for x in each.parts() if x.key in QUERIES]
+        if changes_sequence(node) or any(changes_sequence(x) for each in subqueries for x in each.parts()):
             found.add(node)
-        else:
-            subqueries = (each for each in _certain_children(node) if each.key == "subquery")
-            found.update(each for each in subqueries if not _is_set_operand(each, node))
     return found
 
 
-def has_draw_or_nextval(node: Node) -> bool:
-    """Return whether an expression draws a random value or advances a sequence, at any depth."""
-    return any(is_draw(each) or (each.key == "function" and each.this == "nextval") for each in node.parts())
+def changes_sequence(node: Node) -> bool:
+    """Return whether a node calls ``nextval`` or ``setval``."""
+    return node.key == "function" and node.this in ("nextval", "setval")
+
+
+def is_volatile(node: Node) -> bool:
+    """Return whether an expression draws a random value or changes a sequence, at any depth."""
+    return any(is_draw(each) or changes_sequence(each) for each in node.parts())
+
+
+def with_copies_marked(query: Node) -> Node:
+    """Number the sequence calls and volatile subqueries that the translation has repeated.
+
+    The binder recognizes such copies by their offsets, which the stored definition of a view does not keep.
+    """
+    if not is_volatile(query):
+        return query
+    originals: list[Node] = []
+
+    def number_of(node: Node) -> int:
+        for number, each in enumerate(originals):
+            if _last_offset(each) == _last_offset(node) and is_same(each, node):
+                return number
+        originals.append(node)
+        return len(originals) - 1
+
+    operands = [each for parent in query.walk() for each in _children(parent) if _is_operand(each, parent)]
+    numbers = {each: number_of(each) for each in operands if is_volatile(each)}
+    n_uses = Counter(numbers[each] for each in operands if each in numbers)
+
+    def marked(node: Node) -> Node:
+        copy = _mapped(node, marked)
+        is_repeated = node in numbers and n_uses[numbers[node]] > 1
+        return function(ONE_VALUE, literal(numbers[node]), copy) if is_repeated else copy
+
+    return marked(query)
+
+
+def _last_offset(node: Node) -> int:
+    return max(each.start for each in node.parts())
+
+
+def _is_operand(node: Node, parent: Node) -> bool:
+    """Return whether a node is a change of a sequence, or a value that a subquery yields."""
+    if node.key == "subquery":
+        return parent.key not in _ROW_READERS and not _is_set_operand(node, parent)
+    is_quantified = any(each.key in ("any", "all") for each in _children(node))
+    return changes_sequence(node) or node.key == "exists" or "query" in node.args or is_quantified
 
 
 def _certain_children(node: Node) -> list[Node]:
@@ -286,7 +328,13 @@ def _certain_children(node: Node) -> list[Node]:
     return _children(node)
 
 
-def _with_late_windows(select: Node, scope: Scope, keys: Mapping[Node, Node], volatile: set[Node]) -> Node:
+def _with_late_windows(
+    select: Node,
+    scope: Scope,
+    keys: Mapping[Node, Node],
+    spellings: Mapping[tuple[str, str], Node],
+    volatile: set[Node],
+) -> Node:
     """Compute the groups in a subquery, with one value of each `volatile` argument of a window function."""
     inner, outer = _divided(select, ("from_", "joins", "where", "group", "having"))
     ctes, stage = outer.pop("with_", None), _Stage(f"groups {len(scope.levels())}")
@@ -316,7 +364,7 @@ def _with_late_windows(select: Node, scope: Scope, keys: Mapping[Node, Node], vo
         for item, output, column in zip(select.expressions, outputs, kept, strict=True)
     ]
     result = _mapped(Node("select", select.start, select.value, **outer), lowered)
-    groups = with_early_values(stage.query(inner), scope, keys)
+    groups = with_early_values(stage.query(inner), scope, keys, spellings)
     result.args.update(stage.source(groups), expressions=items, with_=ctes)
     return result
 

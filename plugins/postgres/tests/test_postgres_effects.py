@@ -16,8 +16,23 @@ TABLES = """
 CREATE TABLE pages (id int PRIMARY KEY, visits int, sales int, code text);
 INSERT INTO pages VALUES (1, 200, 10, '1'), (2, 50, 5, '2'), (3, 0, 0, 'x'), (4, 0, 1, 'y'), (5, 0, 2, 'z');
 CREATE VIEW best AS SELECT * FROM pages ORDER BY visits DESC LIMIT 2;
-CREATE SEQUENCE s
+CREATE SEQUENCE s; CREATE TABLE log (n bigint);
+CREATE VIEW numbers AS SELECT nextval('s') FROM pages WHERE id = 1 UNION ALL SELECT nextval('s') FROM pages;
+CREATE VIEW two_numbers AS VALUES (nextval('s')), (nextval('s')), (nextval('s')) LIMIT 2
 """
+REPEATING = [
+    "CASE (SELECT nextval('s')) WHEN 0 THEN 'a' WHEN 1 THEN 'b' WHEN 2 THEN 'c' END FROM pages",
+    "CASE nextval('s') WHEN 0 THEN 'a' WHEN 1 THEN 'b' WHEN 2 THEN 'c' END FROM pages ORDER BY id",
+    "nullif((SELECT to_jsonb(nextval('s'))), '2')",
+    "(SELECT nextval('s') * interval '1 day 1 hour') + timestamp '2024-01-01'",
+    "(SELECT nextval('s') + id) / 3.0 FROM pages ORDER BY id",
+    "stddev(setval('s', nextval('s') + 10)) FROM pages",
+    "stddev(id * (SELECT nextval('s'))) FILTER (WHERE id > 1) FROM pages",
+    "nullif(to_jsonb(EXISTS (SELECT 1 WHERE nextval('s') = 1)), 'false')",
+    "CASE (SELECT nextval('s') + id) WHEN 2 THEN 'a' WHEN 4 THEN 'b' END FROM pages WHERE id = 3",
+    "id FROM pages WHERE CASE (SELECT nextval('s')) WHEN 0 THEN false WHEN 1 THEN true END ORDER BY id",
+]
+SCRIPT = TABLES + "".join(f"; CREATE VIEW repeated{n} AS SELECT {x}" for n, x in enumerate(REPEATING))
 LOCK = "pg_try_advisory_lock(id)"
 NUMBERED = "SELECT id, nextval('s') n FROM pages"
 EFFECTS = [
@@ -64,6 +79,71 @@ EFFECTS = [
     "SELECT CASE WHEN sum(visits) > 0 THEN 400 / sum(visits) ELSE nextval('s') END FROM pages WHERE id > 2",
     "SELECT DISTINCT ON (visits) visits, nextval('s') FROM pages ORDER BY visits LIMIT 2",
 ]
+NEXT = "SELECT nextval('s')"
+BOTH = f"{NUMBERED} WHERE id = 1 UNION ALL ({NUMBERED} ORDER BY id)"
+LOCKS = "VALUES (1, pg_try_advisory_lock(1)), (2, pg_try_advisory_lock(2)), (3, pg_try_advisory_lock(3))"
+BRANCHES = [
+    *(f"{BOTH} {x}" for x in ("LIMIT 0", "LIMIT 1", "LIMIT 3", "LIMIT 2 OFFSET 2", "OFFSET 5", "LIMIT 9")),
+    f"{NEXT} UNION ALL {NEXT} UNION ALL {NEXT} FETCH FIRST 2 ROWS ONLY",
+    f"{NEXT} UNION ALL {NEXT} UNION ALL {NEXT} ORDER BY 1 LIMIT 1",
+    f"SELECT 7 UNION SELECT 7 UNION ALL {NEXT} UNION ALL {NEXT} LIMIT 2",
+    f"SELECT NULL UNION ALL {NEXT} UNION ALL SELECT 0.5 UNION ALL {NEXT} LIMIT 3",
+    f"{NEXT} UNION ALL ({NEXT} UNION ALL {NEXT} UNION ALL {NEXT} LIMIT 2) UNION ALL {NEXT} LIMIT 4",
+    f"({NUMBERED} ORDER BY id LIMIT 1 OFFSET 1) UNION ALL ({NUMBERED} ORDER BY id) LIMIT 2",
+    f"{NEXT} FROM generate_series(1, 5000) UNION ALL {NEXT} LIMIT 2",
+    "SELECT count(*) FROM pages UNION ALL SELECT sum(nextval('s')) FROM pages LIMIT 1",
+    f"SELECT 1 WHERE false UNION ALL SELECT id FROM generate_series(1, 5) id WHERE {LOCK} LIMIT 2",
+    f"SELECT n / 2, nextval('s') FROM ({BOTH}) u LIMIT 3",
+    f"SELECT * FROM ({BOTH}) u WHERE n % 2 = 0 LIMIT 2",
+    f"SELECT * FROM ({BOTH}) u WHERE id % 2 = 0 LIMIT 1",
+    f"SELECT sum(n) FROM ({BOTH} LIMIT 2) u JOIN pages USING (id)",
+    f"WITH u AS ({BOTH}) SELECT * FROM u LIMIT 2",
+    f"WITH u AS ({BOTH} LIMIT 2) TABLE u UNION ALL TABLE u LIMIT 3",
+    f"WITH p AS (SELECT * FROM pages WHERE id = 1) {NEXT} FROM p UNION ALL {NEXT} FROM p LIMIT 1",
+    f"SELECT ({NEXT} UNION ALL {NEXT} LIMIT 1), EXISTS ({NEXT} UNION ALL {NEXT})",
+    "SELECT * FROM numbers LIMIT 2",
+    "TABLE two_numbers",
+    f"INSERT INTO log {NEXT} UNION ALL {NEXT} LIMIT 1 RETURNING n",
+    f"DELETE FROM log WHERE n = ({NEXT} UNION ALL {NEXT} LIMIT 1) RETURNING n",
+    f"SELECT (SELECT -id FROM pages WHERE id = p.id + 1 UNION ALL {NEXT} LIMIT 1) FROM pages p ORDER BY id",
+    f"SELECT x FROM pages, LATERAL (SELECT {LOCK} x UNION ALL {NEXT} > 0 LIMIT 1) l ORDER BY id",
+    f"SELECT count(*) FROM pages, LATERAL (VALUES (false), ({LOCK}), (nextval('s') > 0) LIMIT 1 OFFSET 1) l",
+    f"""SELECT count(*) FROM pages p, LATERAL (SELECT {LOCK} FROM pages WHERE id > p.id
+        UNION ALL {NEXT} > 0 FROM pages LIMIT 1) l WHERE p.id > 3""",
+    f"""SELECT count(*) FROM pages p, LATERAL (WITH w AS (TABLE pages)
+        SELECT id FROM w WHERE id < p.id UNION ALL {NEXT} LIMIT 1) l""",
+    f"{LOCKS} LIMIT 1 OFFSET 1",
+    f"SELECT * FROM ({LOCKS}) v (id, got) WHERE got AND id > 1 LIMIT 1",
+    "VALUES (NULL), (1.50), (nextval('s')), (2), (setval('s', 9)), (nextval('s')) LIMIT 5",
+    "VALUES (now() > '2000-01-01', 'a'), (nextval('s') > 0, NULL), (nextval('s') > 0, 'c') LIMIT 2",
+    f"VALUES (({NEXT})), (({NEXT})) LIMIT 1",
+]
+UNTAKEN = [
+    f"SELECT ({NEXT}) FROM pages WHERE id > 9",
+    f"SELECT nextval('s'), ({NEXT}), (SELECT id FROM pages WHERE {LOCK} ORDER BY id LIMIT 1) FROM pages",
+    f"SELECT CASE WHEN random() < 0 THEN ({NEXT}) END, coalesce(1, ({NEXT}))",
+    f"SELECT CASE WHEN id > 9 THEN ({NEXT}) ELSE 0 END FROM pages",
+    f"SELECT CASE WHEN id > 2 THEN ({NEXT}) END, nextval('s') FROM pages ORDER BY id",
+    f"SELECT CASE WHEN id > 2 THEN ({NEXT}) END FROM pages ORDER BY id LIMIT 2",
+    f"SELECT coalesce((SELECT max(id) FROM pages), ({NEXT} FROM pages WHERE id = 1))",
+    f"SELECT coalesce(({NEXT} WHERE false), ({NEXT}), ({NEXT}))",
+    f"SELECT CASE WHEN pg_try_advisory_lock(1) THEN ({NEXT}) ELSE (SELECT setval('s', 9)) END",
+    f"SELECT CASE WHEN id > 9 THEN ARRAY({NEXT} FROM pages) END FROM pages",
+    f"SELECT id FROM pages WHERE id > 0 OR EXISTS (SELECT FROM pages WHERE {LOCK}) ORDER BY id",
+    f"SELECT visits, CASE WHEN count(*) > 9 THEN ({NEXT}) END FROM pages GROUP BY 1 ORDER BY 1",
+    f"SELECT sum(n) FROM (SELECT CASE WHEN id > 9 THEN ({NEXT}) END n FROM pages) s",
+    f"SELECT CASE WHEN id = 2 THEN (SELECT {LOCK} FROM pages WHERE id = p.id) END FROM pages p ORDER BY id",
+    f"SELECT count(CASE WHEN id = 2 THEN (SELECT {LOCK} FROM pages WHERE id = p.id) END) FROM pages p",
+    f"SELECT sum(CASE WHEN id > 9 THEN ({NEXT}) END) FROM pages",
+    f"SELECT sum(CASE WHEN id > 2 THEN ({NEXT}) END) FROM pages",
+    f"UPDATE pages SET code = CASE WHEN id > 9 THEN ({NEXT})::text ELSE code END WHERE id = 1 RETURNING code",
+]
+REPEATED = [
+    "SELECT stddev(setval('s', nextval('s') + 10)) FROM pages",
+    "SELECT sum(setval('s', nextval('s') * 2)), var_pop(id) FROM pages",
+    "SELECT round(stddev(setval('s', nextval('s') + 10)) OVER (), 3) FROM pages",
+    *(f"TABLE repeated{n}" for n in range(len(REPEATING))),
+]
 FAILURES = [
     "SELECT code, code::int + 1, 2, sqrt(visits - 1), 100 * sales / visits FROM (TABLE best) s",
     "SELECT code::int FROM (SELECT * FROM pages ORDER BY visits OFFSET 3) s",
@@ -89,7 +169,7 @@ def connect(conninfo):
 @pytest.fixture(scope="module")
 def oracle(source_server):
     with source_server.database() as database:
-        database.execute(TABLES)
+        database.execute(SCRIPT)
         yield database.url
 
 
@@ -100,7 +180,7 @@ def ours(request):
         ServerThread(store) as server,
     ):
         with connect(server.conninfo) as connection:
-            connection.execute(TABLES)
+            connection.execute(SCRIPT)
         yield server.conninfo
 
 
@@ -127,6 +207,18 @@ def test_calls_have_the_effects_that_they_have_in_postgresql(ours, oracle):
     assert differences(ours, oracle, EFFECTS) == {}
 
 
+def test_a_limit_stops_the_branches_of_union_all_and_values(ours, oracle):
+    assert differences(ours, oracle, BRANCHES) == {}
+
+
+def test_a_subquery_in_a_branch_that_is_not_taken_has_no_effect(ours, oracle):
+    assert differences(ours, oracle, UNTAKEN) == {}
+
+
+def test_an_operand_that_the_translation_repeats_runs_once(ours, oracle):
+    assert differences(ours, oracle, REPEATED) == {}
+
+
 def test_calls_for_all_rows_are_detected(ours, oracle, monkeypatch):
     monkeypatch.setattr(effects, "postponed", lambda _: None)
     assert differences(ours, oracle, [f"SELECT id + 0 FROM pages WHERE {LOCK} ORDER BY id LIMIT 1"])
@@ -137,15 +229,15 @@ def test_expressions_fail_only_on_the_rows_that_postgresql_evaluates(ours, oracl
 
 
 def test_a_subquery_with_effects_sees_the_state_of_its_statement(ours, monkeypatch):
-    completed = effects.EffectSteps.completed
+    result = effects.EffectSteps.result
     query = f"SELECT sales FROM pages WHERE id IN (SELECT id FROM pages WHERE {LOCK} ORDER BY id LIMIT 1)"
     with connect(ours) as reader, connect(ours) as writer:
 
         def with_update(*arguments):
             writer.execute("UPDATE pages SET sales = sales + 1 WHERE id = 1")
-            return completed(*arguments)
+            return result(*arguments)
 
-        monkeypatch.setattr(effects.EffectSteps, "completed", with_update)
+        monkeypatch.setattr(effects.EffectSteps, "result", with_update)
         outside = reader.execute(query).fetchall()
         with reader.transaction():
             inside = reader.execute(query).fetchall()

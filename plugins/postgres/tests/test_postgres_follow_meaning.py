@@ -279,6 +279,7 @@ def test_strings_that_ignore_case(follow, kind):
         *("login::text = 'root'", "login = ANY ('{ROOT}')", "coalesce(login, 'ZOE') = 'zoe'"),
         *("login IN (SELECT login FROM users WHERE id = 1)", "nullif(login, 'ROOT') IS NULL"),
     ]
+    conditions.append(f"login IN ('ROOT', {', '.join(repr(f'u{n}') for n in range(100))})")
     if kind == "citext":
         conditions += "login LIKE 'R%'", "login ~ '^R'", "login || '' = 'root'"
         conditions += "login LIKE 'R' || '%'", "login ~ '^R'::text", "login LIKE ANY (ARRAY['R%'])"
@@ -293,6 +294,7 @@ def test_strings_that_ignore_case(follow, kind):
         "SELECT id FROM logins WHERE login = 'ROOT' ORDER BY id",
         "SELECT id FROM users ORDER BY login, id DESC",
         "SELECT lower(login), count(*) FROM users GROUP BY login ORDER BY login",
+        "SELECT (SELECT min(id) FROM users WHERE login = u.login) FROM users u GROUP BY login ORDER BY 1",
         "SELECT count(DISTINCT login), max(login), lower(min(login)) FROM users",
         "SELECT count(*) FROM (SELECT DISTINCT login FROM users) d",
         "SELECT count(*) FROM (SELECT login FROM users UNION SELECT login FROM logins) d",

@@ -103,7 +103,6 @@ class QueryCompiler:
         """The WITH queries; `sql` is their generated name."""
         self._positional: list[tuple[TableScan, Sequence[str]]] = []
         """The columns that aliases name by their position."""
-        self._effect_queries: set[plan.Query] = set()
         self._fragments = {
             query: Query(f"SELECT * FROM t{n}", [CompiledField.of(x, self._column(x.name)) for x in columns])
             for n, (query, columns) in enumerate((fragments or {}).items())
@@ -112,7 +111,7 @@ class QueryCompiler:
     def program(self, query: plan.Query) -> Program:
         """Compile a query, or raise `StatementError`."""
         self._typing.statement(query)
-        self._effect_queries = subqueries_with_effects(query)
+        self._context.effect_queries = subqueries_with_effects(query)
         try:
             sql, fields, *_ = self._query(query, Need.SORTED)
         except RecursionError:
@@ -294,7 +293,7 @@ class QueryCompiler:
         sql += hidden + rows + rest
         if scalars.has_checked_window_key:  # In all clauses, so that they still match GROUP BY.
             sql = sql.replace(DUCKDB_FAILURE, _STABLE_FAILURE)
-        pairs = zip(fields, pipeline.outputs, strict=True) if query in self._effect_queries else ()
+        pairs = zip(fields, pipeline.outputs, strict=True) if query in self._context.effect_queries else ()
         if effects := [field.sql for field, output in pairs if have_effects([output.term])]:
             # DuckDB omits the calls of unused outputs. This condition uses them, and is always true.
             used = f"length(CAST(hash({', '.join(effects)}) AS VARCHAR)) > 0"

@@ -1,7 +1,8 @@
 """Finds the conditions under which an expression needs each of its subqueries.
 
 DuckDB evaluates a subquery for all rows, even in a branch of CASE that few of them take. Guards prevent the
-errors of the other rows. They also make joins slower, so `query` uses them only after an error.
+errors of the other rows. They also make joins slower, so `query` uses them only after an error,
+except where they prevent effects.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from crescando.expressions.expression import Call, Expr
 from crescando.query.logical import plan, walk
 from crescando.query.logical.laziness import argument_guards, has_subquery
+from crescando.query.logical.volatility import has_effect
 
 
 def subquery_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Reference, list[Expr]]:
@@ -16,6 +18,22 @@ def subquery_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Refe
 
     `row_filter` is the FILTER clause, if the expression is the argument of an aggregate.
     """
+    found = _conditions(expression, row_filter)
+    return {reference: guards or _for_outer_rows(reference) for reference, guards in found.items()}
+
+
+def effect_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Reference, list[Expr]]:
+    """Like `subquery_guards`, for correlated subqueries with effects. A guard would repeat any other."""
+    return {
+        reference: guards
+        for reference, guards in _conditions(expression, row_filter).items()
+        if isinstance(target := reference.target, plan.Subquery)
+        and target.query.outer
+        and has_effect(target.query)
+    }
+
+
+def _conditions(expression: Expr, row_filter: Expr | None) -> dict[plan.Reference, list[Expr]]:
     found: dict[plan.Reference, list[Expr]] = {}
 
     def visit(term: Expr, guards: list[Expr]) -> None:
@@ -28,7 +46,7 @@ def subquery_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Refe
                 visit(child, guards + own)
 
     visit(expression, walk.conditions(row_filter))
-    return {reference: guards or _for_outer_rows(reference) for reference, guards in found.items()}
+    return found
 
 
 def _for_outer_rows(reference: plan.Reference) -> list[Expr]:

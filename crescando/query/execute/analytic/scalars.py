@@ -25,7 +25,7 @@ from crescando.query.execute.analytic import lists
 from crescando.query.execute.analytic.aggregates import checked_sum, corrected, percentile_of, wide_sum
 from crescando.query.execute.analytic.draws import Draws, is_random
 from crescando.query.execute.analytic.fields import CompiledField, Query, SortKey, order_by
-from crescando.query.execute.analytic.guards import subquery_guards
+from crescando.query.execute.analytic.guards import effect_guards, subquery_guards
 from crescando.query.execute.analytic.pushdown import Pushdown, TableScan
 from crescando.query.execute.analytic.row_order import Need
 from crescando.query.execute.analytic.row_tests import row_test
@@ -73,6 +73,8 @@ class CompileContext:
     draws: Draws = field(default_factory=Draws)
     fields: dict[plan.Field | plan.Output, CompiledField] = field(default_factory=dict)
     """The columns and outputs that have been compiled."""
+    effect_queries: set[plan.Query] = field(default_factory=set)
+    """See `subqueries_with_effects`."""
     uses_guards: bool = False
     guards: dict[plan.Query, str] = field(default_factory=dict)
     """For each guarded subquery that is being compiled, the condition on the outer row."""
@@ -189,6 +191,8 @@ class ScalarCompiler:
         """Compile the operands of an expression."""
         known: _Operands = {}
         guards = subquery_guards(term, row_filter) if self._context.uses_guards else {}
+        if self._context.effect_queries and not guards:
+            guards = effect_guards(term, row_filter)
 
         def add(expression: Expr) -> None:
             for reference in cast(list[plan.Reference], references(expression)):
