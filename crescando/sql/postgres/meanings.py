@@ -157,6 +157,13 @@ def is_composite(value: Value) -> bool:
     return COMPOSITE in kind and "[]" not in kind and not value.type.is_array
 
 
+def refuse_constant_composite(values: Sequence[Value]) -> None:
+    """Refuse a constant among values of one composite type, since only the source can normalize it."""
+    composite = next(filter(is_composite, values), None)
+    if composite and any(each.type == UNKNOWN and not each.is_null for each in values):
+        raise refusal(source_type(composite), "a constant")
+
+
 def fields_tested(value: Value, *, are_null: bool) -> Node:
     """Return IS NULL or IS NOT NULL for a value that `is_composite`, which both hold for all its fields.
 

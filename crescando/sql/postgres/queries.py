@@ -542,7 +542,10 @@ def _combined(left: Query, operation: Node, right: Query, *, is_plain: bool) -> 
     word = operation.key.upper()
     if len(left.outputs) != len(right.outputs):
         raise PostgresError("42601", f"each {word} query must have the same number of columns")
-    kinds = [common_type(pair, word) for pair in zip(left.outputs, right.outputs, strict=True)]
+    pairs = list(zip(left.outputs, right.outputs, strict=True))
+    for pair in pairs:
+        meanings.refuse_constant_composite(pair)
+    kinds = [common_type(pair, word) for pair in pairs]
 
     def convert(index: int, value: Value) -> Value:
         return value if value.type == UNKNOWN and value.is_null else widened(value, kinds[index])
@@ -551,7 +554,6 @@ def _combined(left: Query, operation: Node, right: Query, *, is_plain: bool) -> 
     tree = Node(
         operation.key, operation.start, this=this, expression=other, distinct=operation.args["distinct"]
     )
-    pairs = zip(left.outputs, right.outputs, strict=True)
     outputs = [_output(kinds[n], pair[0].name, meanings.common(pair)) for n, pair in enumerate(pairs)]
     return _opaque(
         tree if is_plain or not any(map(is_document, outputs)) else set_operation(tree, outputs), outputs

@@ -374,5 +374,6 @@ def widened(value: Value, kind: Type) -> Value:
 
 def unified(values: Sequence[Value], place: str) -> tuple[list[Value], Type]:
     """Convert values to their common type."""
+    meanings.refuse_constant_composite(values)
     kind = common_type(values, place)
     return [widened(each, kind) for each in values], kind

@@ -37,7 +37,7 @@ def test_a_null_test_of_a_composite_value_tests_its_fields(pair):
     pair.start(SITES)
     pair.check("complete")
     operands = [
-        *("a", "h", "one", "no", "r", "many", "a::text", "coalesce(a, h)", "lag(a) OVER (ORDER BY id)"),
+        *("a", "h", "one", "no", "r", "many", "a::text", "coalesce(a, h)", "lag(a) OVER (ORDER BY id::text)"),
         *("CASE WHEN id > 1 THEN a END", "(SELECT a FROM sites WHERE id = s.id + 1)"),
     ]
     assert_same(
@@ -58,6 +58,8 @@ def test_a_null_test_of_a_composite_value_tests_its_fields(pair):
         pair,
         "for type address",
         "SELECT (a).city FROM sites",
+        "SELECT coalesce(a, '(x, 01,)') FROM sites",
+        "SELECT a FROM sites UNION SELECT '(x, 01,)'",
         "SELECT to_jsonb(s) FROM sites s",
         "SELECT json_agg(s) FROM (SELECT many FROM sites) s",
         "SELECT row_to_json(ROW(id, h)) FROM sites",
