@@ -1,13 +1,15 @@
 """A follower places its tables on several storage processes."""
 
+from functools import partial
 from random import Random
 
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import FollowError, placement, replication, verify
+from crescando_postgres.follow import FollowError, follower, placement, replication, verify
 from postgres_pair import Pair, rows, warnings_of
 
 import crescando
+from crescando.mirror import Mirror
 from crescando.query.execute.joins import copies
 
 SCRIPT = """
@@ -138,3 +140,22 @@ def test_references_on_the_source_choose_the_partition_keys(pair):
     assert [pair.follower.status.placements[each] for each in ("orders", "items", "clicks")] == [
         f"partitioned by {each}" for each in ("id", "sale", "account_id")
     ]
+
+
+def test_columns_come_and_go_in_place_also_under_a_large_transaction(pair, monkeypatch):
+    monkeypatch.setattr(follower, "Mirror", partial(Mirror, bytes_max=50_000))
+    pair.start(SCRIPT, partition_by="tenant")
+    pair.check("plans")
+    for change in "DROP plan", "DROP body", "ADD note text DEFAULT 'n'":
+        script = f"ALTER TABLE events {change}; UPDATE events SET tenant = tenant + 1 WHERE id < 2000"
+        assert pair.change(script, "events") == 0
+    assert pair.change("ALTER TABLE events DROP tenant", "events") == 10_000
+
+
+def test_a_new_partition_is_placed_like_its_siblings(pair):
+    pair.start("""CREATE TABLE sales (id int PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE low PARTITION OF sales FOR VALUES FROM (0) TO (10000);
+        INSERT INTO sales SELECT generate_series(0, 9999)""")
+    pair.check("low")
+    pair.change("CREATE TABLE high PARTITION OF sales DEFAULT", "high")
+    assert pair.follower.status.placements == dict.fromkeys(["low", "high"], "partitioned by id")

@@ -22,6 +22,7 @@ from crescando_postgres.follow.acknowledgments import lacks_standby
 from crescando_postgres.follow.driver import Address, Link, Secret
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.placement import Advice
+from crescando_postgres.follow.polling import Poller
 from crescando_postgres.follow.problems import (
     FollowError,
     StaleLinkError,
@@ -226,10 +227,11 @@ class Follower:
             suspects: set[int] = set()
             wait_s: int | None = COPY_WAIT_S
             failed: TableError | None = None
+            poller = Poller(link, self._options.publication)
             while True:
                 position = self._tracker.position
                 try:
-                    self._replicate(link, suspects, wait_s, failed)
+                    self._replicate(poller, suspects, wait_s, failed)
                 except TableError as error:
                     suspects, wait_s, failed = set(), COPY_WAIT_S, error
                 except OutdatedError as error:
@@ -257,9 +259,9 @@ class Follower:
         return followed_note(self._store, options.publication)
 
     def _replicate(
-        self, link: Link, suspects: set[int], wait_s: int | None, failed: TableError | None
+        self, poller: Poller, suspects: set[int], wait_s: int | None, failed: TableError | None
     ) -> NoReturn:
-        options = self._options
+        options, link = self._options, poller.link
         note = _note(self._store, options.publication) or self._register_again(link)
         # Checked first, because the lock of another database gives no right to take over the mirror.
         identity = source.identify(link)
@@ -297,7 +299,7 @@ class Follower:
                 raise loss
             is_new = bool(loss) or not is_resumed
             self._warn_of_advice(link)
-            replication = Replication(mirror, self._mapper, link, options, self._tracker, self._stop)
+            replication = Replication(mirror, self._mapper, poller, options, self._tracker, self._stop)
             is_full, self._is_full = self._is_full, False
             if is_full:
                 replication.make_room(needs_slot=is_new)

@@ -58,19 +58,19 @@ class Poller:
     """
 
     def __init__(self, link: Link, publication: str) -> None:
-        self._link, self._publication, self._query = link, publication, _query(link.version)
+        self.link, self._publication, self._query = link, publication, _query(link.version)
         self.version, self.cost_s, self.is_synchronous = "", 0.0, False
         self._tables: dict[int, Table] = {}
         self._is_confirmed = False
 
     def tables(self) -> dict[int, Table]:
         """Poll, and return the tables by OID. Equal results are the same object."""
-        [[version, setting, own, cost_s]] = self._link.run_when_unlocked(self._query)
+        [[version, setting, own, cost_s]] = self.link.run_when_unlocked(self._query)
         self.cost_s, self.is_synchronous = float(cost_s), role_of(setting, own) == "named"
         if version != self.version or not self._is_confirmed:
             # A description is later than its version. It can have a table whose removal restores that
             # version, so only a second, equal one confirms it.
-            tables = describe(self._link, self._publication)
+            tables = describe(self.link, self._publication)
             self._is_confirmed = version == self.version and tables == self._tables
             self.version = version
             if tables != self._tables:

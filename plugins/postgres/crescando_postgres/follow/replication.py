@@ -129,17 +129,17 @@ class Replication:
         self,
         mirror: Mirror,
         mapper: Mapper,
-        link: Link,
+        poller: Poller,
         options: Options,
         tracker: Tracker,
         stop: threading.Event,
     ) -> None:
-        self._mirror, self._mapper, self._link = mirror, mapper, link
+        self._mirror, self._mapper, self._poller = mirror, mapper, poller
+        self._link = link = poller.link
         self._options, self._tracker, self._stop = options, tracker, stop
         self._slot = Slot(link, options.slot)
         self._altering: set[int] = set()  # The received transactions that may have changed the catalog.
         self._seen = set(read_relations(link))
-        self._poller = Poller(link, options.publication)
         self._settings_version = self._objects_version = ""
         self._tables = Tables(mirror, mapper, self._describe)
         self._objects = Objects(mapper.session, mirror, mapper, link, options.slot)
