@@ -26,7 +26,7 @@ from crescando.query.bind.expansion import opened
 from crescando.query.cut import plan_select
 from crescando.query.describe import describe
 from crescando.query.execute.analytic.compiler import QueryCompiler
-from crescando.query.execute.analytic.database import database
+from crescando.query.execute.analytic.database import check_program
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import StatementRun, verified
 from crescando.query.view_changes import following_views
@@ -154,7 +154,7 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], que
     with opened(view, {**catalog, name: view}) as (inner, visible):  # Finds cycles and applies the limits.
         program = QueryCompiler({}).program(bind(inner, visible))
     if _needs_duckdb(context):
-        database().check(program)
+        check_program(program)
     return view
 
 
@@ -168,7 +168,7 @@ def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> 
     parsed = parse(f"SELECT * FROM {quote_name(view.name)}")
     try:
         if _needs_duckdb(PlanContext(dispatcher.home, parsed, catalog)):
-            database().check(QueryCompiler({}).program(bind(parsed, catalog)))
+            check_program(QueryCompiler({}).program(bind(parsed, catalog)))
     except StatementError:
         return False
     return True

@@ -12,7 +12,7 @@ from crescando.memory.pool import POOL
 from crescando.query.cut.cutter import Cutter
 from crescando.query.execute.analytic import Cancellation
 from crescando.query.execute.analytic.compiler import Program
-from crescando.query.execute.analytic.database import database
+from crescando.query.execute.analytic.database import installed_database
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.query import run_interruptibly
 from crescando.query.execute.interpreter import DeclinedError, Interpreter, Steps, UnimplementedError
@@ -57,7 +57,8 @@ class Remainder:
         self, run: StatementRun, prepared: Program | Typing, values: ParamValues, inputs: Sequence[Answer]
     ) -> tuple[Answer, str]:
         """Return the result, and the name of what has computed it."""
-        duck = database()  # A faulty installation must not go unnoticed until the tables have grown.
+        # A faulty installation must not go unnoticed until the tables have grown.
+        duck = installed_database()
         if isinstance(prepared, Typing) and (answer := self.interpreted(run, prepared, inputs)) is not None:
             return answer, "the interpreter"
         fields = prepared.columns(self._root) if isinstance(prepared, Typing) else prepared.fields

@@ -2,7 +2,7 @@
 
 Start with `query`. `compiler`, `scalars` and `terms` turn a logical plan into DuckDB's SQL, and
 `pushdown` selects the filters for storage. `extracts` reads the tables and `database` runs the
-query. The generated SQL contains none of the user's names or strings.
+query, in `threads`. The generated SQL contains none of the user's names or strings.
 """
 
 from crescando.query.execute.analytic.cancellation import Cancellation

@@ -34,6 +34,7 @@ from crescando.query.execute.analytic.exchange import column_of, table_of
 from crescando.query.execute.analytic.extracts import Pages
 from crescando.query.execute.analytic.sums import HELPERS
 from crescando.query.execute.analytic.terms import Callback, sql_type
+from crescando.query.execute.analytic.threads import THREADS
 from crescando.types import Position
 
 _CONFIG: dict[str, Any] = {
@@ -104,6 +105,16 @@ def database() -> Database:
         if os.getpid() not in _instances:
             _instances[os.getpid()] = Database()
         return _instances[os.getpid()]
+
+
+def installed_database() -> Database:
+    """Like `database`, outside the worker of a query."""
+    return _instances.get(os.getpid()) or THREADS.call(database)
+
+
+def check_program(program: Program) -> None:
+    """Call `Database.check` outside the worker of a query."""
+    THREADS.call(lambda: database().check(program))
 
 
 class Database:

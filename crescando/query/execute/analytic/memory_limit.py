@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import threading
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from crescando.errors import ReadFailedError
+from crescando.errors import ReadCancelledError, ReadFailedError
 from crescando.memory import host_memory
 from crescando.memory.pool import POOL
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY
+from crescando.query.execute.analytic.threads import THREADS
 
 VARIABLE = host_memory.QUERY_VARIABLE
 
@@ -53,7 +55,8 @@ class MemoryLimit:
     def clear(self) -> None:
         """Make DuckDB's allocator return its free pages, which it does whenever the limit is set."""
         if os.getpid() == self._pid:
-            self._set(None)
+            with suppress(ReadCancelledError):
+                THREADS.call(partial(self._set, None))
 
     def _set(self, n_bytes: int | None) -> None:
         with self._lock, suppress(self._errors):  # More is in use, or the instance is invalid.

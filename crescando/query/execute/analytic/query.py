@@ -5,12 +5,8 @@ The work runs in its own thread while the caller waits, so that a timeout or can
 
 from __future__ import annotations
 
-import atexit
-import os
-import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, wait
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -25,7 +21,6 @@ from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.errors import (
     DeadlineError,
     OperationError,
-    ReadCancelledError,
     ReadFailedError,
     SnapshotExpiredError,
     StatementError,
@@ -40,12 +35,12 @@ from crescando.query.execute.analytic.database import database
 from crescando.query.execute.analytic.extracts import ExtractFetch, TableExtract, system_columns
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.shared_extracts import SharedExtracts
+from crescando.query.execute.analytic.threads import THREADS
 from crescando.query.execute.running import PlannedFor, verified
 from crescando.query.logical import walk
 from crescando.query.logical.plan import Query
 from crescando.query.rewrite.single_evaluation import with_late_outputs
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
-from crescando.sql.clock import carried
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import is_urgent
 from crescando.types import Position
@@ -57,44 +52,6 @@ _ROW_ERRORS = "21", "22"
 
 _URGENT_S = 1.0
 """How long an urgent query waits for the current catalog before it uses the cached one."""
-
-
-class _QueryThreads:
-    """The threads that run queries. The interpreter must not exit while one of them is inside DuckDB."""
-
-    def __init__(self) -> None:
-        self._running: dict[Future[Answer], Cancellation] = {}
-        self._is_exiting = False
-        atexit.register(self._stop)
-        if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._running.clear)
-
-    def start(
-        self, function: Callable[[], Answer], cancellation: Cancellation, workers: WorkerPool | None
-    ) -> Future[Answer]:
-        outcome: Future[Answer] = Future()
-        self._running[outcome] = cancellation
-        outcome.add_done_callback(self._running.pop)
-        if self._is_exiting and threading.current_thread().daemon:
-            outcome.set_exception(
-                ReadCancelledError("the query was cancelled, because the program is ending")
-            )
-        else:
-            workers = workers or WorkerPool(1, "crescando-query", is_daemon=True)
-            workers.submit(outcome, carried(function))
-        return outcome
-
-    def _stop(self) -> None:
-        """Cancel the remaining queries; only daemon threads can still be waiting for them."""
-        self._is_exiting = True
-        running = self._running.copy()
-        for cancellation in running.values():
-            cancellation.cancel()
-        # An interrupt in `start` can leave a query without a thread, which would never end.
-        wait([outcome for outcome in running if not outcome.cancel()])
-
-
-_threads = _QueryThreads()
 
 
 def _given_rows(query: Query, program: Program, position: Position) -> dict[TableExtract, list[Answer]]:
@@ -118,7 +75,7 @@ def run_interruptibly(
     late = f"the query did not complete within {seconds:g} s and was cancelled"
     # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
     try:
-        outcome = _threads.start(partial(compute, worker), worker, workers)
+        outcome = THREADS.start(partial(compute, worker), worker, workers)
         outcome.add_done_callback(lambda _: woken.set_result(None))
         with cancellation.calling(partial(woken.set_result, None)):
             if not block(woken, seconds):

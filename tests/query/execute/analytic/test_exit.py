@@ -1,7 +1,14 @@
-"""An interrupted query does not keep its program from ending."""
+"""A program ends normally, whatever its threads are doing in DuckDB."""
 
 import subprocess
 import sys
+import traceback
+
+import pytest
+
+import crescando
+from crescando.errors import ReadFailedError
+from crescando.query.execute.analytic import database
 
 PROGRAM = """
 from contextlib import suppress
@@ -14,3 +21,53 @@ with patch.object(query.WorkerPool, "submit", side_effect=KeyboardInterrupt), su
 
 def test_an_interrupt_before_the_thread_starts():
     assert subprocess.run([sys.executable, "-c", PROGRAM], timeout=60).returncode == 0
+
+
+DAEMON = """
+import sys, threading, time
+import crescando
+from crescando.query.execute.analytic.database import Database
+
+def slowly(method):
+    def call(self, *arguments):
+        entered.set()
+        time.sleep(1)
+        try:
+            method(self, *arguments)
+        finally:
+            print("left", flush=True)
+    return call
+
+entered, (name, statement) = threading.Event(), sys.argv[1:]
+setattr(Database, name, slowly(getattr(Database, name)))
+store = crescando.open(timeout_s=120)
+store.sql("CREATE TABLE t (n int)")
+threading.excepthook = lambda _: None
+threading.Thread(target=store.sql, args=(statement,), daemon=True).start()
+assert entered.wait(120)
+"""
+
+
+@pytest.mark.parametrize(
+    ("method", "statement"),
+    [
+        ("__init__", "SELECT n, sum(count(*)) OVER (ORDER BY n) FROM t GROUP BY n"),
+        ("check", "CREATE VIEW v AS SELECT n, rank() OVER (ORDER BY n) FROM t"),
+    ],
+)
+def test_an_exit_waits_for_a_daemon_thread_that_is_in_duckdb(method, statement):
+    command = [sys.executable, "-c", DAEMON, method, statement]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=180)
+    assert (done.returncode, done.stdout) == (0, "left\n"), done.stderr
+
+
+def test_an_error_holds_no_object_of_duckdb():
+    with crescando.open(timeout_s=120) as store, store.subsession(execution="duckdb") as session:
+        store.sql("CREATE TABLE t (n int)")
+        store.sql("INSERT INTO t VALUES (0)")
+        with pytest.raises(ReadFailedError, match="division by zero") as caught:
+            session.sql("SELECT 1 / n FROM t")
+    frames = [frame for frame, _ in traceback.walk_tb(caught.value.__traceback__)]
+    inner = [each for each in frames if each.f_globals is vars(database)]
+    assert inner
+    assert not any(each.f_locals for each in inner)
