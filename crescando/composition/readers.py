@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import attrgetter
+from queue import Empty, SimpleQueue
 from typing import Any
 
 from crescando.client.execution.direct import DirectScan, Reads
@@ -156,7 +157,8 @@ class Readers:
         self._n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
         self._threads: list[threading.Thread] = []
         self._lock = threading.Lock()
-        self._has_work = threading.Condition(self._lock)
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        """Not a condition variable, which loses its next wake-up if Ctrl-C interrupts a notification."""
         self._waiting: list[Scan] = []
         self._running: set[int] = set()
         """The threads that have a slice, apart from the spare one."""
@@ -213,7 +215,8 @@ class Readers:
     def _wake(self) -> bool:
         """Have one more thread look for work; return False if there is none at all."""
         if self._n_idle:
-            self._has_work.notify()
+            if self._wakeups.qsize() < self._n_idle:
+                self._wakeups.put(None)
         elif len(self._threads) <= self._n_threads:
             name = f"crescando-scan-reader-{len(self._threads)}"
             thread = threading.Thread(target=self._work, name=name, daemon=True)
@@ -228,7 +231,8 @@ class Readers:
         """Decline all scans, now and later. A running slice ends first."""
         with self._lock:
             self._is_stopped, waiting, self._waiting = True, self._waiting, []
-            self._has_work.notify_all()
+            for _ in range(self._n_idle):
+                self._wakeups.put(None)
         decline_all(waiting)
 
     def close(self, timeout_s: float) -> None:
@@ -263,12 +267,22 @@ class Readers:
                 if eligible := list(filter(Scan.is_young, ready)) if is_spare else ready:
                     self._running.update(() if is_spare else (me,))
                     return self._take(eligible)
-                self._n_idle += 1
                 # Nothing reports free memory, so a scan that waits for it is polled.
-                self._has_work.wait(RETRY_S if len(ready) < len(self._waiting) else None)
-                self._n_idle -= 1
+                self._idle(RETRY_S if len(ready) < len(self._waiting) else None)
         decline_all(unfinished)
         return None
+
+    def _idle(self, timeout_s: float | None) -> None:
+        """Wait for a wake-up, with the lock released."""
+        self._n_idle += 1
+        self._lock.release()
+        try:
+            self._wakeups.get(timeout=timeout_s)
+        except Empty:
+            pass
+        finally:
+            self._lock.acquire()
+            self._n_idle -= 1
 
     def _take(self, eligible: list[Scan]) -> tuple[list[Scan], int, int]:
         """Take the scans of the next slice; return them, the budget of each, and the number of threads."""

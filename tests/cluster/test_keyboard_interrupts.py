@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+import time
+import traceback
 from collections.abc import Iterator
 from itertools import count
 from types import FrameType
@@ -12,6 +14,7 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.composition import readers
 from crescando.engine.kernels import grouping
 from tests.engine.compiled import compiled_module, using
 from tests.scale import scaled
@@ -85,3 +88,30 @@ def test_a_query_can_be_interrupted_at_any_point(store: crescando.Store[Any], qu
         if next(points) <= after:
             break
     assert n_interrupts > 3
+
+
+def test_an_interrupted_handover_does_not_lose_the_next_scan(
+    store: crescando.Store[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(readers.Scan, "is_prepared", lambda _: False)  # Every scan moves to a thread.
+    query, n_interrupts = QUERIES[1], 0
+    expected = store.sql(query).rows()
+
+    def profile(frame: FrameType, event: str, _: object) -> None:
+        callers = (each.f_code for each, _ in traceback.walk_stack(frame))
+        if event == "c_return" and readers.Readers.submit.__code__ in callers and next(points) == after:
+            raise KeyboardInterrupt
+
+    for after in range(12):
+        points = count()
+        assert store.sql(query).rows() == expected
+        sys.setprofile(profile)
+        try:
+            store.sql(query)
+        except KeyboardInterrupt:
+            n_interrupts += 1
+        finally:
+            sys.setprofile(None)
+        time.sleep(0.02)  # The threads become idle.
+        assert store.sql(query, timeout_s=20).rows() == expected, after
+    assert n_interrupts

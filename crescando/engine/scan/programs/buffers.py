@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from weakref import finalize
+from typing import Any
+from weakref import ref
 
 import numpy as np
 
@@ -16,11 +17,22 @@ WORDS_MIN = 1 << 15
 """The C library reuses smaller arrays well enough."""
 
 
+class _Loan(ref[Any]):
+    """Refers to a lent array, and holds its memory."""
+
+    __slots__ = ("memory",)
+
+    memory: I64
+
+
 class Buffers:
     """Arrays whose sizes are powers of two. Any thread may use them."""
 
     def __init__(self) -> None:
-        self._unused: dict[int, list[I64]] = {}
+        self._loans: dict[int, _Loan] = {}
+        """Those whose memory is kept for reuse, by id; at most `bytes_max`, in use or not."""
+        self._unused: dict[int, list[Any]] = {}
+        """By size, the loans whose arrays have been freed."""
         self.bytes_max = BYTES_MAX
 
     @property
@@ -33,19 +45,23 @@ class Buffers:
         if n_words < WORDS_MIN:
             return np.empty(n_words, np.int64)
         n_words, memory = 1 << (n_words - 1).bit_length(), None
-        with suppress(KeyError, IndexError):
-            memory = self._unused[n_words].pop()
+        loans, by_size = self._loans, self._unused  # Another thread may replace both.
+        unused = by_size.setdefault(n_words, [])
+        with suppress(IndexError):
+            ended = unused.pop()
+            loans.pop(id(ended), None)
+            memory = ended.memory
         if memory is None:
             memory = np.empty(n_words, np.int64)
         # The views of an array that wraps a memoryview refer to that array, and not to its memory.
         lent = np.frombuffer(memory.data, np.int64)
-        finalize(lent, self._keep, memory).atexit = False
+        if sum([each.memory.nbytes for each in loans.copy().values()], memory.nbytes) <= self.bytes_max:
+            # The callback is not a Python function, in which a `KeyboardInterrupt` would be discarded.
+            loan = _Loan(lent, unused.append)
+            loan.memory = memory
+            loans[id(loan)] = loan
         return lent
 
-    def _keep(self, memory: I64) -> None:
-        if self.n_bytes + memory.nbytes <= self.bytes_max:
-            self._unused.setdefault(len(memory), []).append(memory)
-
     def clear(self) -> None:
-        """Free those that are not in use."""
-        self._unused = {}
+        """Free those that are not in use, and the others when their use ends."""
+        self._loans, self._unused = {}, {}
