@@ -86,9 +86,11 @@ def _call_in_thread(function: Callable[[], None]) -> None:
 
     def run() -> None:
         try:
-            outcome.set_result(function())
+            function()
         except Exception as error:  # noqa: BLE001  # The handler receives it.
             outcome.set_exception(error)
+        else:
+            outcome.set_result(None)
 
     threading.Thread(target=run, name="crescando-signal").start()
     with suppress(TimeoutError):
