@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 
+from crescando.cgroups import usable_cores
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
 from crescando.engine.kv.engine import create as create_kv
@@ -45,8 +45,7 @@ SCAN_THREADS_MAX = 4
 
 def _half_of_the_cores() -> int:
     """Return the default number of scan threads: half the cores, but both of two, since clients wait."""
-    affinity = getattr(os, "sched_getaffinity", None)
-    n_cores = len(affinity(0)) if affinity is not None else os.cpu_count() or 1
+    n_cores = usable_cores()
     return min(max(n_cores // 2, 2), n_cores, SCAN_THREADS_MAX)
 
 

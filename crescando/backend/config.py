@@ -20,7 +20,7 @@ from crescando.routing.control import Follow, Pin, SetLock, encode_message
 from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig, decode_config
-from crescando.types import FULL_RING, ProcessId
+from crescando.types import FULL_RING, ProcessId, Scope
 
 POLL_INTERVAL_S = 0.02
 """Pause before another lookup of a configuration that does not show a change yet."""
@@ -62,12 +62,12 @@ class ConfigRequests(ClientDriver):
         """Fetch the list of storage processes."""
         return then(self.layout(), lambda state: tuple(sorted(state[1].storages)))
 
-    def ring_members(self) -> Future[tuple[ProcessId, ...]]:
-        """Fetch the storage processes that own key ranges."""
+    def ring_members(self, scope: Scope = (FULL_RING,)) -> Future[tuple[ProcessId, ...]]:
+        """Fetch the storage processes that own key ranges within a scope."""
 
         def members(state: tuple[int, StoreConfig]) -> tuple[ProcessId, ...]:
             _, config = state
-            return tuple(sorted(config.holders((FULL_RING,)) & config.storages))
+            return tuple(sorted(config.holders(scope) & config.storages))
 
         return then(self.layout(), members)
 

@@ -1,7 +1,8 @@
 """How queries reserve memory. `crescando.memory.pool` has the pool of a process; a core only receives it.
 
 A query reserves bytes before it allocates them. If there is no room, it frees all that it holds, waits, and
-starts again. Waiting queries thus hold nothing, and cannot block each other.
+starts again. Waiting queries thus hold nothing, and cannot block each other. The memory of strings is
+*claimed* instead, where they are built; see `engine.guard`.
 """
 
 from __future__ import annotations
@@ -35,6 +36,17 @@ class Reservation(Protocol):
         A query that cannot wait passes those that do, and is refused if the memory is not free. One that
         expects to need more waits early, while it has little work to lose, but is never refused for that.
         """
+        ...
+
+    def claim(self, n_bytes: int, *, may_wait: bool = True) -> None:
+        """Raise like `grow` unless the process has room for an allocation that follows at once.
+
+        Nothing is reserved, and nothing need be released: from then on the pool measures it.
+        """
+        ...
+
+    def check(self) -> None:
+        """Raise `QueryMemoryError` if the pool has cancelled the query to free its memory."""
         ...
 
     def try_again(self) -> bool:
@@ -85,6 +97,12 @@ class _Unlimited:
         pass
 
     def grow(self, n_bytes: int, *, may_wait: bool = True, expected_bytes: int = 0) -> None:
+        pass
+
+    def claim(self, n_bytes: int, *, may_wait: bool = True) -> None:
+        pass
+
+    def check(self) -> None:
         pass
 
     def try_again(self) -> bool:

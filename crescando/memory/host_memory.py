@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import ctypes
+import mmap
 import os
 import re
 import sys
 from collections.abc import Iterator
 from functools import cache
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import NamedTuple
 
+from crescando.cgroups import ROOT, directories, read
 from crescando.errors import ConfigError
 
 VARIABLE, QUERY_VARIABLE = "CRESCANDO_MEMORY", "CRESCANDO_QUERY_MEMORY"
 """The limit of the process, and that of DuckDB within it."""
 
-_ROOT = Path("/")
+_STATM = "/proc/self/statm"
+
+_CGROUP_FILES = "memory.max", "memory.high", "memory.limit_in_bytes"
 
 _SIZE = re.compile(r"(?ai)([1-9]\d{0,5}(?:\.\d+)?) ?([MGT])(i?)B")
 
@@ -40,16 +44,24 @@ def size_in(variable: str) -> int | None:
 def check_settings() -> None:
     """Raise `ConfigError` if a variable is malformed, or if the process already exceeds its limit."""
     size_in(QUERY_VARIABLE)
-    if (limit := size_in(VARIABLE)) is not None and (used := _resident_bytes() or 0) > limit:
+    if (limit := size_in(VARIABLE)) is not None and (used := _anonymous_bytes() or 0) > limit:
         raise ConfigError(
             f"{VARIABLE} is {os.environ[VARIABLE]!r}, but the process needs {used >> 20} MiB without any "
             "rows; raise it"
         )
 
 
-def _resident_bytes() -> int | None:
-    pages = _read(_ROOT / "proc/self/statm").split()
-    return int(pages[1]) * os.sysconf("SC_PAGE_SIZE") if pages else None
+def _anonymous_bytes() -> int | None:
+    """Return the resident memory without the pages of files, which the system can drop at any time."""
+    try:
+        descriptor = os.open(_STATM, os.O_RDONLY)
+    except OSError:
+        return None
+    try:
+        _, resident, mapped, *_ = os.read(descriptor, 256).split()
+    finally:
+        os.close(descriptor)
+    return (int(resident) - int(mapped)) * mmap.PAGESIZE
 
 
 def limit_bytes() -> int:
@@ -65,9 +77,9 @@ def _host_bytes() -> int:
 def room() -> Room:
     """Measure the process. Without ``/proc`` its use is unknown, and half of the limit counts as free."""
     limit = limit_bytes()
-    resident = _resident_bytes() or limit // 2
-    free = min([limit - resident, *unused_rlimits()])
-    return Room(resident + free, free)
+    used = _anonymous_bytes() or limit // 2
+    free = min([limit - used, *unused_rlimits()])
+    return Room(used + free, free)
 
 
 def physical_bytes() -> int:
@@ -80,19 +92,10 @@ def physical_bytes() -> int:
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
-def cgroup_limits(root: Path = _ROOT) -> Iterator[int]:
+def cgroup_limits(root: Path = ROOT) -> Iterator[int]:
     """Yield the memory limits of this process's cgroup (v1 or v2) and of its ancestors."""
-    for line in _read(root / "proc/self/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        if not controllers:
-            mount, names = root / "sys/fs/cgroup", ["memory.max", "memory.high"]
-        elif "memory" in controllers.split(","):
-            mount, names = root / "sys/fs/cgroup/memory", ["memory.limit_in_bytes"]
-        else:
-            continue
-        # A container may mount its own cgroup as the root, which is the last ancestor.
-        own = PurePosixPath(path.lstrip("/"))
-        values = (_read(mount / group / name).strip() for group in (own, *own.parents) for name in names)
+    for group in directories("memory", root):
+        values = (read(group / name).strip() for name in _CGROUP_FILES)
         yield from (int(value) for value in values if value.isdigit())
 
 
@@ -107,13 +110,6 @@ def unused_rlimits() -> Iterator[int]:
         for kind, field in ((resource.RLIMIT_AS, "VmSize"), (resource.RLIMIT_DATA, "VmData")):
             limit, _ = resource.getrlimit(kind)
             if limit != resource.RLIM_INFINITY:
-                lines = _read(_ROOT / "proc/self/status").splitlines()
+                lines = read(Path("/proc/self/status")).splitlines()
                 status = dict(line.partition(":")[::2] for line in lines)
                 yield max(0, limit - 1024 * int(status.get(field, "0").split()[0]))
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text(errors="replace")
-    except OSError:
-        return ""

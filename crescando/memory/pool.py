@@ -10,7 +10,11 @@ Small queries pass at once. Large ones are admitted in the order of their first 
 - One that finds no room while another is running starts again later, and then runs alone.
 - One that finds no room alone is refused, once the caches are cleared and nothing else is about to end.
 
-Writes reserve nothing. The margin that queries must leave is theirs.
+A *claim* is measured against the free memory just before an allocation, and is denied by the same rules.
+What is neither reserved nor claimed, as in DuckDB, is left to the *backstop*: when little of the margin
+remains, it revokes the largest query.
+
+Writes reserve nothing, unless they lengthen many values. The margin that queries must leave is theirs.
 """
 
 from __future__ import annotations
@@ -23,7 +27,6 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
@@ -34,9 +37,9 @@ from crescando.engine.statement.row_errors import NO_MEMORY
 from crescando.engine.statement.shape import Column
 from crescando.errors import QueryMemoryError
 from crescando.memory import heap, host_memory
-
-SMALL_BYTES = 8 << 20
-"""Up to this size, a query passes the waiting ones and may use half of the margin."""
+from crescando.memory.backstop import Backstop, Watcher
+from crescando.memory.entry import SMALL_BYTES as SMALL_BYTES
+from crescando.memory.entry import Entry
 
 LEADERS, SHARED_BYTES_MAX = 2, 512 << 20
 
@@ -52,21 +55,21 @@ COLLECT_S = 1.0
 SETTLING_S, SENDING_S = 0.3, 10.0
 """How long the memory of a query that has ended, and that of a result that is being sent, is worth a wait."""
 
+SMALL_CLAIMS_BYTES = 32 << 20
+"""Until its claims add up to this, a query counts as small."""
 
-@dataclass(slots=True)
-class _Entry:
-    """A reservation that has bytes, or waits for `wanted` bytes."""
+CLAIMING_S, PATIENCE_S = 0.5, 2.0
+"""How long after a claim a query counts as growing, and how long a client's claim waits for such queries."""
 
-    n_bytes: int = 0
-    wanted: int = 0
-    expected: int = 0
-    """What it counts as, at least, among the queries that share memory."""
-    needs_solitude: bool = False
-    tried_s: float = -inf
+FILL_BYTES_PER_S = 200 << 20
+"""The least rate at which claimed memory is filled. Until then, the measurement does not show all of it."""
 
-    @property
-    def is_large(self) -> bool:
-        return self.n_bytes > SMALL_BYTES
+DENIALS_MAX = 3
+"""A query whose claims have been denied this often is refused, even if others are still running."""
+
+_ADVICE = (
+    f"select fewer rows, columns or groups, or raise {host_memory.VARIABLE} or the operating system's limit"
+)
 
 
 class _Unsent(NamedTuple):
@@ -81,8 +84,14 @@ class PoolReservation:
 
     __slots__ = ("_entry", "_pool", "_ticket")
 
-    def __init__(self, pool: MemoryPool, ticket: int) -> None:
-        self._pool, self._ticket, self._entry = pool, ticket, _Entry()
+    def __init__(self, pool: MemoryPool, ticket: int, is_revocable: bool) -> None:
+        self._pool, self._ticket, self._entry = pool, ticket, Entry(is_revocable=is_revocable)
+
+    def __enter__(self) -> PoolReservation:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
 
     def __del__(self) -> None:
         self.release()
@@ -101,9 +110,51 @@ class PoolReservation:
         """See `Reservation.grow`."""
         if self._entry.wanted:  # Another thread of the query has been denied.
             raise NoRoomError
+        self.check()
         if n_bytes > max(self._entry.n_bytes, UNRESERVED_BYTES):
             self._entry.expected = max(self._entry.expected, expected_bytes)
             self._pool._grow(self._ticket, self._entry, n_bytes, may_wait)
+
+    def claim(self, n_bytes: int, *, may_wait: bool = True) -> None:
+        """See `Reservation.claim`."""
+        self.check()
+        self._pool._claim(self._ticket, self._entry, n_bytes, may_wait)
+
+    def claim_patiently(self, n_bytes: int, check: Callable[[], None]) -> None:
+        """Like `claim`, but block while other queries may free memory. `check` raises on cancellation."""
+        self._pool._claim_patiently(self._ticket, self._entry, n_bytes, check)
+
+    def set_aside(self, n_bytes: int, check: Callable[[], None]) -> None:
+        """Keep large claims of other queries out of some bytes until `release`; wait briefly for room."""
+        self._entry.aside_bytes = n_bytes
+        self._pool._await_room(self._entry, check)
+
+    def abandon(self) -> None:
+        """Note that the query has failed. If it was large, its memory is soon returned to the system."""
+        if self._entry.size > SMALL_BYTES:
+            self._pool._clean_up_soon()
+
+    def end_claims(self) -> None:
+        """Note that all claimed memory has been filled or freed."""
+        self._entry.filled_s = -inf
+        if not (self._entry.n_bytes or self._entry.stop):
+            self.release()
+
+    @contextmanager
+    def watched(self, stop: Callable[[], object]) -> Iterator[None]:
+        """Let the backstop call `stop` during a block, to free the memory of work that makes no checks."""
+        entry = self._entry
+        entry.stop = stop
+        self._pool._enter(self._ticket, entry)
+        try:
+            yield
+        finally:
+            entry.stop, entry.is_revoked = None, False
+
+    def check(self) -> None:
+        """See `Reservation.check`."""
+        if self._entry.is_revoked:
+            raise revocation()
 
     def try_again(self) -> bool:
         """See `Reservation.try_again`."""
@@ -117,22 +168,25 @@ class PoolReservation:
 class MemoryPool:
     """See `engine.memory.Pool`. It is thread-safe.
 
-    `measure` returns the limit of the process and the bytes that are free under it.
+    `measure` returns the limit of the process and the bytes that are free under it. Unless it `has_thread`,
+    the backstop acts only when `inspect` is called.
     """
 
     def __init__(
         self,
         measure: Callable[[], host_memory.Room] = host_memory.room,
         clock: Callable[[], float] = time.monotonic,
+        *,
+        has_thread: bool = False,
     ) -> None:
-        self._measure, self._clock = measure, clock
+        self._measure, self._clock, self._has_thread = measure, clock, has_thread
         self._caches: weakref.WeakKeyDictionary[Cache, bool] = weakref.WeakKeyDictionary()
         self._tickets = itertools.count()
         self._reset()
 
     def _reset(self) -> None:
         self._lock = threading.Lock()
-        self._entries: dict[int, _Entry] = {}
+        self._entries: dict[int, Entry] = {}
         """By ticket. A finalizer removes one without the lock, so others iterate over a copy."""
         self._queue: set[int] = set()
         """The tickets of the large queries that wait."""
@@ -140,10 +194,13 @@ class MemoryPool:
         self._free_when_idle = 0
         self._released_s = self._trimmed_s = self._collected_s = -inf
         self._n_waits = self._n_refusals = 0
+        self._backstop, self._watcher = Backstop(), Watcher(self.inspect)
+        self._cleanup_s = -inf
+        """When the memory of a failed query is to be returned to the system."""
 
-    def reservation(self) -> PoolReservation:
-        """See `Pool.reservation`."""
-        return PoolReservation(self, next(self._tickets))
+    def reservation(self, *, is_revocable: bool = True) -> PoolReservation:
+        """See `Pool.reservation`. That of a write is not revocable, since nothing can stop the write."""
+        return PoolReservation(self, next(self._tickets), is_revocable)
 
     def add_cache(self, cache: Cache, *, is_cheap: bool = False) -> None:
         """See `Pool.add_cache`."""
@@ -180,24 +237,30 @@ class MemoryPool:
         }
 
     @contextmanager
-    def admitted(self, n_bytes: int, check: Callable[[], None]) -> Iterator[None]:
-        """Block until some bytes are reserved. `check` raises if the query is cancelled meanwhile."""
+    def admitted(
+        self, n_bytes: int, check: Callable[[], None], *, is_alone: bool = False
+    ) -> Iterator[PoolReservation]:
+        """Block until some bytes are reserved. `check` raises if the query is cancelled meanwhile.
+
+        If it `is_alone`, no other large query runs at the same time.
+        """
         reservation = self.reservation()
+        reservation._entry.needs_solitude = is_alone
         try:
             try:
-                reservation.grow(n_bytes)
+                reservation.grow(max(n_bytes, SMALL_BYTES + 1) if is_alone else n_bytes)
             except NoRoomError:
                 while not reservation.try_again():
                     check()
                     self.pause()
-            yield
+            yield reservation
         finally:
             reservation.release()
 
     @contextmanager
     def finishing(self, n_bytes: int) -> Iterator[None]:
         """Reserve bytes without a check, for a short step after which a query frees more."""
-        ticket, entry = next(self._tickets), _Entry(n_bytes)
+        ticket, entry = next(self._tickets), Entry(n_bytes, is_revocable=False)
         with self._lock:
             self._room()
             self._entries[ticket] = entry
@@ -218,7 +281,86 @@ class MemoryPool:
             if n_bytes > SMALL_BYTES:
                 self._released_s = self._clock()
 
-    def _grow(self, ticket: int, entry: _Entry, n_bytes: int, may_wait: bool) -> None:
+    def inspect(self) -> bool:
+        """Act as the backstop once; return whether there is any reason to do so again."""
+        with self._lock:
+            now_s, running = self._clock(), [x for x in self._entries.copy().values() if not x.wanted]
+            if -inf < self._cleanup_s <= now_s and not running:  # Running queries trim when they need to.
+                self._cleanup_s = -inf
+                self._collect()
+                self._trim(is_thorough=False)
+            limit, free = self._measure()
+            if (victim := self._backstop.victim(running, free - _margin(limit) // 4, now_s)) is None:
+                return bool(running) or self._cleanup_s > -inf
+            victim.is_revoked, stop = True, victim.stop
+            self._n_refusals += 1
+            self._clean_up_soon()
+        if stop is not None:
+            stop()
+        return True
+
+    def _enter(self, ticket: int, entry: Entry) -> None:
+        self._entries[ticket] = entry
+        if self._has_thread:
+            self._watcher.start()
+
+    def _claim(self, ticket: int, entry: Entry, n_bytes: int, may_wait: bool) -> None:
+        with self._lock:
+            if entry.wanted:
+                raise NoRoomError
+            if self._grant_claim(ticket, entry, n_bytes, is_last_try=False):
+                return
+            entry.n_denials += 1
+            if may_wait and entry.n_denials <= DENIALS_MAX and self._may_get_room(entry, n_bytes):
+                entry.needs_solitude, entry.expected = True, SHARED_BYTES_MAX + 1
+                raise self._wait(ticket, entry, max(entry.n_bytes, SMALL_BYTES + 1))
+            if not self._grant_claim(ticket, entry, n_bytes, is_last_try=True):
+                raise self._claim_refusal(ticket, entry, n_bytes)
+
+    def _claim_patiently(self, ticket: int, entry: Entry, n_bytes: int, check: Callable[[], None]) -> None:
+        end_s = self._clock() + PATIENCE_S
+        while True:
+            with self._lock:
+                if self._grant_claim(ticket, entry, n_bytes, is_last_try=False):
+                    return
+                if self._clock() >= end_s or not self._may_get_room(entry, n_bytes):
+                    if self._grant_claim(ticket, entry, n_bytes, is_last_try=True):
+                        return
+                    raise self._claim_refusal(ticket, entry, n_bytes)
+            check()
+            self.pause()
+
+    def _await_room(self, entry: Entry, check: Callable[[], None]) -> None:
+        end_s = self._clock() + 2 * PATIENCE_S  # By then the other queries have given way.
+        while self._clock() < end_s:
+            with self._lock:
+                if self._fits(entry.aside_bytes, self._measured_room, is_small=False, is_last_try=False):
+                    return
+                others = [each for each in self._entries.copy().values() if each is not entry]
+                if all(each.claimed_bytes <= SMALL_CLAIMS_BYTES for each in others):
+                    return
+            check()
+            self.pause()
+
+    def _grant_claim(self, ticket: int, entry: Entry, n_bytes: int, *, is_last_try: bool) -> bool:
+        entry.filled_s = -inf  # Its previous claim has been filled.
+        is_small = entry.claimed_bytes + n_bytes <= SMALL_CLAIMS_BYTES
+        others = [each.aside_bytes for each in self._entries.copy().values() if each is not entry]
+        n_needed = n_bytes if is_small else n_bytes + sum(others)
+        if not self._fits(n_needed, self._measured_room, is_small=is_small, is_last_try=is_last_try):
+            return False
+        entry.claimed_s = now_s = self._clock()
+        entry.claimed_bytes += n_bytes
+        entry.unfilled_bytes, entry.filled_s = n_bytes, now_s + n_bytes / FILL_BYTES_PER_S
+        self._enter(ticket, entry)
+        return True
+
+    def _claim_refusal(self, ticket: int, entry: Entry, n_bytes: int) -> QueryMemoryError:
+        free = max(self._measured_room()[0], 0)
+        problem = f"the query needs {-(-n_bytes >> 20):,} MiB more, and {free >> 20:,} MiB are free"
+        return self._refuse(ticket, entry, problem)
+
+    def _grow(self, ticket: int, entry: Entry, n_bytes: int, may_wait: bool) -> None:
         with self._lock:
             if entry.wanted:
                 raise NoRoomError
@@ -227,17 +369,22 @@ class MemoryPool:
                 return
             if entry.is_large:  # It loses its work, which must not happen again.
                 entry.needs_solitude, entry.expected = entry.needs_solitude or has_turn, SHARED_BYTES_MAX + 1
-            entry.n_bytes, entry.wanted, self._entries[ticket] = 0, n_bytes, entry
-            if n_bytes > SMALL_BYTES:
-                self._queue.add(ticket)
-            self._n_waits += 1
-            raise NoRoomError
+            raise self._wait(ticket, entry, n_bytes)
 
-    def _is_due(self, ticket: int, entry: _Entry) -> bool:
+    def _wait(self, ticket: int, entry: Entry, n_bytes: int) -> NoRoomError:
+        """Queue a query, which frees all that it holds."""
+        entry.n_bytes, entry.wanted, self._entries[ticket] = 0, n_bytes, entry
+        entry.growth_bytes, entry.claimed_bytes, entry.filled_s = 0, 0, -inf
+        if n_bytes > SMALL_BYTES:
+            self._queue.add(ticket)
+        self._n_waits += 1
+        return NoRoomError()
+
+    def _is_due(self, ticket: int, entry: Entry) -> bool:
         is_first = entry.wanted <= SMALL_BYTES or min(self._queue.copy(), default=ticket) == ticket
         return is_first and (self._released_s > entry.tried_s or self._clock() >= entry.tried_s + RETRY_S)
 
-    def _retry(self, ticket: int, entry: _Entry) -> bool:
+    def _retry(self, ticket: int, entry: Entry) -> bool:
         with self._lock:
             n_bytes, entry.tried_s = entry.wanted, self._clock()
             if self._has_turn(ticket, entry, n_bytes) and self._grant(ticket, entry, n_bytes, may_wait=True):
@@ -245,18 +392,19 @@ class MemoryPool:
                 self._queue.discard(ticket)
             return not entry.wanted
 
-    def _grant(self, ticket: int, entry: _Entry, n_bytes: int, *, may_wait: bool) -> bool:
+    def _grant(self, ticket: int, entry: Entry, n_bytes: int, *, may_wait: bool) -> bool:
         """Reserve some bytes in all; return False if waiting for them may help, or else refuse."""
         n_added, is_small = n_bytes - entry.n_bytes, n_bytes <= SMALL_BYTES
-        if not self._fits(n_added, is_small=is_small, is_last_try=False):
+        if not self._fits(n_added, self._room, is_small=is_small, is_last_try=False):
             if may_wait and self._may_get_room(entry, n_added):
                 return False
-            if not self._fits(n_added, is_small=is_small, is_last_try=True):
+            if not self._fits(n_added, self._room, is_small=is_small, is_last_try=True):
                 raise self._refusal(ticket, entry, n_bytes)
-        entry.n_bytes, self._entries[ticket] = max(entry.n_bytes, n_bytes), entry
+        entry.n_bytes = max(entry.n_bytes, n_bytes)
+        self._enter(ticket, entry)
         return True
 
-    def _has_turn(self, ticket: int, entry: _Entry, n_bytes: int) -> bool:
+    def _has_turn(self, ticket: int, entry: Entry, n_bytes: int) -> bool:
         """Return whether the order of admission lets a query have some bytes in all."""
         if n_bytes <= SMALL_BYTES:
             return True
@@ -273,11 +421,14 @@ class MemoryPool:
         )
         return shared <= min(SHARED_BYTES_MAX, (self._room()[0] + self.reserved_bytes) // 4)
 
-    def _may_get_room(self, entry: _Entry, n_missing: int) -> bool:
+    def _may_get_room(self, entry: Entry, n_missing: int) -> bool:
         """Return whether memory is about to be freed."""
-        if any(each.is_large and each is not entry for each in self._entries.copy().values()):
-            return True
-        if (now_s := self._clock()) < self._released_s + SETTLING_S:
+        now_s = self._clock()
+        for each in self._entries.copy().values():
+            is_growing = each.claimed_bytes > SMALL_CLAIMS_BYTES and now_s < each.claimed_s + CLAIMING_S
+            if each is not entry and (each.is_large or is_growing):
+                return True
+        if now_s < self._released_s + SETTLING_S:
             return True
         unsent = sum([x.n_bytes for x in self._unsent.copy().values() if now_s < x.since_s + SENDING_S])
         return unsent > 0 and n_missing <= self._room()[0] + unsent
@@ -289,43 +440,78 @@ class MemoryPool:
             self._free_when_idle = free
         # Reserved bytes that are not allocated yet show only in the second term.
         self._free_when_idle = max(self._free_when_idle, free)
-        margin = min(max(MARGIN_BYTES_MIN, limit // _MARGIN_SHARE), limit // 4)
-        return min(free, self._free_when_idle - reserved) - margin, margin
+        margin = _margin(limit)
+        return min(free - self._unfilled_bytes(), self._free_when_idle - reserved) - margin, margin
 
-    def _fits(self, n_bytes: int, *, is_small: bool, is_last_try: bool) -> bool:
+    def _measured_room(self) -> tuple[int, int]:
+        """Like `_room`, for a claim, whose own query may hold the reservations."""
+        limit, free = self._measure()
+        return free - self._unfilled_bytes() - _margin(limit), _margin(limit)
+
+    def _unfilled_bytes(self) -> int:
+        now_s = self._clock()
+        return sum([each.unfilled_bytes for each in self._entries.copy().values() if now_s < each.filled_s])
+
+    def _fits(
+        self, n_bytes: int, find_room: Callable[[], tuple[int, int]], *, is_small: bool, is_last_try: bool
+    ) -> bool:
         """Return whether there is room for some more bytes, after clearing caches if that is needed."""
-        room, margin = self._room()
+        room, margin = find_room()
         n_bytes -= margin // 2 if is_small else 0
         if n_bytes > room and (is_last_try or self._clock() >= self._trimmed_s + TRIM_S):
             self._trim(is_thorough=is_last_try)
-            room = self._room()[0]
+            room = find_room()[0]
         return n_bytes <= room
 
-    def _trim(self, *, is_thorough: bool) -> None:
-        if is_thorough and self._clock() >= self._collected_s + COLLECT_S:
+    def _collect(self) -> None:
+        if self._clock() >= self._collected_s + COLLECT_S:
             gc.collect()  # The traceback of a failed query can keep its arrays in a cycle.
             self._collected_s = self._clock()
+
+    def _trim(self, *, is_thorough: bool) -> None:
+        if is_thorough:
+            self._collect()
         for cache, is_cheap in list(self._caches.items()):
             if is_cheap or is_thorough:
                 cache.clear()
         heap.trim()
         self._trimmed_s = self._clock()
 
-    def _refusal(self, ticket: int, entry: _Entry, n_bytes: int) -> QueryMemoryError:
+    def _refusal(self, ticket: int, entry: Entry, n_bytes: int) -> QueryMemoryError:
         available = max(self._room()[0] + entry.n_bytes, 0)
-        self._n_refusals += 1
-        self._release(ticket, entry)
-        return QueryMemoryError(
-            f"{NO_MEMORY}: the query needs at least {-(-n_bytes >> 20):,} MiB, and {available >> 20:,} MiB "
-            f"are free; select fewer rows, columns or groups, or raise {host_memory.VARIABLE} or the "
-            "operating system's limit"
-        )
+        problem = f"the query needs at least {-(-n_bytes >> 20):,} MiB, and {available >> 20:,} MiB are free"
+        return self._refuse(ticket, entry, problem)
 
-    def _release(self, ticket: int, entry: _Entry) -> None:
-        if self._entries.pop(ticket, None) is not None and entry.is_large:
+    def _refuse(self, ticket: int, entry: Entry, problem: str) -> QueryMemoryError:
+        self._n_refusals += 1
+        if entry.stop is None:  # Otherwise its other threads are still running.
+            self._release(ticket, entry)
+        self._clean_up_soon()
+        return QueryMemoryError(f"{NO_MEMORY}: {problem}; {_ADVICE}")
+
+    def _clean_up_soon(self) -> None:
+        self._cleanup_s = self._clock() + SETTLING_S
+        if self._has_thread:
+            self._watcher.start()
+
+    def _release(self, ticket: int, entry: Entry) -> None:
+        if self._entries.pop(ticket, None) is None:
+            return
+        if entry.is_large or entry.growth_bytes > SMALL_CLAIMS_BYTES:
             self._released_s = self._clock()
         self._queue.discard(ticket)
-        entry.n_bytes, entry.wanted, entry.expected, entry.needs_solitude = 0, 0, 0, False
+        entry.reset()
+
+
+def revocation() -> QueryMemoryError:
+    """Return the error of a query that the backstop has cancelled."""
+    return QueryMemoryError(
+        f"{NO_MEMORY}: the process has reached its limit, and this was its largest query; {_ADVICE}"
+    )
+
+
+def _margin(limit_bytes: int) -> int:
+    return min(max(MARGIN_BYTES_MIN, limit_bytes // _MARGIN_SHARE), limit_bytes // 4)
 
 
 def bytes_of(columns: Iterable[Column]) -> int:
@@ -333,7 +519,7 @@ def bytes_of(columns: Iterable[Column]) -> int:
     return sum(map(column_bytes, columns))
 
 
-POOL = MemoryPool()
+POOL = MemoryPool(has_thread=True)
 
 if hasattr(os, "register_at_fork"):  # The queries of the parent do not run in the child.
     os.register_at_fork(after_in_child=POOL._reset)

@@ -16,7 +16,6 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import count
-from threading import get_ident
 from typing import Any, NoReturn
 
 import msgspec
@@ -30,7 +29,7 @@ from crescando.client.execution.params import detached
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
-from crescando.engine.expressions.work import CHECK, interruptible
+from crescando.engine.budget import INLINE
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -44,6 +43,7 @@ from crescando.errors import (
 from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
+from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
@@ -526,7 +526,7 @@ class Executor:
     ) -> Any:
         """After the scan of a query, return its result or a handle, without blocking."""
         try:
-            answer = None if outcomes is None else direct.answer(outcomes, None)
+            answer = None if outcomes is None else INLINE.attempt(direct.answer, outcomes, None)
         except QueryMemoryError:
             raise
         except _DECLINED:
@@ -538,9 +538,14 @@ class Executor:
 
         def finish(run: StatementRun) -> Any:
             run.duckdb_workers = self._workers.readers
-            with suppress(*_DECLINED), interruptible(partial(run.check_in, get_ident())):
-                return direct.answer(outcomes, run)
-            return self._retrying(text, run, lambda plan: plan.run(run, params))
+            with ClientGuard(run.check_query):
+                try:
+                    return direct.answer(outcomes, run)
+                except QueryMemoryError:
+                    raise
+                except _DECLINED:
+                    pass
+                return self._retrying(text, run, lambda plan: plan.run(run, params))
 
         return self._defer(self._dispatcher, self._workers.waiters, self._reading, finish, planned_for)
 
@@ -766,13 +771,8 @@ class Executor:
             return None
 
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
-        if plan.is_write:
+        with ClientGuard(run.check_query):
             return self._run_plan(run, params, plan)
-        token = CHECK.set(partial(run.check_in, get_ident()))  # Cheaper than `interruptible`.
-        try:
-            return self._run_plan(run, params, plan)
-        finally:
-            CHECK.reset(token)
 
     def _run_plan(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         if plan.may_scan and run.dispatcher is self._home and run.dispatcher.has_replica:
@@ -825,7 +825,7 @@ class Executor:
         def read(run: StatementRun) -> Any:
             if pool is workers.waiters:
                 run.duckdb_workers = workers.readers
-            with interruptible(partial(run.check_in, get_ident())):
+            with ClientGuard(run.check_query):
                 return self._retrying(text, run, lambda current: current.run(run, params), plan)
 
         return self._defer(dispatcher, pool, self._reading, read, planned_for)

@@ -520,8 +520,15 @@ class TransactionDispatcher(Dispatcher):
         with self.lock:
             if self._savepoints is None:
                 self._savepoints = Savepoints(self._work, self._worker_handles, self._failed)
-            action = self._savepoints.submit(verb, name)
+            return self._queuing(verb, self._savepoints.submit(verb, name))
 
+    def statement_savepoint(self) -> Callable[[], None]:
+        """In the worker of a statement, set a savepoint without a name; return what rolls back to it."""
+        own = Savepoints(self._work, [], [])
+        self._queuing("savepoint", own.submit("savepoint", ""))()
+        return self._queuing("rollback to", own.submit("rollback to", ""))
+
+    def _queuing(self, verb: str, action: Callable[[], None]) -> Callable[[], None]:
         def steps() -> Steps[list[Any]]:
             yield from ()
             if verb == "rollback to":

@@ -97,6 +97,11 @@ def may_reject(dispatcher: Dispatcher, write: Request) -> bool:
     return _analysis(dispatcher, write.shape, write.schema).may_reject(write.parameters)
 
 
+def is_by_key(dispatcher: Dispatcher, write: Request) -> bool:
+    """Return whether an update or delete names one row by its primary key."""
+    return _analysis(dispatcher, write.shape, write.schema).is_by_key
+
+
 def has_invalid_values(insert: Request | BatchStep) -> bool:
     """Return whether an insert has a date or timestamp outside the calendar, which binding lets pass."""
     if type(insert.parameters) is Row and not any(each in TEMPORAL for each in insert.parameters.types):

@@ -22,6 +22,7 @@ from crescando.client.execution.claims import furthest_keys
 from crescando.client.execution.local_rows import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
+from crescando.engine import guard
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
@@ -34,6 +35,7 @@ from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions.effects import Effects
 from crescando.transactions.equal_rows import OCCURRENCE, occurrences
+from crescando.transactions.growth import LocalGrowth
 from crescando.transactions.layout import (
     FEW,
     Name,
@@ -102,6 +104,7 @@ class Overlay:
         """The rows as they were read from the store, whereas `_rows` has the transaction's changes."""
         self._undo: list[tuple[Any, Values | None]] = []
         self._n_expanded = 0
+        self._growth = LocalGrowth()
         self._supplied: list[tuple[int, dict[int, int]]] = []
         """The successive values of `supplied_keys`, each with the length of the log at that time."""
         self.changes: list[RowChange] | None = None
@@ -156,6 +159,7 @@ class Overlay:
         """Lock values of a unique key, if the transaction takes locks."""
         if self.locker is not None:
             for name in self.layout.lock_names(columns, values):
+                guard.check()
                 yield from self.locker.acquire(name, strength)
 
     def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[Sequence[Values]]:
@@ -296,7 +300,12 @@ class Overlay:
         if where is None:
             return [(key, row, True) for key, row in local if row is not None]
         test = compile_term(where, self.layout.indices, parameters)
-        return [(key, row, truth) for key, row in local if row is not None and (truth := test(row))]
+        found = []
+        for key, row in local:
+            guard.check()
+            if row is not None and (truth := test(row)):
+                found.append((key, row, truth))
+        return found
 
     def read(self, request: Request) -> Steps[ReadOutcome]:
         """Execute a read."""
@@ -364,6 +373,7 @@ class Overlay:
         outputs = [compile_term(term, self.layout.indices, parameters) for term in outputs_of(shape)]
         rows = []
         for _, row, truth in self._matching(where, parameters, local):
+            guard.check()
             rows.append(tuple([output(row) for output in outputs]))
             if cause := smallest_cause(rows[-1]) if truth is True else truth:
                 key = key_of(self.layout.schema, Rejection(self.layout.key_of(row), ""))
@@ -513,7 +523,10 @@ class Overlay:
         """Return an update or delete as the commit must send it, and its changes."""
         where, local = yield from self._candidates(request)
         matching = self._matching(where, request.parameters, local)
-        return request, [*self._changes(request, self.layout.indices, matching)]
+        changes = self._changes(request, self.layout.indices, matching)
+        if request.shape.computes_strings:
+            yield from self._growth.require_room(self.reads.sender.home, request)
+        return request, [*changes]
 
     def _changes(
         self, request: Request, indices: dict[int, int], matching: Iterable[tuple[Any, Values, Any]]
@@ -523,13 +536,16 @@ class Overlay:
             (indices[each.column], compile_term(each.term, indices, request.parameters), each.term.type)
             for each in request.shape.assignments
         ]
-        changes = []
+        changes, is_growing = [], request.shape.computes_strings
         for key, row, truth in matching:
+            guard.check()
             after: Any = None if truth is True else truth
             if truth is True and assignments:
                 after = list(row)
                 for index, term, kind in assignments:
                     after[index] = cast_for_column(columns[index], term(row), kind)
+                    if is_growing:
+                        after[index] = self._growth.added(after[index], row[index])
                 after = smallest_cause(after) or tuple(after)
             changes.append((key, row, after))
         return changes

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from crescando.cgroups import usable_cores
 from crescando.runtime.children import python_command
 from crescando.warming.cache import LAST
 
@@ -23,7 +23,7 @@ class Assistant(ExitStack):
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
         missing = [name for name in MODULES if not any(directory.glob(f"{name}.*"))]
-        if is_wanted and missing and (os.cpu_count() or 1) > 1:
+        if is_wanted and missing and usable_cores() > 1:
             with suppress(OSError):
                 self._own = Path(self.enter_context(TemporaryDirectory(dir=directory)))
                 command = python_command("crescando.warming", str(self._own), "--only", *missing)

@@ -229,7 +229,7 @@ print(kernels.active(), kernels.selected(grouping.group_order) is grouping.group
 def test_the_assistant_delivers_its_modules(tmp_path, monkeypatch):
     pytest.importorskip("numba")
     monkeypatch.setattr(assistant, "MODULES", ("posting_compiled",))
-    monkeypatch.setattr(os, "cpu_count", lambda: 2)
+    monkeypatch.setattr(assistant, "usable_cores", lambda: 2)
     with assistant.Assistant(tmp_path, is_wanted=True) as second:
         second.deliver("posting_compiled")
 

@@ -4,20 +4,21 @@ import gc
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
-from functools import partial
-from threading import get_ident
+from contextvars import copy_context
 
 import numpy as np
 import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.engine import guard
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.read.collector import Collector
 from crescando.errors import DeadlineError, QueryMemoryError
 from crescando.memory import host_memory
 from crescando.memory import pool as memory_pool
+from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.query.execute.running import StatementRun
 from tests.engine.compiled import using
@@ -180,8 +181,9 @@ def test_a_timeout_ends_the_calls_of_a_slow_function(store, monkeypatch, sql, n_
 
 
 def test_the_check_of_an_expired_query_does_not_stop_work_in_another_thread(store):
-    check = partial(StatementRun(store._dispatcher, 0).check_in, get_ident())
-    with ThreadPoolExecutor(1) as threads:
-        assert threads.submit(check).exception() is None
-    with pytest.raises(DeadlineError):
-        check()
+    with ClientGuard(StatementRun(store._dispatcher, 0).check_query), ThreadPoolExecutor(1) as threads:
+        inherited = copy_context()
+        assert threads.submit(inherited.run, guard.check).exception() is None
+        with pytest.raises(DeadlineError):
+            guard.check()
+    inherited.run(guard.check)

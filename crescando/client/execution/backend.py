@@ -15,7 +15,7 @@ from crescando.engine.statement.shape import Shape
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, TableSchema
-from crescando.types import LoadId, ProcessId
+from crescando.types import LoadId, ProcessId, Scope
 
 
 class OperationFuture(Protocol):
@@ -295,8 +295,8 @@ class Backend(Protocol):
         """Release the result of one `take_snapshot`, without waiting; safe to call from a finalizer."""
         ...
 
-    def ring_members(self) -> Future[tuple[ProcessId, ...]]:
-        """Fetch the storage processes that own key ranges from the leader."""
+    def ring_members(self, scope: Scope = ...) -> Future[tuple[ProcessId, ...]]:
+        """Fetch from the leader the storage processes that own key ranges within a scope, by default all."""
         ...
 
     def holders(self) -> Future[tuple[ProcessId, ...]]:

@@ -46,9 +46,7 @@ class BatchSource:
 def combine_writes(requests: Sequence[Request]) -> Request:
     """Combine writes into one request that covers all their key ranges."""
     first, *others = requests
-    ranges = first.ranges
-    for other in others:
-        ranges = union(ranges, other.ranges)
+    ranges = union(first.ranges, tuple(each for other in others for each in other.ranges))
     then = tuple(BatchStep(other.shape, other.parameters, other.schema) for other in others)
     is_atomic = any(each.is_atomic for each in requests)
     return replace(first, ranges=merge_neighbours(ranges), steps=then, is_atomic=is_atomic)

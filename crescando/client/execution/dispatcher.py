@@ -529,12 +529,20 @@ def _has_rules(request: Request) -> bool:
     """Return whether a request is a write that may need more than to be sent."""
     if request.shape.kind is _READ or (schema := request.schema) is None:
         return False
-    if schema.has_rules or request.is_atomic or (request.shape.assignments and request.shape.checks_length):
+    if (
+        schema.has_rules
+        or request.is_atomic
+        or (request.shape.assignments and _has_checked_strings(request.shape))
+    ):
         return True
     steps = request.steps
     return bool(steps) and any(
-        (x.schema is not None and x.schema.has_rules) or x.shape.checks_length for x in steps
+        (x.schema is not None and x.schema.has_rules) or _has_checked_strings(x.shape) for x in steps
     )
+
+
+def _has_checked_strings(shape: Shape) -> bool:
+    return shape.computes_strings or shape.checks_length
 
 
 class SentOperation(Pending, gc=False, eq=False):

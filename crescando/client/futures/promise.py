@@ -18,6 +18,8 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
+from crescando.engine.guard import GUARD, guarded
+
 T = TypeVar("T")
 V = TypeVar("V")
 
@@ -104,8 +106,11 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
             with CALLBACK_LOCK:
                 callback = self._first
                 self._first = self._more.pop(0) if self._more else None
-            if callback is not None:
+            if callback is not None and GUARD.get() is None:
                 callback(self)
+            elif callback is not None:
+                with guarded(None):  # It may do the work of another statement.
+                    callback(self)
 
     def set_result(self, value: T) -> None:
         """Store the value and run the callbacks."""

@@ -29,6 +29,7 @@ from crescando.engine.columns.string_heap import (
     offsets_of,
     shrink_offsets,
 )
+from crescando.engine.guard import UNCLAIMED_BYTES, claim, claim_whole
 from crescando.engine.kernels.rows import LONGEST, N_STRINGS
 from crescando.engine.kernels.searching import search_order
 from crescando.engine.kernels.string_offsets import (
@@ -66,6 +67,8 @@ DECODED_MAX = 4_096
 """Up to this many strings are cached as Python objects. Larger dictionaries decode on each request, and may
 store their offsets in the grouped layout of `kernels.string_offsets`.
 """
+
+_DECODED_BYTES_MAX = 4 << 20
 
 _COPY_BYTES = 1 << 20
 """A dictionary is rebuilt in steps of about this size, which bounds temporary memory."""
@@ -169,8 +172,8 @@ class Dictionary:
         if self._offsets.dtype == np.uint8:
             # Not cached, because plain offsets take several times as much memory as grouped ones.
             _, lengths = self._slices(np.arange(self.n_strings))
-            return StringArray(heap, offsets_of(lengths), self.binary)
-        self._strings = StringArray(heap, self._offsets[: self.n_strings + 1], self.binary)
+            return StringArray(heap, offsets_of(lengths), self.binary, self.longest)
+        self._strings = StringArray(heap, self._offsets[: self.n_strings + 1], self.binary, self.longest)
         return self._strings
 
     @property
@@ -198,8 +201,10 @@ class Dictionary:
         if self._strings is not None or self._offsets.dtype != np.uint8:
             return self.strings.take(codes)
         indices = np.ascontiguousarray(codes, np.int64)
+        if indices.size * self.longest > UNCLAIMED_BYTES:  # These strings are short, so the bound is close.
+            claim(indices.size * self.longest)
         heap, offsets = kernels.selected(take_slices)(self._heap, self._offsets, indices)
-        return StringArray(heap, shrink_offsets(offsets), self.binary)
+        return StringArray(heap, shrink_offsets(offsets), self.binary, self.longest)
 
     def slices(self, codes: NDArray[Any]) -> tuple[U8, I64, I64]:
         """Return the heap, and the starts and lengths of the strings with the given codes."""
@@ -346,10 +351,12 @@ class Dictionary:
 
     def _grow_heap(self, lengths: I64) -> int:
         """Reserve heap and offsets for strings that may all be new; return the heap offset of the first."""
-        self.descriptor.clear()
         first, n = self.n_strings, self.n_strings + len(lengths)
         begin = self._end
         end = begin + int(lengths.sum())
+        if end > UNCLAIMED_BYTES:  # A heap that is enlarged exists twice for a moment.
+            claim_whole(end - begin if end + HEAP_PADDING <= self._heap.size else end)
+        self.descriptor.clear()
         self.longest = max(self.longest, int(lengths.max(initial=0)))
         self._heap = with_capacity(self._heap, begin, end + HEAP_PADDING)
         grouped = first > DECODED_MAX and self.longest <= LENGTH_MAX and end < NARROW_BYTES
@@ -403,10 +410,14 @@ class Dictionary:
 
     def decode(self, codes: NDArray[Any]) -> list[Any]:
         """Return the strings with the given codes as Python objects."""
-        if self.n_strings <= DECODED_MAX:
+        if self.n_strings <= DECODED_MAX and self.n_strings * self.longest <= _DECODED_BYTES_MAX:
             decoded = self.strings.to_list()
-            return [decoded[code] for code in codes.tolist()]
-        return self.take(codes).to_list()
+        elif self.longest <= LENGTH_MAX:
+            return self.take(codes).to_list()
+        else:  # Rows with the same long string share one object.
+            used, codes = np.unique(codes, return_inverse=True)
+            decoded = self.strings.decode(*self._slices(used))
+        return [decoded[code] for code in codes.tolist()]
 
     def bytes_of(self, codes: NDArray[Any]) -> int:
         """Return the total byte length of the strings with the given codes."""

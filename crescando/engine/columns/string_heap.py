@@ -2,17 +2,21 @@
 
 Elements are UTF-8, or arbitrary bytes if the array is *binary*. They become Python objects only on request,
 in bulk where possible. A string without a UTF-8 encoding (a lone surrogate) is rejected on entry.
+
+Every method that copies strings claims their bytes first; see `engine.guard`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import Any, overload
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.guard import BATCH_BYTES, UNCLAIMED_BYTES, claim
 from crescando.engine.kernels.string_codes import ALL_ASCII, BAD_OFFSETS, check_strings
 from crescando.engine.kernels.strings import gather_slices, gather_terminated, partition_slices, take_slices
 from crescando.errors import TypeMismatchError
@@ -32,14 +36,16 @@ class StringArray(Sequence[Any]):
     """An immutable list of strings, in which string i is ``heap[offsets[i]:offsets[i + 1]]``.
 
     `offsets` is uint32 or int64. Elements are bytes if `binary` is set, and otherwise UTF-8 strings.
+    No string has more than `longest` bytes, which by default is the size of the heap.
     """
 
-    __slots__ = ("_decoded", "binary", "heap", "offsets")
+    __slots__ = ("_decoded", "binary", "heap", "longest", "offsets")
 
-    def __init__(self, heap: U8, offsets: NDArray[Any], binary: bool = False) -> None:
+    def __init__(self, heap: U8, offsets: NDArray[Any], binary: bool = False, longest: int = 0) -> None:
         self.heap = heap
         self.offsets = offsets
         self.binary = binary
+        self.longest = longest or heap.size
         self._decoded: list[Any] | None = None
 
     @staticmethod
@@ -108,7 +114,9 @@ class StringArray(Sequence[Any]):
             return filled[0] if filled else NO_STRINGS
         lengths = np.concatenate([strings.lengths for strings in filled])
         spans = [strings.heap[int(strings.offsets[0]) : int(strings.offsets[-1])] for strings in filled]
-        return StringArray(np.concatenate(spans), offsets_of(lengths), filled[0].binary)
+        offsets = offsets_of(lengths)
+        claim(offsets.item(-1))
+        return StringArray(np.concatenate(spans), offsets, filled[0].binary)
 
     @property
     def n_bytes(self) -> int:
@@ -134,6 +142,18 @@ class StringArray(Sequence[Any]):
 
     def decode(self, starts: I64, lengths: I64) -> list[Any]:
         """Return slices of the heap as Python objects."""
+        if starts.size * self.longest <= UNCLAIMED_BYTES:
+            return self._decode(starts, lengths)
+        ends = np.cumsum(lengths)
+        claim(ends.item(-1))
+        # Decoding makes several copies, which should not be of all strings at once.
+        cuts = np.flatnonzero(np.diff(ends // BATCH_BYTES)) + 1 if ends[-1] > BATCH_BYTES else ()
+        items: list[Any] = []
+        for start, stop in pairwise((0, *cuts, len(starts))):
+            items += self._decode(starts[start:stop], lengths[start:stop])
+        return items
+
+    def _decode(self, starts: I64, lengths: I64) -> list[Any]:
         if not self.binary and len(starts):
             # Splitting at a separator that strings rarely contain takes half the time of slicing.
             terminated: str = (
@@ -147,32 +167,32 @@ class StringArray(Sequence[Any]):
 
     def _split(self, packed: U8, lengths: I64) -> list[Any]:
         """Split concatenated strings into Python objects."""
-        ends = np.cumsum(lengths)
         data = packed.tobytes()
-        whole: StrOrBytes = data
-        if not self.binary:
-            whole = data.decode()
-            if len(whole) != len(data):
-                # Convert byte offsets to code points by counting the non-continuation bytes.
-                n_chars = np.cumsum((packed & 0xC0) != 0x80)
-                ends = np.append(0, n_chars)[ends]
-        start, items = 0, []
-        for stop in ends.tolist():
-            items.append(whole[start:stop])
-            start = stop
-        return items
+        items = [data[start:stop] for start, stop in pairwise((0, *np.cumsum(lengths).tolist()))]
+        return items if self.binary else list(map(bytes.decode, items))
 
     def take(self, indices: NDArray[Any], present: NDArray[np.bool_] | None = None) -> StringArray:
         """Return a copy of the strings at `indices`, with the empty string where `present` is false."""
         wide = indices.astype(np.int64, copy=False)
         if present is not None:
             wide = np.where(present, wide, -1)
+        if wide.size * self.longest > UNCLAIMED_BYTES:
+            claim(self._bytes_at(wide))
         heap, offsets = kernels.selected(take_slices)(self.heap, self.offsets, wide)
-        taken = StringArray(heap, shrink_offsets(offsets), self.binary)
+        taken = StringArray(heap, shrink_offsets(offsets), self.binary, self.longest)
         if self._decoded is not None and present is None and len(indices) <= len(self._decoded):
             decoded = self._decoded
             taken._decoded = [decoded[index] for index in indices.tolist()]
         return taken
+
+    def _bytes_at(self, indices: I64) -> int:
+        """Return the size of some strings, or a bound if that is small. An index of -1 stands for none."""
+        if self.longest == self.heap.size and len(self) <= len(indices):
+            self.longest = int(self.lengths.max(initial=0))
+        if len(indices) * self.longest <= BATCH_BYTES:
+            return len(indices) * self.longest
+        present = indices[indices >= 0]
+        return int(self.offsets[present + 1].sum(dtype=np.int64) - self.offsets[present].sum(dtype=np.int64))
 
     def partition(
         self, indices: NDArray[Any], present: NDArray[np.bool_] | None, part: U8, n_parts: int
@@ -194,9 +214,9 @@ class StringArray(Sequence[Any]):
         """Return the lengths in code points, or in bytes if the array is binary."""
         if self.binary or self.heap.max(initial=0) < 0x80:
             return self.lengths
-        n_chars = np.append(0, np.cumsum((self.heap & 0xC0) != 0x80))
-        char_offsets: I64 = n_chars[self.offsets]
-        return char_offsets[1:] - char_offsets[:-1]
+        claim(8 * self.heap.size)
+        continuations = np.flatnonzero((self.heap & 0xC0) == 0x80)
+        return self.lengths - np.diff(continuations.searchsorted(self.offsets))
 
     def check(self) -> None:
         """Validate an untrusted array; raise `TypeMismatchError` for invalid offsets or invalid UTF-8."""
@@ -282,16 +302,15 @@ def shrink_offsets(offsets: I64) -> NDArray[Any]:
 def _joined_bytes(strings: list[Any]) -> tuple[U8, I64]:
     if set(map(type, strings)) != {bytes}:
         raise TypeError
-    return np.frombuffer(b"".join(strings), np.uint8), np.fromiter(map(len, strings), np.int64, len(strings))
+    lengths = np.fromiter(map(len, strings), np.int64, len(strings))
+    claim(int(lengths.sum()))
+    return np.frombuffer(b"".join(strings), np.uint8), lengths
 
 
 def _joined_strings(strings: list[Any]) -> tuple[U8, I64]:
-    joined = "".join(strings)
-    data = np.frombuffer(joined.encode(), np.uint8)
-    lengths = np.fromiter(map(len, strings), np.int64, len(strings))
-    if len(data) == len(joined):
-        return data, lengths
-    # Convert lengths in code points to bytes, using the offset of each code point.
-    begins = np.append(((data & 0xC0) != 0x80).nonzero()[0], len(data))
-    ends = begins[np.cumsum(lengths)]
-    return data, np.diff(ends, prepend=0)
+    n_chars = sum(map(len, strings))
+    if n_chars > UNCLAIMED_BYTES:
+        claim(2 * n_chars)
+    data = np.frombuffer("".join(strings).encode(), np.uint8)
+    encoded = strings if len(data) == n_chars else map(str.encode, strings)
+    return data, np.fromiter(map(len, encoded), np.int64, len(strings))

@@ -2,6 +2,7 @@
 
 `evaluate` walks the tree and computes each operator on whole arrays with NumPy. On enough rows, float
 arithmetic (`fused`) and the predicates of `satisfied` (`predicates`) use numexpr, with the same results.
+Long strings are evaluated in `batches`.
 
 A failure such as division by zero is a per-row value, so results do not depend on evaluation order:
 
@@ -24,18 +25,18 @@ from numpy.typing import NDArray
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.dictionary import Dictionary, unify_equality, unify_order
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
+from crescando.engine.columns.sort_keys import Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
 from crescando.engine.expressions import (
     decimals,
     predicates,
     printed,
-    string_cost,
     time_strings,
     wide,
     wide_scalars,
 )
 from crescando.engine.expressions.arithmetic import BINARY, UNARY
+from crescando.engine.expressions.batches import in_batches
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.distinct import factorise
 from crescando.engine.expressions.frame import Frame
@@ -58,6 +59,7 @@ from crescando.engine.expressions.values import (
 )
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.functions.vectors import cached, completed, map_distinct, on_columns
+from crescando.engine.guard import IS_DIVISIBLE
 from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
@@ -74,6 +76,14 @@ def evaluate(term: Term, frame: Frame) -> Value:
         return frame.column(term.column)
     if isinstance(term, Parameter):
         return frame.parameter(term)
+    if frame.n_rows > 1 and not IS_DIVISIBLE.get():
+        for each in term, *term.args:
+            if each.type.is_textual:
+                return in_batches(_applied, term, frame)
+    return _applied(term, frame)
+
+
+def _applied(term: Apply, frame: Frame) -> Value:
     handler = _SPECIAL.get(term.op)
     if handler is not None:
         return handler(term, frame)
@@ -81,40 +91,7 @@ def evaluate(term: Term, frame: Frame) -> Value:
         planned = frame.evaluator.plan(term)
         if planned is not None:
             return _fused(planned[0], planned[1], frame)
-    first = term.args[0] if term.args else None
-    if (
-        isinstance(first, Apply)
-        and first.type.is_textual
-        and not term.type.is_textual
-        and string_cost.calls(term.args, string_cost.GROWING)
-    ):
-        chunks = string_cost.partition(term.args, frame, evaluate)
-        if chunks is not None:
-            return _in_chunks(term, frame, chunks)
     return _STRICT.get(term.op, _function)(term, [evaluate(argument, frame) for argument in term.args])
-
-
-def _in_chunks(term: Apply, frame: Frame, chunks: list[I64]) -> Value:
-    """Evaluate a strict non-string expression in chunks, to bound the memory of its intermediate strings."""
-    parts = []
-    for chunk in chunks:
-        rows = chunk if frame.rows is None else frame.rows[chunk]
-        operations = frame.operations if isinstance(frame.operations, int) else frame.operations[chunk]
-        subframe = Frame(frame.source, frame.constants, rows, operations, frame.evaluator)
-        parts.append(
-            _STRICT.get(term.op, _function)(term, [evaluate(each, subframe) for each in term.args]).broadcast(
-                len(chunk)
-            )
-        )
-    data = np.empty(frame.n_rows, parts[0].data.dtype)
-    valid, error = np.ones(frame.n_rows, np.bool_), np.zeros(frame.n_rows, np.uint8)
-    for chunk, part in zip(chunks, parts, strict=True):
-        data[chunk] = part.data
-        if part.valid is not None:
-            valid[chunk] = part.valid
-        if part.error is not None:
-            error[chunk] = part.error
-    return Value(term.type, data, None if valid.all() else valid, error if error.any() else None)
 
 
 def _fused(program: str, operands: tuple[Term, ...], frame: Frame) -> Value:

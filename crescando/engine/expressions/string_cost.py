@@ -1,7 +1,7 @@
 """Estimate the cost of string functions and partition a frame's rows by it.
 
-`evaluate` uses the chunks to bound the memory of intermediate strings, and the scan (through `string_work`)
-to stay cancellable. One unit of cost is one byte of a result or one byte comparison of a pattern search.
+The scan uses the chunks (through `string_work`) to pause often. `batches` bounds the memory.
+One unit of cost is one byte of a result or one byte comparison of a pattern search.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ _SHORT_BYTES = 256
 
 def decode_used(dictionary: Dictionary, codes: Array) -> tuple[list[Any], I64]:
     """Return decoded strings that include those of `codes`, and each row's index into them."""
-    if len(dictionary) <= len(codes):
+    if len(dictionary) <= len(codes) and dictionary.longest <= _SHORT_BYTES:
         return dictionary.strings.to_list(), codes.astype(np.int64, copy=False)
     used, index = np.unique(codes, return_inverse=True)
     return dictionary.decode(used), index

@@ -1,10 +1,4 @@
-"""Counts the expensive work of functions, by which scans size their steps, and lets a query interrupt it."""
-
-from __future__ import annotations
-
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+"""Counts the expensive work of functions, by which scans size their steps."""
 
 CALLS_PER_CHECK = 256
 """The calls of a Python function between two checks for cancellation."""
@@ -25,16 +19,3 @@ class _Work:
 
 
 WORK = _Work()
-
-CHECK: ContextVar[Callable[[], object] | None] = ContextVar("CHECK", default=None)
-"""Raises if the read that is being evaluated has been cancelled. The engine's writes have none."""
-
-
-@contextmanager
-def interruptible(check: Callable[[], object]) -> Iterator[None]:
-    """Let slow functions call `check` in this thread."""
-    token = CHECK.set(check)
-    try:
-        yield
-    finally:
-        CHECK.reset(token)

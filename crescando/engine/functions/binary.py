@@ -30,7 +30,13 @@ def _utf8(value: str | bytes) -> bytes:
     return value.encode(errors="surrogatepass") if isinstance(value, str) else value
 
 
-@_define("octet_length", "octet_length: text -> int4", "octet_length: bytea -> int4", can_fail=False)
+@_define(
+    "octet_length",
+    "octet_length: text -> int4",
+    "octet_length: bytea -> int4",
+    can_fail=False,
+    vector=lambda value: (value.get_dictionary().slices(value.data)[2], None),
+)
 def _octets(value: str | bytes) -> int:
     """The number of bytes."""
     return len(_utf8(value))

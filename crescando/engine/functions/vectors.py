@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from types import NoneType
@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine import guard
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
@@ -24,9 +25,10 @@ from crescando.engine.expressions.values import (
     distinct_codes,
     new_dictionary,
 )
-from crescando.engine.expressions.work import BYTES_PER_CALL, CALLS_PER_CHECK, CHECK, WORK
+from crescando.engine.expressions.work import BYTES_PER_CALL, CALLS_PER_CHECK, WORK
 from crescando.engine.functions import cache
 from crescando.engine.functions.registry import FUNCTIONS, Function
+from crescando.engine.guard import BATCH_BYTES
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply
 from crescando.schema import DataType
@@ -39,7 +41,7 @@ Computed = (
 )
 """A `Value`, or its data, errors and dictionary; arbitrary where an argument decides the result."""
 
-_IN_KERNELS = frozenset({"like", "ilike", "length", "fit_length"})
+_IN_KERNELS = frozenset({"like", "ilike", "length", "octet_length", "fit_length"})
 """The functions of strings that are too cheap to cache."""
 
 
@@ -160,13 +162,34 @@ def map_distinct(
     if not accepts_null and any(None in each for each in columns):
         function = partial(_unless_null, function)
     calls = map(function, *columns)
-    if n_distinct <= CALLS_PER_CHECK or (check := CHECK.get()) is None:
+    if n_distinct <= 1:
         return from_results(list(calls), kind).take(index)
-    results: list[Any] = []
+    argument_bytes = sum([each.dictionary.longest for each in values if each.dictionary is not None])
+    step = max(CALLS_PER_CHECK // (1 + argument_bytes // BYTES_PER_CALL), 1)
+    if kind.is_textual:
+        return from_results(_collected_strings(calls, n_distinct, step), kind).take(index)
+    results = list(islice(calls, step))
     while len(results) < n_distinct:
-        check()
-        results += islice(calls, CALLS_PER_CHECK)
+        guard.check()
+        results += islice(calls, step)
     return from_results(results, kind).take(index)
+
+
+def _collected_strings(calls: Iterator[Any], n_calls: int, step: int) -> list[Any]:
+    """Return results of any length. They are measured one by one, since no rule predicts their size."""
+    results: list[Any] = []
+    n_bytes = 0
+    while len(results) < n_calls:
+        for result in islice(calls, step):
+            results += (result,)
+            n_bytes += result.__sizeof__()
+            if n_bytes > BATCH_BYTES:
+                break
+        if n_bytes > BATCH_BYTES:  # The remaining calls are likely to need as much.
+            guard.claim(n_bytes * n_calls // len(results))
+            n_bytes = 0
+        guard.check()
+    return results
 
 
 def _unless_null(function: Callable[..., Any], *arguments: Any) -> Any:

@@ -16,10 +16,12 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import count
 from typing import Any
 
 from crescando.datatypes.registry import DataError
-from crescando.engine.expressions.work import WORK
+from crescando.engine import guard
+from crescando.engine.expressions.work import CALLS_PER_CHECK, WORK
 from crescando.engine.regex import syntax
 from crescando.engine.regex.alphabets import OWN, alphabet_of
 from crescando.engine.regex.chains import Approximation
@@ -175,9 +177,11 @@ class Program:
 
     def spans(self, data: bytes, at: int = 0) -> Iterator[Span]:
         """Yield the successive matches from an offset. Raises `DataError` at `REPEATED_WORK_MAX`."""
-        work = 0.0
+        work, n_searches = 0.0, count(1)
         while at <= len(data):
             WORK.calls += 1 + self.n_groups
+            if next(n_searches) % CALLS_PER_CHECK == 0:
+                guard.check()
             if (found := self._finder.search(data, at)) is None:
                 return
             start, end = found.span()

@@ -20,8 +20,10 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import Frame, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
+from crescando.engine.guard import guarded
 from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
+from crescando.engine.scan.cycle_guard import CycleGuard
 from crescando.engine.scan.match import extents
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.extents import BatchExtents, ZoneMap
@@ -65,6 +67,8 @@ class Cycle:
     `n_operations` is the size of the whole batch, including operations that are in none of the `groups`
     because they are invalid or concern another table.
 
+    Its reads claim memory from `reservation`, and wait for that only if they `may_wait`.
+
     If the cycle `may_repeat`, because it leaves the table unchanged, reads with a limit can get cutoffs
     (`read.cutoffs`). The caller must then execute the batch `unanswered` too.
     """
@@ -77,15 +81,16 @@ class Cycle:
         n_operations: int,
         evaluator: Evaluator,
         sample: TableSample,
+        reservation: Reservation,
         *,
         may_repeat: bool = False,
+        may_wait: bool = False,
     ) -> None:
         self._table, zone_map = table, ZoneMap(table, sample)
         if may_repeat:
             groups = list(with_cutoffs(groups, zone_map, evaluator))
         self._cut_short: list[ShapeGroup] = []
-        self.reservation: Reservation | None = None
-        """The memory for its results, which ends with it."""
+        self.reservation, self._may_wait = reservation, may_wait
         self.n_scanned = 0
         """The stored rows in the zones that the scan visits."""
         self._groups = groups
@@ -132,7 +137,7 @@ class Cycle:
         tasks = self._make_tasks(len(divided))
         n_first = first_block_rows(self._groups, self._table)
         queues = [blocks if n_first is None else BlockQueue(blocks, n_first) for blocks in divided]
-        _run_tasks(list(zip(tasks, queues, strict=True)), workers, cancelled)
+        self._run_tasks(list(zip(tasks, queues, strict=True)), workers, cancelled)
         self._merge(tasks)
 
     def scan_in_steps(
@@ -158,8 +163,25 @@ class Cycle:
 
         while unfinished := [(task, queue) for task, queue in zip(tasks, queues, strict=True) if queue]:
             yield
-            _run_tasks([(task, until_pause(task, queue)) for task, queue in unfinished], workers, cancelled)
+            work = [(task, until_pause(task, queue)) for task, queue in unfinished]
+            self._run_tasks(work, workers, cancelled)
         self._merge(tasks)
+
+    def _run_tasks(
+        self, work: Sequence[tuple[ScanTask, Iterable[Block]]], workers: Workers, cancelled: Cancelled | None
+    ) -> None:
+        """Run each task on its blocks; a single task runs in the calling thread."""
+        if len(work) == 1:
+            work[0][0].scan(work[0][1], cancelled, self._guard(cancelled))
+        else:
+            workers.run(
+                [partial(task.scan, blocks, cancelled, self._guard(cancelled)) for task, blocks in work]
+            )
+
+    def _guard(self, cancelled: Cancelled | None) -> CycleGuard | None:
+        if len(self._writes) == len(self._groups):
+            return None
+        return CycleGuard(self._groups, self.reservation, cancelled, may_wait=self._may_wait)
 
     def _block_rows(self) -> int:
         is_partial = self._coverage is not None and any(self._coverage.is_partial)
@@ -245,7 +267,9 @@ class Cycle:
         if (reads := collector.withdraw_cut_short()) is not None:
             reads.n_attempts += 1
             self._cut_short.append(reads)
-        builder.add_reads(collector, workers)
+        with guarded(self._guard(None)):
+            builder.add_reads(collector, workers)
+        self._may_wait = False  # The cycle cannot start again once it has reported a result.
 
     @property
     def unanswered(self) -> list[ShapeGroup]:
@@ -316,13 +340,3 @@ class Cycle:
         for key_id, key in zip(self._table.key_ids, self._slots.keys, strict=True):
             images.store(key_id, new, key.take(unmatched))
         return images
-
-
-def _run_tasks(
-    work: Sequence[tuple[ScanTask, Iterable[Block]]], workers: Workers, cancelled: Cancelled | None
-) -> None:
-    """Run each task on its blocks; a single task runs in the calling thread."""
-    if len(work) == 1:
-        work[0][0].scan(work[0][1], cancelled)
-    else:
-        workers.run([partial(task.scan, blocks, cancelled) for task, blocks in work])

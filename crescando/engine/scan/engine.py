@@ -36,6 +36,7 @@ from crescando.engine.scan import executors
 from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
+from crescando.engine.scan.cycle_guard import ReadsCancelled
 from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
@@ -899,18 +900,24 @@ class ScanEngine(OldEngineMethods):
     def _scanned(
         self, table: ScanTable, groups: list[ShapeGroup], n_operations: int, cancelled: Cancelled | None
     ) -> Cycle | None:
-        """Return a cycle whose scan is complete, or None if its reads lack memory. No row has changed yet."""
+        """Return a cycle whose scan is complete, or None if its reads have stopped it. No row has changed."""
         n_reading, sample = sum([group.plan.is_read for group in groups]), self._sample(table)
         try:
             may_repeat = n_reading == len(groups)
             cycle = Cycle(
-                table, groups, self._ranges, n_operations, self._evaluator, sample, may_repeat=may_repeat
+                table,
+                groups,
+                self._ranges,
+                n_operations,
+                self._evaluator,
+                sample,
+                self._generations.pool.reservation(),
+                may_repeat=may_repeat,
             )
             cycle.scan(self._block_rows, self._workers, cancelled)
             if n_reading and (n_bytes := cycle.held_bytes) > UNRESERVED_BYTES:
-                cycle.reservation = self._generations.pool.reservation()
                 cycle.reservation.grow(n_bytes, may_wait=False)
-        except (MemoryError, QueryMemoryError):
+        except (MemoryError, QueryMemoryError, ReadsCancelled):
             if not n_reading:
                 raise
             return None

@@ -309,8 +309,8 @@ class Generations:
             self._string_work[id(plan)] = plan, bool(string_cost.calls(terms, string_cost.GROWING)), columns
         _, grows, columns = self._string_work[id(plan)]
         dictionaries = [table.dictionaries[each] for each in columns]
-        return any(
-            grows or x.string_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in dictionaries
+        return grows or any(
+            x.string_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in dictionaries
         )
 
     def prepare(self, entries: Sequence[DataEntry], long_shapes: Collection[int]) -> set[int]:

@@ -198,7 +198,9 @@ class ProgramBatch:
                     self._forget(read)
                 elif execution is not read.execution:  # Only the members that fail alone may fail.
                     self._jobs[read.execution] = [read]
-                elif execution.prepared.is_join or execution.is_out_of_memory:
+                elif execution.prepared.is_join or (
+                    execution.is_out_of_memory and not read.operation.shape.has_only_totals
+                ):
                     self._fail(read, execution.failure or SCAN_FAULT)
                 else:
                     declined.setdefault(execution.binding.states[read.operation.shape.table], []).append(read)

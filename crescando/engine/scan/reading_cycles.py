@@ -9,6 +9,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.memory import NoRoomError, Reservation
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.cycle import Cycle
+from crescando.engine.scan.cycle_guard import ReadsCancelled
 from crescando.engine.scan.generations import CycleRun
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.results import ResultBuilder
@@ -47,7 +48,7 @@ class ReadingCycles(NamedTuple):
             try:
                 yield from _admission(run.reservation)
                 unanswered = yield from self._cycle(run, groups, n_operations, builder, may_wait)
-            except NoRoomError:
+            except (NoRoomError, ReadsCancelled):
                 batches.append(groups)
                 continue
             except QueryMemoryError as error:
@@ -74,7 +75,17 @@ class ReadingCycles(NamedTuple):
     ) -> Generator[bool, None, list[ShapeGroup]]:
         """Run one cycle, and return the batch that it leaves unanswered."""
         table, sample = run.source
-        cycle = Cycle(table, groups, table.ranges, n_operations, self.evaluator, sample, may_repeat=True)
+        cycle = Cycle(
+            table,
+            groups,
+            table.ranges,
+            n_operations,
+            self.evaluator,
+            sample,
+            run.reservation,
+            may_repeat=True,
+            may_wait=may_wait,
+        )
         guard = MemoryGuard(table, groups, run.reservation, may_wait=may_wait)
         for _ in cycle.scan_in_steps(self.block_rows, self.workers, run.cancelled, run.must_pause, guard):
             yield False

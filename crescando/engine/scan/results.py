@@ -23,6 +23,7 @@ from crescando.engine.statement.row_errors import MEMORY_DENIED
 from crescando.engine.statement.shape import Operation, column_of
 from crescando.engine.write_batches import WriteBatchFailures
 from crescando.engine.write_results import Rejection, Remark, Written, join_written, split_written
+from crescando.errors import QueryMemoryError
 from crescando.types import ProcessId, Scope
 
 _NO_PROCESS = ProcessId("", "")
@@ -64,9 +65,10 @@ class ResultBuilder:
         """Report the rows, partial aggregates and failures of a collector's reads."""
         try:
             pages, failures = collector.results(workers)
-        except MemoryError:
+        except (MemoryError, QueryMemoryError) as error:
             members, cancelled = collector.members, collector.cancelled
-            self.fail_all(members if cancelled is None else members.keep(~cancelled), "read", MEMORY_DENIED)
+            message = MEMORY_DENIED if isinstance(error, MemoryError) else str(error)
+            self.fail_all(members if cancelled is None else members.keep(~cancelled), "read", message)
             return
         for sender, page in pages:
             self._n_pages += 1

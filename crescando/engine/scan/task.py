@@ -20,6 +20,8 @@ import numpy as np
 from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import both_valid
+from crescando.engine.guard import guarded
+from crescando.engine.scan.cycle_guard import CycleGuard
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.match.extents import BatchExtents
@@ -79,19 +81,21 @@ class ScanTask:
         self.slots += other.slots
         self.slot_images += [first + images for images in other.slot_images]
 
-    def scan(self, blocks: Iterable[Block], cancelled: Cancelled | None = None) -> None:
+    def scan(self, blocks: Iterable[Block], cancelled: Cancelled | None, guard: CycleGuard | None) -> None:
         """Scan some blocks, checking for cancelled reads before each."""
         known: Collection[tuple[ProcessId, int]] = ()
         remaining = None
         # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings. NumPy's error state
         # is per thread, so each task sets it.
-        with np.errstate(all="ignore"):
+        with np.errstate(all="ignore"), guarded(guard):
             for block in blocks:
                 latest = known if cancelled is None else cancelled()
                 if latest is not known:
                     known = latest
                     if known:
                         remaining = self.collectors.cancel(known)
+                if guard is not None:
+                    guard.begin_block(known)
                 block.set_caching(True)
                 self._scan_block(block, remaining)
                 block.set_caching(False)

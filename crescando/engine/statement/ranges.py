@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.partition import bound_position, position_function, positions_of
 from crescando.engine.statement.partitioner import load_partitioner
@@ -153,6 +154,7 @@ def _term_ranges(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -
     if term.op == "or":
         found: Ranges = ()
         for argument in term.args:
+            guard.check()
             found = union(found, _term_ranges(schema, argument, parameters))
             if found == _FULL:
                 break

@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import NO_STRINGS, StringArray
+from crescando.engine.statement.functions import LOOKUP
 from crescando.schema import DataType
 from crescando.types import ProcessId, Scope
 
@@ -105,6 +106,21 @@ class Assignment(msgspec.Struct, frozen=True, array_like=True):
     column: int
     term: Term
 
+    @property
+    def computes_strings(self) -> bool:
+        """Whether it can yield long values that are neither among its constants nor in the column."""
+        kind = self.term.type
+        return kind.is_textual and not kind.is_wide_decimal and not self._is_given(self.term)
+
+    def _is_given(self, term: Term) -> bool:
+        if not isinstance(term, Apply):
+            return isinstance(term, Parameter) or term.column == self.column
+        if term.op == "case":
+            return all(map(self._is_given, (*term.args[1::2], term.args[-1])))
+        if term.op in ("coalesce", "greatest", "least", "nullif", "fit_length"):
+            return all(map(self._is_given, term.args))
+        return term.op == LOOKUP
+
 
 class Sort(msgspec.Struct, frozen=True, array_like=True):
     """One item of ORDER BY: an output column of a read."""
@@ -180,6 +196,20 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
         if self.assignments:
             return any(each.term.type.is_textual for each in self.assignments)
         return bool(self.columns)
+
+    @property
+    def computes_strings(self) -> bool:
+        """Whether an update may assign a different long value to each row."""
+        return bool(self.assignments) and any(each.computes_strings for each in self.assignments)
+
+    @property
+    def has_only_totals(self) -> bool:
+        """Whether a read returns only sums and counts of numbers, and so retains nothing while it scans."""
+        is_total = [
+            x.function in ("sum", "count") and not (x.term and x.term.type.is_textual)
+            for x in self.aggregates
+        ]
+        return not self.group_by and bool(is_total) and all(is_total)
 
     @property
     def checks_length(self) -> bool:

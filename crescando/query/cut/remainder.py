@@ -7,7 +7,7 @@ from functools import partial
 
 from crescando.client.data.answer import Answer
 from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.expressions.work import interruptible
+from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.query.cut.cutter import Cutter
 from crescando.query.execute.analytic import Cancellation
@@ -74,7 +74,7 @@ class Remainder:
         """Like `run`, but return None instead of using DuckDB."""
         given = {query: each._columns for query, each in zip(self._inputs, inputs, strict=True)}
         interpreter, n_rows = (
-            Interpreter(self._steps, typing, given, partial(_check, run)),
+            Interpreter(self._steps, typing, given, run.check_query),
             sum(map(len, inputs)),
         )
         try:
@@ -82,16 +82,13 @@ class Remainder:
                 columns = interpreter.run(self._root)
             else:
                 n_bytes = _INPUT_FACTOR * sum([column_bytes(x) for each in given.values() for x in each])
-                with POOL.admitted(n_bytes, partial(_check, run)), interruptible(partial(_check, run)):
+                with (
+                    POOL.admitted(n_bytes, run.check_query) as reserved,
+                    ClientGuard(run.check_query, reserved),
+                ):
                     columns = interpreter.run(self._root)
         except DeclinedError as error:
             self.may_interpret = not isinstance(error, UnimplementedError)
             return None
         names = tuple([each.name for each in typing.columns(self._root)])
         return Answer.of(inputs[0].position, names, columns) if columns else None
-
-
-def _check(run: StatementRun) -> None:
-    run.check(is_change=False)
-    if not run.left_s:
-        raise run.expired()

@@ -12,6 +12,9 @@ from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.client.execution.local_rows import LocalGroups
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import WorkerPool
+from crescando.engine.budget import INLINE
+from crescando.errors import ReadCancelledError
+from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import ReadOutcome
 from crescando.sql.clock import carried
 
@@ -38,18 +41,35 @@ class QueryHandle(ReadHandle[Answer], gc=False, eq=False):
     """A submitted query. Call `result` or await the handle."""
 
     _finished: Future[Answer] | None = None
+    _is_cancelled: bool = False
+
+    def cancel(self) -> None:
+        """Cancel the read, or the work on its result."""
+        self._is_cancelled = True
+        super().cancel()
+
+    def _check(self) -> None:
+        if self._is_cancelled:
+            raise ReadCancelledError("the statement was cancelled")
 
     def _peek(self) -> Any:
         outcome = self._operation.peek()
-        return PENDING if outcome is None or is_large(outcome) else self._finish(outcome)
+        answer = None if outcome is None or is_large(outcome) else INLINE.attempt(self._finish, outcome)
+        return PENDING if answer is None else answer
 
     def _steps(self) -> Steps[Answer]:
         outcome = yield from self._operation.outcome_steps()
-        if _get_running_loop() is None or not is_large(outcome):
+        if _get_running_loop() is None:
             return self._finish(outcome)
         if self._finished is None:
+            if not is_large(outcome) and (answer := INLINE.attempt(self._finish, outcome)) is not None:
+                return answer
             self._finished = Future()
-            finish = carried(partial(self._finish, outcome))
+            finish = carried(partial(self._finish_guarded, outcome))
             WorkerPool(1, "crescando-sql-finish", is_daemon=True).submit(self._finished, finish)
         yield self._finished
         return self._finished.result()
+
+    def _finish_guarded(self, outcome: ReadOutcome) -> Answer:
+        with ClientGuard(self._check):
+            return self._finish(outcome)

@@ -6,7 +6,6 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from threading import get_ident
 from typing import Any
 
 from crescando._signals import ends_work
@@ -86,15 +85,11 @@ class StatementRun:
             raise self.expired()
         self.may_change |= is_change
 
-    def check_in(self, thread: int) -> None:
-        """Raise if a query was cancelled or its deadline has passed, provided that this is its `thread`.
-
-        An event loop inherits such a check with the caller's context, but does the work of other statements.
-        """
-        if get_ident() == thread:
-            self.check(is_change=False)
-            if time.monotonic() >= self._end_s:
-                raise self.expired()
+    def check_query(self) -> None:
+        """Raise if a query was cancelled or its deadline has passed."""
+        self.check(is_change=False)
+        if time.monotonic() >= self._end_s:
+            raise self.expired()
 
     def expired(self) -> DeadlineError:
         """Return the error for a deadline that passed before anything was changed."""

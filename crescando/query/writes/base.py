@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Self
 
 import msgspec
@@ -13,6 +14,7 @@ from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.engine.guard import guarded
 from crescando.errors import (
     TableChangedError,
 )
@@ -34,7 +36,13 @@ from crescando.query.execute.plans import (
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Insert, Write
 from crescando.query.writes.failures import reporting
-from crescando.query.writes.handles import AtomicHandle, ComputedHandle, SkippingFlight, with_computed
+from crescando.query.writes.handles import (
+    AtomicHandle,
+    ComputedHandle,
+    SkippingFlight,
+    undone_on_failure,
+    with_computed,
+)
 from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.table_lock import locked_for_write
@@ -42,6 +50,9 @@ from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.infallible import is_total
 from crescando.transactions.retry import retrying
+
+_Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
+"""The inputs of `rebind`, the request, and what turns its returned rows into the result."""
 
 
 class WritePlan(RequestPlan):
@@ -101,6 +112,8 @@ class WritePlan(RequestPlan):
         else:
             returned.column(write.target.fields[0])  # Constants need a column for their row count.
             self.returning, self._computed = tuple(returned.columns.values()), returned.outputs
+            # The list may be computed for any number of rows, which needs a worker and its guard.
+            self.is_immediate &= isinstance(write, Insert)
 
     def coercing(self, assignments: dict[str, Expr]) -> tuple[tuple[str, Expr], ...]:
         """Return a SET list in which assigned parameters are replaced by those that `with_coerced` adds."""
@@ -147,7 +160,15 @@ class WritePlan(RequestPlan):
     def send(self, run: StatementRun, params: Any) -> Any:
         """Write, and wait for the result. `params` includes the results of any subqueries."""
         is_atomic = run.is_atomic or (self.schema.is_constrained and run.dispatcher.home is run.dispatcher)
-        return self._run_atomic(run, params) if is_atomic else super().run(run, params)
+        if is_atomic:
+            return self._run_atomic(run, params)
+        if run.dispatcher.home is not run.dispatcher:
+            if not self._computed:
+                return super().run(run, params)
+            with undone_on_failure(run.dispatcher):
+                return self._attempt(run, self._execution(params), run.dispatcher)
+        with guarded(None):  # Once it is sent, only the store can report it as failed.
+            return super().run(run, params)
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> WriteHandle:
         """Send the write."""
@@ -195,22 +216,24 @@ class WritePlan(RequestPlan):
         run.check()
         if (handle := self.submit_atomic(run.dispatcher, params)) is not None:
             run.track(handle)
-            return handle.result(run.left_s)
+            with guarded(None):
+                return handle.result(run.left_s)
         return self.run_in_transaction(run, params)
 
     def run_in_transaction(self, run: StatementRun, params: Any) -> WriteResult:
         """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""
-        params, request, compute = self._execution(params)
+        return retrying(run.dispatcher, partial(self._attempt, run, self._execution(params)), run.left_s)
 
-        def attempt(dispatcher: Dispatcher) -> WriteResult:
-            run.check()
-            flight = dispatcher.send_one(request, self, params)
-            sent = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
-            result = with_computed(run.track(sent).result(run.left_s), compute)
+    def _attempt(self, run: StatementRun, execution: _Execution, dispatcher: Dispatcher) -> WriteResult:
+        """Write in a transaction, and compute the RETURNING list."""
+        params, request, compute = execution
+        run.check()
+        flight = dispatcher.send_one(request, self, params)
+        sent = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
+        result = with_computed(run.track(sent).result(run.left_s), compute)
+        if dispatcher is not run.dispatcher:  # Its commit follows.
             run.track(dispatcher)
-            return result
-
-        return retrying(run.dispatcher, attempt, run.left_s)
+        return result
 
     def _has_fallible_outputs(self, params: Any) -> bool:
         """Return whether a RETURNING expression can fail, which only a transaction can undo."""
@@ -218,8 +241,7 @@ class WritePlan(RequestPlan):
         terms, _ = bind_outputs(inputs, [term for _, term in self._computed], self.values(params))
         return not all(map(is_total, terms))
 
-    def _execution(self, params: Any) -> tuple[Any, Request, Callable[[Answer], Answer] | None]:
-        """Return the inputs of `rebind`, the request, and what turns its returned rows into the result."""
+    def _execution(self, params: Any) -> _Execution:
         if (order := self.order) is None:
             return params, self.request(params), self._computation(params) if self._computed else None
         values = ParamValues(self.values(params))

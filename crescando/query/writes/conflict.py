@@ -15,6 +15,7 @@ from crescando.catalog.constraints import Key, Unique
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.integrity.keys import ComputedKey
+from crescando.engine import guard
 from crescando.engine.expressions.python_values import python_value, python_values
 from crescando.engine.statement.shape import STEPS_MAX, Row
 from crescando.errors import NotSupportedError, StatementError
@@ -106,6 +107,7 @@ class ConflictUpdate:
         after: list[Request] = []
         for number, rows in rounds.items():
             for start in range(0, len(rows), width):
+                guard.check()
                 for index in range(width):
                     row = rows[min(start + index, len(rows) - 1)]  # Repeating a row changes nothing.
                     values.update({_key(name, index): column[row] for name, column in columns.items()})

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import msgspec
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.functions import Cause
 from crescando.errors import (
+    CrescandoError,
+    DeadlineError,
     OperationError,
+    ReadCancelledError,
     ReadFailedError,
     RowsRejectedError,
 )
 from crescando.protocol.requests import WriteOutcome
+from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 class SkippingFlight(msgspec.Struct, gc=False):
@@ -77,18 +83,28 @@ def with_computed(result: WriteResult, compute: Callable[[Answer], Answer] | Non
     return msgspec.structs.replace(result, returned=compute(result.returned))
 
 
+@contextmanager
+def undone_on_failure(dispatcher: Dispatcher) -> Iterator[None]:
+    """Undo a write in the caller's transaction if its RETURNING list then fails."""
+    if not isinstance(dispatcher, TransactionDispatcher):
+        yield
+        return
+    roll_back = dispatcher.statement_savepoint()
+    try:
+        yield
+    except (ReadFailedError, ReadCancelledError, DeadlineError):
+        with suppress(CrescandoError):  # The transaction has ended.
+            roll_back()
+        raise
+
+
 def _computed_after_write(result: WriteResult, compute: Callable[[Answer], Answer] | None) -> WriteResult:
     try:
         return with_computed(result, compute)
     except ReadFailedError as cause:
-        raise failed_after_write(cause, result) from None
-
-
-def failed_after_write(cause: ReadFailedError, result: WriteResult) -> OperationError:
-    """Return the error for a RETURNING expression that failed."""
-    error = OperationError(f"{cause}; the write took effect, so do not retry it", sqlstate=cause.sqlstate)
-    error.applied = "partial" if result.rejected else "yes"
-    return error
+        error = OperationError(f"{cause}; the write took effect, so do not retry it", sqlstate=cause.sqlstate)
+        error.applied = "partial" if result.rejected else "yes"
+        raise error from None
 
 
 class AtomicHandle(ComputedHandle, gc=False, eq=False):

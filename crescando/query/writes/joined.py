@@ -7,6 +7,7 @@ again and takes the values from lists, with the operator ``lookup``. Both run in
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, NoReturn
 
@@ -50,7 +51,7 @@ from crescando.query.logical.writes import Change, Write, is_only_for_queries
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.equal_rows import drawn_separately
 from crescando.query.writes.failures import Failure, depends_on_rows, reporting, without_failed
-from crescando.query.writes.handles import failed_after_write
+from crescando.query.writes.handles import undone_on_failure
 from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
@@ -208,13 +209,13 @@ class JoinedWrite(WritePlan):
             empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
             outputs(Answer.of(answer.position, tuple(each.name for each in self.returning), empty))
         run.check()
-        flight = dispatcher.send_one(request, self, params)
-        handle = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
-        result: WriteResult = run.track(handle).result(run.left_s)
-        try:
+        with undone_on_failure(dispatcher) if self.returning and not has_own_transaction else nullcontext():
+            flight = dispatcher.send_one(request, self, params)
+            handle = dispatcher.track(
+                WriteHandle(self._home, self.schema, request.shape.returning, (flight,))
+            )
+            result: WriteResult = run.track(handle).result(run.left_s)
             return result if result.returned is None else replace(result, returned=outputs(result.returned))
-        except ReadFailedError as error:
-            raise (error if has_own_transaction else failed_after_write(error, result)) from None
 
     def _request(
         self,

@@ -30,6 +30,7 @@ from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
+from crescando.engine.guard import guarded
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.atomic.write import (
@@ -40,6 +41,7 @@ from crescando.transactions.atomic.write import (
     is_plain,
     send_unless_locked,
 )
+from crescando.transactions.growth import may_lengthen
 from crescando.transactions.table_locks import await_sequence
 
 _ORDERED = frozenset(
@@ -116,7 +118,8 @@ class SessionOrder:
             is_claiming = generation.has_keys and (
                 generation.is_needed or Claims(self._backend, supplied_keys(writes_of(request))).keys
             )
-            if not is_claiming and is_plain(self._session, request):
+            is_measured = any(may_lengthen(self._session, each) for each in writes_of(request))
+            if not (is_claiming or is_measured) and is_plain(self._session, request):
                 return request
             return AtomicWrite(self._unordered, request, pending, generation)
         except Exception:
@@ -189,7 +192,8 @@ class SessionOrder:
             self._has_keys |= has_keys
             self._waiting.append(entry)
             self._session.backend = cast("Backend", self)
-        self._advance()
+        with guarded(None):  # The queue has the writes of other statements too.
+            self._advance()
 
     def _advance(self, _: object = None) -> None:
         with self._lock:

@@ -3,7 +3,8 @@
 A guarded write that aborts does not report why. Only then does the client look for the cause, and it sends
 the write again if there is none any longer.
 
-A plain write runs here too if it supplies identity keys, because its outcome decides whether they count.
+A plain write runs here too if it supplies identity keys, because its outcome decides whether they count, or
+if its `growth` must be measured first.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
+from crescando.transactions import growth
 from crescando.transactions.atomic.inserts import insert_guards
 from crescando.transactions.conflicts import depends_on_rows
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -169,6 +171,7 @@ class AtomicWrite:
         keys = supplied_keys(writes) if self._generation.has_keys else ()
         self._claims = Claims(dispatcher.backend, keys, self._generation.current)
         self.is_plain = is_plain(dispatcher, request)
+        self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
         if self.has_claims and (self.is_plain or self._skips_duplicates):
             writes = self._claims.reporting(writes)
         self._sent_writes = writes
@@ -185,7 +188,7 @@ class AtomicWrite:
 
     def first_attempt(self) -> Request | None:
         """Return the request with which the write can begin at once, if there is one."""
-        is_ready = self._direct is not None and not self.is_withdrawn
+        is_ready = self._direct is not None and not (self.is_withdrawn or self._lengthening)
         return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
 
     def send(self, request: Request, sent: Pending, *, may_defer: bool = False) -> None:
@@ -306,7 +309,7 @@ class AtomicWrite:
                     break
                 if sent is None and self.is_withdrawn:
                     raise ReadCancelledError(CANCELLED)
-                return (yield from self._attempt() if sent is None else self._outcome(sent))
+                return (yield from self._attempt(pause) if sent is None else self._outcome(sent))
             except _RowsLockedError:
                 self._direct = self.commit = None
             except LastingDeadlockError:
@@ -336,7 +339,7 @@ class AtomicWrite:
             reason = "other writes changed the rows that it depends on; run it again"
         raise ConflictError(f"the write to table {_schema(self._request).name!r} had no effect: {reason}")
 
-    def _attempt(self) -> Steps[WriteOutcome]:
+    def _attempt(self, pause: Callable[[float], Steps[None]]) -> Steps[WriteOutcome]:
         for schema in map(_schema, self._writes):
             if schema.locked_by and self._dispatcher.locking.is_default:
                 self._direct = self.commit = None  # A transaction waits, with lock_timeout.
@@ -345,11 +348,12 @@ class AtomicWrite:
         request = self._direct
         if request is None or self._needs_validation():
             return (yield from self._in_transaction(commits=True))
-        yield from self._claims.take_steps()
-        sent = Pending()
-        self.send(request, sent)
-        self.pending.number = sent.number
-        return (yield from self._outcome(sent))
+        with (yield from growth.admit(self._dispatcher, self._lengthening, pause)):
+            yield from self._claims.take_steps()
+            sent = Pending()
+            self.send(request, sent)
+            self.pending.number = sent.number
+            return (yield from self._outcome(sent))
 
     def _needs_validation(self) -> bool:
         """Return whether to find out if the rows are accepted before claiming their keys.

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from crescando.engine.base import ReadFault, Rows, Strips
+from crescando.engine.budget import PAGE
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import Constants
@@ -21,7 +22,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import Workers
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.matcher import Matcher
+from crescando.engine.scan.match.matcher import Matched, Matcher
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.owned_ranges import PART, coverage, in_scope
@@ -32,6 +33,9 @@ from crescando.types import KeyRange
 
 SCAN_ROWS = 1 << 16
 """The rows scanned per call."""
+
+_PARTS = 8
+"""Work that exceeds its budget is divided by this."""
 
 
 @dataclass(slots=True)
@@ -136,7 +140,7 @@ class ScanPinnedRead:
         """Scan one more block; return True once matching is complete."""
         if self._pending:
             with np.errstate(all="ignore"):
-                self._scan_block(*self._pending.popleft())
+                self._scan_next()
             return False
         if not self._is_matched:
             self._is_matched = True
@@ -148,14 +152,32 @@ class ScanPinnedRead:
                 self._fault = ReadFault(failure.key, failure.text)
         return True
 
-    def _scan_block(self, found: _SegmentMatches, block: Block, is_partial: bool) -> None:
+    def _scan_next(self) -> None:
+        """Scan the next block, or divide it if its strings are too much work for one call."""
+        found, block, is_partial = self._pending.popleft()
+        if block.n_rows == 1:
+            self._keep(found, block, self._match(block, is_partial))
+        elif (matches := PAGE.attempt(self._match, block, is_partial)) is not None:
+            self._keep(found, block, matches)
+        else:
+            step = -(-block.n_rows // _PARTS)
+            for start in reversed(range(block.start, block.stop, step)):
+                part = Block(
+                    block.segment, start, min(start + step, block.stop), block.types, block.dictionaries
+                )
+                self._pending.appendleft((found, part, is_partial))
+
+    def _match(self, block: Block, is_partial: bool) -> list[Matched]:
         live = block.live()
         if is_partial:
             inside = in_scope(block.positions(), (self._range,))
             if not inside.any():
-                return
+                return []
             live = inside if live is None else inside & live
-        for matched in self._matcher.match(block, None, None, live):
+        return list(self._matcher.match(block, None, None, live))
+
+    def _keep(self, found: _SegmentMatches, block: Block, matches: list[Matched]) -> None:
+        for matched in matches:
             rows = matched.rows
             if matched.errors is not None and matched.errors.any():
                 bad = matched.errors != 0
@@ -178,7 +200,12 @@ class ScanPinnedRead:
         n_rows_max = max(bytes_max // self._row_bytes, 1)
         while True:
             chosen, after = self._page_rows(min(strip, self._n_subranges), offset, n_rows_max)
-            pages, fault = self._materialize(chosen)
+            made = self._materialize(chosen) if n_rows_max == 1 else PAGE.attempt(self._materialize, chosen)
+            if made is None:  # The computed strings are long, and those of later pages will be too.
+                n_rows_max = max(min(n_rows_max, sum(len(rows) for _, rows in chosen)) // _PARTS, 1)
+                self._row_bytes = max(bytes_max // n_rows_max, self._row_bytes)
+                continue
+            pages, fault = made
             is_long = len(pages) > 1 if fault is None else not fault.key
             if is_long and n_rows_max > 1:
                 # These rows have unusually long strings, or many of them share a long one.

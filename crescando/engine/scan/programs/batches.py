@@ -8,6 +8,7 @@ from functools import partial
 import numpy as np
 
 from crescando.engine import kernels
+from crescando.engine.guard import GUARD
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels import programs
 from crescando.engine.memory import NoRoomError
@@ -79,10 +80,13 @@ def _run(scans: Sequence[Scan], budget: int) -> None:
         if not (suspended := [each for each in scans if each.frame[ops.STATUS] > ops.DONE]):
             return
         for each in suspended:
+            token = GUARD.set(each.binding)
             try:
                 with np.errstate(all="ignore"):
                     each.resume()
             except Exception as error:  # noqa: BLE001  # Its execution raises it.
                 each.error = error.with_traceback(None) if isinstance(error, NoRoomError) else error
                 return
+            finally:
+                GUARD.reset(token)
         left = budget - max([each.frame.item(ops.WORK) for each in scans])

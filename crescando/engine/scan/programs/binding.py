@@ -14,7 +14,6 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
-from crescando.engine.expressions.work import CALLS_PER_CHECK, interruptible
 from crescando.engine.memory import UNLIMITED, UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.joins.kept import KeptIndexes
@@ -74,7 +73,7 @@ class _Rows(NamedTuple):
 
 
 class Binding:
-    """One attempt to answer a request, with what its scans have produced so far.
+    """One attempt to answer a request, with what its scans have produced so far. It is their `Guard`.
 
     The binding of a team has that of each member in `members`, and the parameters of the first.
     """
@@ -137,10 +136,18 @@ class Binding:
         self.reservation.grow(n_bytes, expected_bytes=self.facts.peak_bytes)
         self.peak_bytes = max(self.peak_bytes, n_bytes)
 
-    def check_cancelled(self) -> None:
-        """End the execution if it has been cancelled."""
+    def check(self) -> None:
+        """See `Guard.check`."""
         if self.is_cancelled:
             raise DeclinedError("it was cancelled")
+        if self.reservation is not None:
+            self.reservation.check()
+
+    def claim(self, n_bytes: int) -> None:
+        """See `Guard.claim`."""
+        self.check()
+        self.reservation = self.reservation or self.resources.pool.reservation()
+        self.reservation.claim(n_bytes)
 
     def evaluate(self, term: Term, columns: Mapping[int, Value], n_rows: int) -> Value:
         """Evaluate an expression. If that could take very long, prefer a cycle, which can be cancelled."""
@@ -148,10 +155,7 @@ class Binding:
         is_costly = not self.is_join and any(each.op in _COSTLY for each in calls_in([term]))
         if is_costly and chunks([term], frame) is not None:
             raise DeclinedError("its string functions are slow")
-        if n_rows < CALLS_PER_CHECK:
-            return evaluate(term, frame).broadcast(n_rows)
-        with interruptible(self.check_cancelled):
-            return evaluate(term, frame).broadcast(n_rows)
+        return evaluate(term, frame).broadcast(n_rows)
 
     def scalar(self, term: Term) -> Any:
         """Return the stored form of an expression without columns, or None for NULL."""

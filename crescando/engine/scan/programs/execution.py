@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from crescando.engine.guard import GUARD
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
@@ -104,6 +105,7 @@ class Execution:
         if self.binding.is_cancelled:
             self.end()
             return
+        token = GUARD.set(self.binding)
         try:
             self._step()
         except StopIteration as stop:
@@ -125,6 +127,8 @@ class Execution:
             self.failure = SCAN_FAULT
             self.end()
             raise
+        finally:
+            GUARD.reset(token)
 
     def _step(self) -> None:
         error = None

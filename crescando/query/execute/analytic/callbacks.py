@@ -2,27 +2,79 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from crescando.client.data.column_rows import ValueRows
+from crescando.engine.guard import claim_whole
 from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import NO_MEMORY
 from crescando.engine.statement.shape import Apply, ColumnRef
-from crescando.errors import ReadFailedError
+from crescando.errors import QueryMemoryError, ReadFailedError
+from crescando.memory.guard import ClientGuard
 from crescando.query.execute.analytic import lists, short_batches
 from crescando.query.execute.analytic.exchange import array_of, column_of, passed_as, value_of
 from crescando.query.execute.analytic.terms import Callback
+
+_callers: dict[int, Caller] = {}
+
+
+class Caller:
+    """A running query. DuckDB's functions serve all queries, so each call names its connection."""
+
+    def __init__(self, guard: ClientGuard) -> None:
+        self._guard = guard
+        self.refusal: QueryMemoryError | None = None
+        """The error of a call that had no memory, of which DuckDB keeps only the message."""
+
+    @staticmethod
+    def of(connection: int) -> Caller:
+        """Return the query that runs on a connection."""
+        return _callers[connection]
+
+    @contextmanager
+    def at(self, connection: int) -> Iterator[None]:
+        """Receive the calls from a connection during a block."""
+        _callers[connection] = self
+        try:
+            yield
+        finally:
+            del _callers[connection]
+
+    def check(self) -> None:
+        """Raise if the query has been cancelled. DuckDB itself checks only between two vectors."""
+        with self._guard:
+            self._guard.check()
+
+    def evaluate(self, callback: Callback, arrays: Sequence[Any]) -> Any:
+        """Apply a callback under the query's guard, in any thread."""
+        try:
+            with self._guard:
+                self._guard.check()
+                result = evaluate_callback(callback, arrays)
+                claim_whole(result.get_total_buffer_size())  # DuckDB copies it.
+                return result
+        except QueryMemoryError as error:
+            self.refusal = QueryMemoryError(str(error))  # Without the frames, which hold the memory.
+        raise RuntimeError(NO_MEMORY)
+
+
+def _converted_lists(callback: Callback, array: Any) -> Any:
+    op, (kind,), result = callback
+    if op == lists.TO_LIST:
+        return lists.to_lists(array, kind, passed_as(result))
+    return lists.from_lists(
+        array, result, lambda x: column_of(x, kind).to_list(), is_distinct=op != lists.FROM_LIST
+    )
 
 
 def evaluate_callback(callback: Callback, arrays: Sequence[Any]) -> Any:
     """Apply a callback to chunked Arrow arrays."""
     op, kinds, result = callback
-    if op == lists.TO_LIST:
-        return lists.to_lists(arrays[0], kinds[0], passed_as(result))
     if op in lists.OPERATORS:
-        return lists.from_lists(
-            arrays[0], result, lambda x: column_of(x, kinds[0]).to_list(), is_distinct=op != lists.FROM_LIST
-        )
+        return lists.in_batches(partial(_converted_lists, callback), arrays[0])
     term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
     if short_batches.applies(term, len(arrays[0])):
         return short_batches.evaluate(term, arrays)

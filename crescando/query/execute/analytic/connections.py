@@ -9,7 +9,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import count
 from typing import Any
+
+from crescando.query.execute.analytic import routines
+from crescando.query.execute.analytic.compiler import Program
 
 IDLE_MAX = 128
 
@@ -17,6 +21,8 @@ _JOINED_ROWS_MAX = 4_096
 """With more rows in several inputs, DuckDB needs their sizes to order joins. A `_Slot` hides them."""
 
 _SQL_MAX = 1 << 16
+
+_NUMBERS = count()
 
 
 class _Slot:
@@ -33,10 +39,16 @@ class _Slot:
 
 
 class Connection:
-    """A connection for one query. It can run that repeatedly if it has a `key`."""
+    """A connection for one query. It can run that repeatedly if it has a `key`.
 
-    def __init__(self, cursor: Any, sql: str, key: Hashable) -> None:
-        self.cursor, self._sql, self.key = cursor, sql, key
+    It passes its `number` to each callback and routine; see `callbacks.Caller`.
+    """
+
+    def __init__(self, cursor: Any, program: Program, key: Hashable) -> None:
+        self.cursor, self._sql, self.key, self.number = cursor, program.sql, key, next(_NUMBERS)
+        # Users' strings are parameters, so only calls can match.
+        for name in *(each.name for each in program.bindings.callbacks), *routines.NAMES.values():
+            self._sql = self._sql.replace(f'"{name}"(', f'"{name}"({self.number}, ')
         self._slots: list[_Slot] = []
         self._relation: Any = None
         self._parameters: Mapping[str, Any] | None = None
@@ -78,9 +90,9 @@ class ConnectionPool:
         """The most recently used comes first."""
 
     @contextmanager
-    def connection(self, sql: str, key: Hashable) -> Iterator[Connection]:
+    def connection(self, program: Program, key: Hashable) -> Iterator[Connection]:
         """Lend a connection. It is closed if it has no `reuse_key`, or if the block fails."""
-        connection = self._take(sql, key)
+        connection = self._take(program, key)
         try:
             yield connection
         except BaseException:
@@ -90,12 +102,12 @@ class ConnectionPool:
             connection.release_rows()
             self._put_back(connection)
 
-    def _take(self, sql: str, key: Hashable) -> Connection:
+    def _take(self, program: Program, key: Hashable) -> Connection:
         with self._lock:
             for index, each in enumerate(self._idle):
                 if each.key == key:
                     return self._idle.pop(index)
-            return Connection(self._root.cursor(), sql, key)
+            return Connection(self._root.cursor(), program, key)
 
     def _put_back(self, connection: Connection) -> None:
         if connection.key:

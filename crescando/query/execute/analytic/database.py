@@ -13,20 +13,23 @@ import threading
 import time
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
+from crescando.cgroups import usable_cores
 from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import fork_safe_lock
 from crescando.engine.expressions.aggregate import column_bytes
+from crescando.engine.guard import claim_whole
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError, StatementError
 from crescando.expressions.values.columns import null_column
-from crescando.memory.pool import POOL
-from crescando.query.execute.analytic import lists, memory_limit, routines
+from crescando.memory.guard import ClientGuard
+from crescando.memory.pool import POOL, PoolReservation, revocation
+from crescando.query.execute.analytic import lists, long_values, memory_limit, routines
 from crescando.query.execute.analytic.admission import Admission
-from crescando.query.execute.analytic.callbacks import evaluate_callback
+from crescando.query.execute.analytic.callbacks import Caller
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import Program
 from crescando.query.execute.analytic.connections import ConnectionPool, reuse_key
@@ -54,6 +57,12 @@ _FRAGILE_OPTIMIZERS = ("projection_pullup", "join_elimination", "distinct_aggreg
 
 _INPUT_FACTOR = 3
 """A query reserves this many times the size of its inputs, since DuckDB cannot report what it will need."""
+
+_VECTORS = 2
+"""The vectors of strings that a thread typically holds at once: an argument and a result."""
+
+_RESULT_COPIES = 2
+"""Converting a result joins its batches, and then copies the strings."""
 
 _BATCH_ROWS = 1 << 14
 
@@ -99,6 +108,15 @@ _instances: dict[int, Database] = {}
 """By process id: a forked child must neither use nor destroy an instance whose threads it lacks."""
 
 
+class _Inputs(NamedTuple):
+    """The rows of a query, the bytes of its `long_values.longest_value`, and the memory that follows."""
+
+    tables: list[Pages]
+    longest: int
+    reserved_bytes: int
+    vector_bytes: int
+
+
 def database() -> Database:
     """Return the instance; raise `StatementError` if DuckDB is not installed."""
     with _lock:
@@ -120,7 +138,7 @@ def check_program(program: Program) -> None:
 class Database:
     """An empty in-memory database. Each running query has its own connection, which holds its inputs."""
 
-    def __init__(self, *, is_fallback: bool = False) -> None:
+    def __init__(self, *, is_fallback: bool = False, n_threads: int = 0) -> None:
         needed = "joins, subqueries, window functions and similar queries need DuckDB 2.0 or newer"
         fix = "run: pip install 'duckdb>=2'"
         try:
@@ -129,19 +147,21 @@ class Database:
             raise StatementError(f"{needed}, which is not installed; {fix}", sqlstate="0A000") from None
         if int(duckdb.__version__.split(".")[0]) < 2:  # Division by zero must be an error.
             raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}", sqlstate="0A000")
-        self._duckdb = duckdb
+        self._duckdb, self._is_fallback = duckdb, is_fallback
         self._callbacks: set[Callback] = set()
-        self.root: Any = duckdb.connect(config=_CONFIG | memory_limit.configured())
+        self.root: Any = duckdb.connect(
+            config=_CONFIG | {"threads": n_threads or usable_cores()} | memory_limit.configured()
+        )
         self._admission, self._connections = Admission(), ConnectionPool(self.root, _lock)
         self._limit = memory_limit.MemoryLimit(self.root, duckdb.Error)
         for name, helper in HELPERS.items():
             *arguments, result = map(self.root.sqltype, (*helper.arguments, helper.result))
             options: dict[str, Any] = {"type": "arrow", "null_handling": helper.null_handling}
             self.root.create_function(name, helper.body, [*arguments], result, **options)
-        *arguments, result = map(self.root.sqltype, ("BIGINT", "VARCHAR[]", "VARCHAR"))
+        *arguments, result = map(self.root.sqltype, ("BIGINT", "BIGINT", "VARCHAR[]", "VARCHAR"))
         for is_volatile, name in routines.NAMES.items():
             options = {"null_handling": "special", "side_effects": is_volatile}
-            self.root.create_function(name, routines.dispatch, [*arguments], result, **options)
+            self.root.create_function(name, _call_routine, [*arguments], result, **options)
         if is_fallback:
             known = self.root.execute("SELECT name FROM duckdb_optimizers()").fetchall()
             names = ",".join(name for (name,) in known if name in _FRAGILE_OPTIMIZERS)
@@ -162,62 +182,88 @@ class Database:
         is_exempt = bool(program.bindings.routines or program.session)
         n_bytes = sum([column_bytes(x) for pages in tables for page in pages for x in page._columns])
         n_bytes *= 0 if is_exempt else _INPUT_FACTOR
-        with POOL.admitted(n_bytes, cancellation.check):
-            result = self._admission.run(
-                partial(self._execute, program, tables, cancellation, n_bytes),
+        longest = long_values.longest_value(tables, program.parameters.values())
+        inputs = _Inputs(tables, longest, n_bytes, _VECTORS * long_values.VECTOR_ROWS * longest)
+        is_tight = bool(longest) and 2 * usable_cores() * inputs.vector_bytes > POOL.available_bytes()
+        with POOL.admitted(n_bytes, cancellation.check, is_alone=is_tight and not is_exempt) as reservation:
+            instance = self
+            if is_tight:  # Each thread would have vectors of its own.
+                reservation.set_aside(inputs.vector_bytes, cancellation.check)
+                instance = Database(is_fallback=self._is_fallback, n_threads=1)
+            return instance._admission.run(
+                partial(instance._watched, program, inputs, cancellation, reservation),
                 cancellation,
                 is_repeatable=program.is_repeatable,
                 is_exempt=is_exempt,
             )
-            return list(map(column_of, result.columns, (field.type for field in program.fields)))
+
+    def _watched(
+        self, program: Program, inputs: _Inputs, cancellation: Cancellation, reservation: PoolReservation
+    ) -> list[Column]:
+        """Make one attempt, which the pool's backstop can interrupt."""
+        attempt = Cancellation()
+        guard = ClientGuard(attempt.check, reservation)
+        try:
+            with cancellation.calling(attempt.cancel), reservation.watched(attempt.cancel), guard:
+                result = self._execute(program, inputs, attempt, guard)
+                return list(map(column_of, result.columns, (field.type for field in program.fields)))
+        except ReadCancelledError:
+            cancellation.check()
+            if attempt.is_cancelled:
+                raise revocation() from None
+            raise
 
     def _execute(
-        self, program: Program, tables: list[Pages], cancellation: Cancellation, n_bytes: int
+        self, program: Program, inputs: _Inputs, cancellation: Cancellation, guard: ClientGuard
     ) -> Any:
         if self._admission.has_one:
-            self._limit.fit(n_bytes)
+            self._limit.fit(inputs.reserved_bytes, inputs.vector_bytes)
         with _lock:
             for callback in program.bindings.callbacks - self._callbacks:
                 self._register(callback)
-        inputs = []
-        for names, pages in zip(program.inputs, tables, strict=True):
+        tables = []
+        for names, pages in zip(program.inputs, inputs.tables, strict=True):
             cancellation.check()
-            inputs.append(table_of(names, pages))
+            table = table_of(names, pages)
+            tables.append(long_values.in_small_batches(table, inputs.longest) if inputs.longest else table)
+        n_rows = long_values.batch_rows(inputs.longest) if inputs.longest else _BATCH_ROWS
         has_fragments = len(program.inputs) > len(program.extracts)
-        key = reuse_key(program.sql, inputs) if has_fragments else None
-        with self._connections.connection(program.sql, key) as connection:
-            ended = threading.Event()
+        key = reuse_key(program.sql, tables) if has_fragments else None
+        with self._connections.connection(program, key) as connection:
+            ended, caller = threading.Event(), Caller(guard)
             ended.set()
-            with cancellation.calling(partial(_interrupt, connection.cursor, ended)):
+            with (
+                cancellation.calling(partial(_interrupt, connection.cursor, ended)),
+                caller.at(connection.number),
+            ):
                 try:
                     ended.clear()
                     cancellation.check()
-                    result = self._fetch(connection.relation(inputs, program.parameters))
+                    result = self._fetch(connection.relation(tables, program.parameters), n_rows)
                 except (self._duckdb.Error, OSError) as error:  # Arrow's reader raises the latter.
                     cancellation.check()
-                    raise self._translated(error, program) from error
+                    raise caller.refusal or self._translated(error, program) from error
                 finally:
                     ended.set()
             cancellation.check()  # A late interrupt must not reach the connection's next query.
             return result
 
-    def _fetch(self, relation: Any) -> Any:
+    def _fetch(self, relation: Any, n_rows: int) -> Any:
         """Return a result as an Arrow table, whose size DuckDB's own limit does not cover."""
         import pyarrow as pa
 
-        batches, size, reservation = [], 0, POOL.reservation()
+        batches, size = [], 0
         try:
-            with relation.to_arrow_reader(_BATCH_ROWS) as reader:
+            with relation.to_arrow_reader(n_rows) as reader:
                 for batch in reader:
                     batches.append(batch)
                     size += batch.get_total_buffer_size()
                     if size > self._limit.n_bytes:
                         raise self._limit.exceeded()
-                    reservation.grow(2 * size, may_wait=False)  # Its conversion copies it.
+                    claim_whole(_RESULT_COPIES * size)
                 return pa.Table.from_batches(batches, reader.schema)
-        finally:  # A traceback would keep both.
+        finally:  # A traceback would keep them.
             batches.clear()
-            reservation.release()
 
     def check(self, program: Program) -> None:
         """Raise the errors that DuckDB finds before it evaluates any row."""
@@ -228,14 +274,14 @@ class Database:
         self.run(program._replace(sql=f"SELECT * FROM ({program.sql}) LIMIT 0"), tables, Cancellation())
 
     def _register(self, callback: Callback) -> None:
-        def function(*arrays: Any) -> Any:
-            return evaluate_callback(callback, arrays)
+        def function(numbers: Any, *arrays: Any) -> Any:
+            return Caller.of(numbers[0].as_py()).evaluate(callback, arrays)
 
         # DuckDB takes the number of arguments from the signature.
         function.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
             [
                 inspect.Parameter(f"a{n}", inspect.Parameter.POSITIONAL_ONLY)
-                for n in range(len(callback.arguments))
+                for n in range(1 + len(callback.arguments))
             ]
         )
         *arguments, result = (
@@ -245,6 +291,7 @@ class Database:
             result = self.root.list_type(result)
         elif callback.op in lists.OPERATORS:
             arguments = list(map(self.root.list_type, arguments))
+        arguments.insert(0, self.root.sqltype("BIGINT"))
         self.root.create_function(
             callback.name, function, arguments, result, type="arrow", null_handling="special"
         )
@@ -271,6 +318,11 @@ class Database:
         if line.startswith(("FATAL", "INTERNAL")):
             _instances.pop(os.getpid(), None)  # DuckDB may have invalidated the instance.
         return ReadFailedError(message, sqlstate=sqlstate)
+
+
+def _call_routine(connection: int, key: int, arguments: list[str | None]) -> str | None:
+    Caller.of(connection).check()
+    return routines.dispatch(key, arguments)
 
 
 def _interrupt(connection: Any, ended: threading.Event) -> None:

@@ -13,9 +13,11 @@ from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.expressions.decimal128 import read_decimal128, to_decimal128, write_decimal128
 from crescando.engine.expressions.unpacked import Unpacked, decoded
 from crescando.engine.expressions.values import Value, from_column, to_column
+from crescando.engine.guard import BATCH_BYTES, claim_whole
 from crescando.engine.statement.shape import Column
 from crescando.errors import ReadFailedError
 from crescando.query.execute.analytic.extracts import KeptPages, Pages
+from crescando.query.execute.analytic.long_values import LONG_BYTES
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 
 _DICTIONARY_ROWS_MIN, _DICTIONARY_USES_MIN = 4096, 8
@@ -42,10 +44,16 @@ def table_of(names: Sequence[str], pages: Pages) -> Any:
 
 def _is_repetitive(pages: Sequence[Column]) -> bool:
     n_rows = sum(map(len, pages))
-    if n_rows < _DICTIONARY_ROWS_MIN or not pages[0].type.is_textual or pages[0].type.precision:
+    if not pages[0].type.is_textual or pages[0].type.precision:
         return False
     sizes = [len(each.strings) for each in pages]
-    return all(sizes) and n_rows >= _DICTIONARY_USES_MIN * sum(sizes)
+    if not all(sizes):
+        return False
+    repeated_bytes = sum(
+        [len(x) * x.strings.heap.size // len(x.strings) - x.strings.heap.size for x in pages]
+    )
+    is_long = repeated_bytes > max(BATCH_BYTES, LONG_BYTES * n_rows)
+    return is_long or n_rows >= max(_DICTIONARY_ROWS_MIN, _DICTIONARY_USES_MIN * sum(sizes))
 
 
 def _to_dictionary(column: Column) -> Any:
@@ -89,6 +97,8 @@ def column_of(chunks: Any, kind: DataType) -> Column:
     """Return a chunked array as a column."""
     if kind.precision > DIGITS_MAX:
         return sized_decimals(chunks, kind).column()
+    if kind.is_textual:
+        claim_whole(chunks.get_total_buffer_size())
     column = column_from_arrow(combined(chunks), ColumnDef("result", passed_as(kind)))
     return Column(kind, column.values, column.valid, column.dictionary)
 

@@ -2,18 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any
 
 from crescando.datatypes.array_literals import ELEMENTS_MAX, mapped, too_many
 from crescando.datatypes.arrays import LAYOUTS
+from crescando.engine.guard import BATCH_BYTES, claim_whole
 from crescando.engine.statement.functions import Cause
 from crescando.errors import PostgresError, ReadFailedError
 from crescando.schema import DataType
 
 TO_LIST, FROM_LIST, FROM_DISTINCT = OPERATORS = "unnest", "array_agg", "array_agg_distinct"
 """The operators of a `Callback` in which the type of the elements stands for a list of them."""
+
+_OBJECT_FACTOR = 16
+"""As Python objects, short elements take up to this many times their stored size."""
+
+
+def in_batches(convert: Callable[[Any], Any], array: Any) -> Any:
+    """Apply a conversion to the rows of an Arrow array, a few long ones at a time."""
+    import pyarrow as pa
+
+    def parts(rows: Any) -> Iterator[Any]:
+        n_bytes = _OBJECT_FACTOR * rows.nbytes
+        if n_bytes > BATCH_BYTES and len(rows) > 1:
+            yield from parts(rows[: len(rows) // 2])
+            yield from parts(rows[len(rows) // 2 :])
+        else:
+            claim_whole(min(n_bytes, 2 * rows.nbytes + BATCH_BYTES))
+            yield convert(rows)
+
+    converted = list(parts(array))
+    return converted[0] if len(converted) == 1 else pa.chunked_array(converted)
 
 
 def to_lists(arrays: Any, kind: DataType, passed: DataType) -> Any:

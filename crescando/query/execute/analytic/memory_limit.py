@@ -38,18 +38,19 @@ class MemoryLimit:
         root.execute("SET allowed_configs = ['memory_limit']")
         POOL.add_cache(self, is_cheap=True)
 
-    def fit(self, reserved_bytes: int) -> None:
-        """Set the limit for a query that runs alone, and has reserved some bytes."""
-        wanted = self._wanted(reserved_bytes)
+    def fit(self, reserved_bytes: int, vector_bytes: int = 0) -> None:
+        """Set the limit for a query that runs alone and has reserved some bytes. Vectors need the rest."""
+        wanted = self._wanted(reserved_bytes, vector_bytes)
         if wanted < self.n_bytes // 2:  # Much of what is missing may be free in an allocator.
             POOL.trim()
-            wanted = self._wanted(reserved_bytes)
+            wanted = self._wanted(reserved_bytes, vector_bytes)
         if wanted != self.n_bytes:
             self._set(wanted)
 
-    def _wanted(self, reserved_bytes: int) -> int:
+    def _wanted(self, reserved_bytes: int, vector_bytes: int) -> int:
         # DuckDB does not count all that it allocates.
         share = (POOL.available_bytes() + reserved_bytes) * 4 // 5
+        share -= min(vector_bytes, share // 2)
         return int(min(self._bytes_max, max(share - share % _STEP_BYTES, _STEP_BYTES)))
 
     def clear(self) -> None:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -19,10 +21,12 @@ from crescando.client.execution.merge import Finish, count_answer
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.engine.guard import GUARD
 from crescando.engine.statement.ranges import ranges_of_table
 from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_SHARED, NOT_STORED
 from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, encode_parameters
 from crescando.expressions.binder.sizes import are_short, checked_size
+from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import Request
 from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
 from crescando.query.execute.joins.copies import LARGE_BYTES, Copies
@@ -262,11 +266,18 @@ class JoinRound:
             self._statistics.copies.turnstile.leave(ticket)
 
 
+def _check_wanted(statement: JoinStatement) -> None:
+    if isinstance(statement.outcome, Exception):
+        raise statement.outcome
+
+
 def _finish(read: _Read, sent: Pending) -> None:
     for statement, finish in read.statements:
         if statement.outcome is None:
             try:
-                answer = finish(sent.result())
+                # A caller that runs its own round has a guard, which also knows its deadline.
+                with nullcontext() if GUARD.get() else ClientGuard(partial(_check_wanted, statement)):
+                    answer = finish(sent.result())
                 statement.outcome = replace(answer, warnings=read.warnings) if read.warnings else answer
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 statement.outcome = error

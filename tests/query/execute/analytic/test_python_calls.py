@@ -13,7 +13,7 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.query.execute.analytic import database
+from crescando.query.execute.analytic import callbacks, database
 from tests.engine.compiled import using
 from tests.sql.paths import in_duckdb
 
@@ -103,8 +103,12 @@ def calls_per_row():
         few, many = (calls.of(path, store, query.replace("$t", name)) for name in ("few", "many"))
         return max((many - few).values(), default=0) / (MANY - FEW)
 
-    callback = calls.profiled(database.evaluate_callback)
-    with using("numba"), patch.multiple(database, _instances={}, HELPERS=helpers, evaluate_callback=callback):
+    callback = calls.profiled(callbacks.evaluate_callback)
+    with (
+        using("numba"),
+        patch.multiple(database, _instances={}, HELPERS=helpers),
+        patch.object(callbacks, "evaluate_callback", callback),
+    ):
         threading.setprofile(calls)
         try:
             with crescando.open(dialect="postgres", timeout_s=120) as store:

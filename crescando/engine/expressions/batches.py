@@ -1,0 +1,95 @@
+"""Evaluate an expression on strings in batches of rows whose intermediate values have a bounded size.
+
+Nothing is estimated. All rows are tried at once, and an allocation that is too large raises before it is made
+(`engine.guard`). The result is the same for any division of the rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import numpy as np
+
+from crescando.engine import guard
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.distinct import factorise
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.values import Value, as_integers, concatenate, new_dictionary, recode
+from crescando.engine.guard import BATCH_BYTES, IS_DIVISIBLE, BatchTooLargeError
+from crescando.engine.statement.shape import Apply, ColumnRef, Term
+
+Operator = Callable[[Apply, Frame], Value]
+
+_LONG_ROW_BYTES = 512
+"""From this size of a row's values, it pays to evaluate rows with equal inputs only once."""
+
+_GROWTH_STREAK = 8
+"""After so many batches that fit, the next one has twice the rows."""
+
+
+def in_batches(apply: Operator, term: Apply, frame: Frame) -> Value:
+    """Return ``apply(term, frame)`` for a frame of several rows."""
+    token = IS_DIVISIBLE.set(True)
+    try:
+        return apply(term, frame)
+    except BatchTooLargeError as error:
+        n_bytes = error.n_bytes
+    finally:
+        IS_DIVISIBLE.reset(token)
+    n_rows = _fewer(frame.n_rows, n_bytes)
+    if n_bytes < _LONG_ROW_BYTES * frame.n_rows:
+        return _joined(apply, term, frame, np.arange(frame.n_rows), n_rows)
+    rows, index = _distinct_rows(term, frame)
+    return _joined(apply, term, frame, rows, n_rows).take(index)
+
+
+def _fewer(n_rows: int, n_bytes: int) -> int:
+    """Return the size of the next attempt. It leaves room for rows that are longer than the average."""
+    return max(n_rows * BATCH_BYTES // (2 * n_bytes), 1)
+
+
+def _joined(apply: Operator, term: Apply, frame: Frame, rows: I64, n_rows: int) -> Value:
+    """Evaluate some rows of a frame, beginning with batches of `n_rows`."""
+    dictionary = new_dictionary(term.type) if term.type.is_textual else None
+    parts, lengths = list[Value](), list[int]()
+    start = n_fitting = 0
+    while start < len(rows):
+        guard.check()
+        batch = rows[start : start + n_rows]
+        token = IS_DIVISIBLE.set(len(batch) > 1)
+        try:
+            part = apply(term, _restricted(frame, batch)).broadcast(len(batch))
+        except BatchTooLargeError as error:
+            n_rows, n_fitting = _fewer(len(batch), error.n_bytes), 0
+            continue
+        finally:
+            IS_DIVISIBLE.reset(token)
+        parts.append(part if dictionary is None else recode(part, dictionary))
+        lengths.append(len(batch))
+        start, n_fitting = start + len(batch), n_fitting + 1
+        if n_fitting % _GROWTH_STREAK == 0:
+            n_rows *= 2
+    return concatenate(parts, lengths)
+
+
+def _restricted(frame: Frame, batch: I64) -> Frame:
+    rows = batch if frame.rows is None else frame.rows[batch]
+    operations = frame.operations if isinstance(frame.operations, int) else frame.operations[batch]
+    return Frame(frame.source, frame.constants, rows, operations, frame.evaluator)
+
+
+def _distinct_rows(term: Apply, frame: Frame) -> tuple[I64, I64]:
+    """Return one row for each combination of the expression's inputs, and each row's index among those."""
+    arrays = [np.broadcast_to(frame.operations, frame.n_rows)]
+    for column in dict.fromkeys(_columns(term)):
+        value = frame.column(column).broadcast(frame.n_rows)
+        arrays += [as_integers(each) for each in (value.data, value.valid, value.error) if each is not None]
+    return factorise([each.astype(np.int64) for each in arrays])
+
+
+def _columns(term: Term) -> Iterator[int]:
+    if isinstance(term, ColumnRef):
+        yield term.column
+    elif isinstance(term, Apply):
+        for each in term.args:
+            yield from _columns(each)
