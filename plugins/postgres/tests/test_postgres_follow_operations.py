@@ -1,7 +1,7 @@
 """A follower lives through the ordinary operations of its source, and flags every incomplete answer."""
 
 import time
-from contextlib import ExitStack, closing
+from contextlib import closing
 
 import psycopg
 import pytest
@@ -202,9 +202,6 @@ def test_a_backfill_without_room_for_both_versions_is_copied(source, caplog):
 def test_neither_distance_nor_many_tables_delay_the_polls(pair, monkeypatch):
     temporary = "CREATE TEMPORARY TABLE scratch (id serial PRIMARY KEY); UPDATE t SET v = v + 1"
     pair.start(TABLES)
-    with ExitStack() as stack:  # The first temporary table in each process slot creates a schema.
-        for _ in range(8):
-            stack.enter_context(pair.source.connect()).execute(temporary)
     pair.check("t")
     run, describe, descriptions = driver.Link.run, polling.describe, []
 

@@ -21,7 +21,7 @@ _CATALOGS = {
     "pg_type": "oid >= 16384 AND typnamespace NOT IN (SELECT relnamespace FROM temporary)",
     "pg_collation": "oid >= 16384",
     "pg_enum": "true",
-    "pg_namespace": "true",
+    "pg_namespace": "nspname !~ '^pg_(toast_)?temp_'",
     "pg_publication": "true",
     "pg_publication_rel": "true",
     "pg_auth_members": "true",
