@@ -469,7 +469,8 @@ class MemoryPool:
             self._collected_s = self._clock()
 
     def _trim(self, *, is_thorough: bool) -> None:
-        if is_thorough:
+        # A collection stops all threads, the backstop too, while DuckDB would go on allocating.
+        if is_thorough and not any(each.stop for each in self._entries.copy().values()):
             self._collect()
         for cache, is_cheap in list(self._caches.items()):
             if is_cheap or is_thorough:
