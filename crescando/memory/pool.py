@@ -82,10 +82,11 @@ class _Unsent(NamedTuple):
 class PoolReservation:
     """See `engine.memory.Reservation`."""
 
-    __slots__ = ("_entry", "_pool", "_ticket")
+    __slots__ = ("__weakref__", "_entry", "_finalizer", "_pool", "_ticket")
 
     def __init__(self, pool: MemoryPool, ticket: int, is_revocable: bool) -> None:
         self._pool, self._ticket, self._entry = pool, ticket, Entry(is_revocable=is_revocable)
+        self._finalizer: weakref.finalize[..., PoolReservation] | None = None
 
     def __enter__(self) -> PoolReservation:
         return self
@@ -93,8 +94,10 @@ class PoolReservation:
     def __exit__(self, *_: object) -> None:
         self.release()
 
-    def __del__(self) -> None:
-        self.release()
+    def _arm(self) -> None:
+        """Release it when it is no longer referenced. A finalizer can swallow Ctrl-C, so few have one."""
+        if self._finalizer is None:
+            self._finalizer = weakref.finalize(self, self._pool._release, self._ticket, self._entry)
 
     @property
     def is_waiting(self) -> bool:
@@ -113,15 +116,18 @@ class PoolReservation:
         self.check()
         if n_bytes > max(self._entry.n_bytes, UNRESERVED_BYTES):
             self._entry.expected = max(self._entry.expected, expected_bytes)
+            self._arm()
             self._pool._grow(self._ticket, self._entry, n_bytes, may_wait)
 
     def claim(self, n_bytes: int, *, may_wait: bool = True) -> None:
         """See `Reservation.claim`."""
         self.check()
+        self._arm()
         self._pool._claim(self._ticket, self._entry, n_bytes, may_wait)
 
     def claim_patiently(self, n_bytes: int, check: Callable[[], None]) -> None:
         """Like `claim`, but block while other queries may free memory. `check` raises on cancellation."""
+        self._arm()
         self._pool._claim_patiently(self._ticket, self._entry, n_bytes, check)
 
     def set_aside(self, n_bytes: int, check: Callable[[], None]) -> None:
@@ -163,6 +169,9 @@ class PoolReservation:
     def release(self) -> None:
         """See `Reservation.release`."""
         self._pool._release(self._ticket, self._entry)
+        finalizer, self._finalizer = self._finalizer, None
+        if finalizer is not None:
+            finalizer.detach()
 
 
 class MemoryPool:
