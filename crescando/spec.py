@@ -107,7 +107,7 @@ class ClusterSpec:
     scan_threads : int
         Number of threads among which scans are divided. In an embedded cluster all storage
         processes share these threads and run one cycle at a time. The default is half of the available
-        cores, at most four, and two if there are two or three. A cgroup's CPU quota counts as that many cores.
+        cores, at most four, and two if there are two or three. A CPU quota limits the available cores.
     engine : str or callable
         Storage engine: ``scan``, the shared-scan engine; ``kv``, a simple and slow reference engine; or a
         plug-in.
