@@ -66,6 +66,12 @@ class Watcher:
                 return
             self._turn.release()
 
+    @staticmethod
+    def call_apart(stop: Callable[[], object]) -> None:
+        """Stop a query in another thread, since that can take long and others may have to follow."""
+        with suppress(RuntimeError):
+            threading.Thread(target=stop, name="crescando-memory-stop", daemon=True).start()
+
     def _run(self) -> None:
         try:
             n_idle = 0

@@ -304,7 +304,9 @@ class MemoryPool:
             victim.is_revoked, stop = True, victim.stop
             self._n_refusals += 1
             self._clean_up_soon()
-        if stop is not None:
+        if stop is not None and self._has_thread:
+            self._watcher.call_apart(stop)
+        elif stop is not None:
             stop()
         return True
 

@@ -110,6 +110,22 @@ def test_a_statement_whose_strings_do_not_fit_fails_alone(store, monkeypatch, sq
     assert store.sql(state).rows() == before
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT string_agg(repeat(name, 50), ',') OVER () FROM t",
+        "SELECT s || name FROM t NATURAL JOIN (SELECT n, string_agg(lpad(name, 999), '') s FROM t GROUP BY 1) x",
+        "SELECT repeat('x', 500000) FROM generate_series(1, 2000)",
+    ],
+)
+def test_duckdb_claims_a_repeated_string_before_it_copies_it(store, monkeypatch, sql):
+    monkeypatch.setattr(POOL, "_measure", lambda: host_memory.Room(1 << 30, MARGIN_BYTES_MIN + 400 * MIB))
+    with pytest.raises(QueryMemoryError, match=r"needs [\d,]+ MiB more") as caught:
+        store.sql(sql)
+    assert '"claim' not in str(store.sql(f"EXPLAIN {sql}").rows())
+    assert caught.value.sqlstate == "53200"
+
+
 def test_a_failed_returning_list_undoes_its_write_in_a_transaction():
     with crescando.open() as store:
         store.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")

@@ -181,6 +181,8 @@ QUERIES = """
         USING (id);
     WITH RECURSIVE r (n, v) AS (SELECT 1, {text} FROM {source} UNION ALL SELECT n + 1, v || n FROM r WHERE
         n < 3) TABLE r;
+    SELECT string_agg(t.name, ',') OVER () FROM {source};
+    SELECT t.name, (SELECT json_agg(name) FROM users) FROM {source};
     COPY (SELECT t.id, {text} FROM {source}) TO STDOUT
 """
 

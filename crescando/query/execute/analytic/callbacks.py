@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 from crescando.client.data.column_rows import ValueRows
-from crescando.engine.guard import claim_whole
+from crescando.engine.guard import UNCLAIMED_BYTES
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import NO_MEMORY
 from crescando.engine.statement.shape import Apply, ColumnRef
@@ -48,14 +48,23 @@ class Caller:
         with self._guard:
             self._guard.check()
 
+    def claim(self, n_bytes: int) -> None:
+        """Claim memory that DuckDB is about to allocate."""
+        self._guarded(self._guard.claim, n_bytes)
+
     def evaluate(self, callback: Callback, arrays: Sequence[Any]) -> Any:
-        """Apply a callback under the query's guard, in any thread."""
+        """Apply a callback."""
+        result = self._guarded(evaluate_callback, callback, arrays)
+        if (n_bytes := result.get_total_buffer_size()) > UNCLAIMED_BYTES:
+            self.claim(n_bytes)  # DuckDB copies it.
+        return result
+
+    def _guarded(self, work: Callable[..., Any], *arguments: Any) -> Any:
+        """Call a function under the query's guard, in any thread."""
         try:
             with self._guard:
                 self._guard.check()
-                result = evaluate_callback(callback, arrays)
-                claim_whole(result.get_total_buffer_size())  # DuckDB copies it.
-                return result
+                return work(*arguments)
         except QueryMemoryError as error:
             self.refusal = QueryMemoryError(str(error))  # Without the frames, which hold the memory.
         raise RuntimeError(NO_MEMORY)

@@ -14,11 +14,12 @@ from itertools import count
 from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import ViewSource
+from crescando.engine.functions import GROWING
 from crescando.engine.functions.floats import DUCKDB_FAILURE
 from crescando.engine.statement.functions import Cause
 from crescando.expressions.expression import Expr, Ordering
 from crescando.expressions.parameters import Value
-from crescando.query.execute.analytic import lateral, row_order
+from crescando.query.execute.analytic import lateral, measuring, row_order
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.draws import is_random
 from crescando.query.execute.analytic.extracts import TableExtract
@@ -67,6 +68,14 @@ class Program(NamedTuple):
     """The generated names of the columns of each fragment and extract."""
     names: list[str]
     """The user's name for each generated column, for error messages."""
+    marked_sql: str
+    """`sql` with the marks of `measuring`."""
+
+    @property
+    def builds_long_strings(self) -> bool:
+        """Whether its strings can be much longer than those of its inputs."""
+        is_aggregating = "string_agg" in self.sql or "list(" in self.sql or "ARRAY(" in self.sql
+        return is_aggregating or any(each.op in GROWING for each in self.bindings.callbacks)
 
     @property
     def is_repeatable(self) -> bool:
@@ -123,7 +132,17 @@ class QueryCompiler:
             [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
             for each in extracts
         ]
-        return Program(sql, fields, parameters, bindings, self._session, extracts, inputs, self._names)
+        return Program(
+            measuring.plain(sql),
+            fields,
+            parameters,
+            bindings,
+            self._session,
+            extracts,
+            inputs,
+            self._names,
+            sql,
+        )
 
     def sources(self, query: plan.Query) -> tuple[ViewSource, ...]:
         """Return the tables that a query reads, and the columns on which it depends."""

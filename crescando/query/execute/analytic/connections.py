@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from itertools import count
 from typing import Any
 
-from crescando.query.execute.analytic import routines
+from crescando.query.execute.analytic import measuring, routines
 from crescando.query.execute.analytic.compiler import Program
 
 IDLE_MAX = 128
@@ -47,7 +47,11 @@ class Connection:
     def __init__(self, cursor: Any, program: Program, key: Hashable) -> None:
         self.cursor, self._sql, self.key, self.number = cursor, program.sql, key, next(_NUMBERS)
         # Users' strings are parameters, so only calls can match.
-        for name in *(each.name for each in program.bindings.callbacks), *routines.NAMES.values():
+        for name in (
+            *(each.name for each in program.bindings.callbacks),
+            *routines.NAMES.values(),
+            *measuring.NAMES,
+        ):
             self._sql = self._sql.replace(f'"{name}"(', f'"{name}"({self.number}, ')
         self._slots: list[_Slot] = []
         self._relation: Any = None

@@ -27,7 +27,7 @@ from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError
 from crescando.expressions.values.columns import null_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL, PoolReservation, revocation
-from crescando.query.execute.analytic import lists, long_values, memory_limit, routines
+from crescando.query.execute.analytic import lists, long_values, measuring, memory_limit, routines
 from crescando.query.execute.analytic.admission import Admission
 from crescando.query.execute.analytic.callbacks import Caller
 from crescando.query.execute.analytic.cancellation import Cancellation
@@ -162,6 +162,10 @@ class Database:
         for is_volatile, name in routines.NAMES.items():
             options = {"null_handling": "special", "side_effects": is_volatile}
             self.root.create_function(name, _call_routine, [*arguments], result, **options)
+        *arguments, result = map(self.root.sqltype, ("BIGINT", "BIGINT", "BOOLEAN"))
+        for name in measuring.NAMES:
+            options = {"type": "arrow", "side_effects": name == measuring.CLAIM_EACH}
+            self.root.create_function(name, _claim_strings, [*arguments], result, **options)
         if is_fallback:
             known = self.root.execute("SELECT name FROM duckdb_optimizers()").fetchall()
             names = ",".join(name for (name,) in known if name in _FRAGILE_OPTIMIZERS)
@@ -183,6 +187,10 @@ class Database:
         n_bytes = sum([column_bytes(x) for pages in tables for page in pages for x in page._columns])
         n_bytes *= 0 if is_exempt else _INPUT_FACTOR
         longest = long_values.longest_value(tables, program.parameters.values())
+        if longest or program.builds_long_strings:
+            program = program._replace(
+                sql=measuring.measured(program.marked_sql, [x.type for x in program.fields])
+            )
         inputs = _Inputs(tables, longest, n_bytes, _VECTORS * long_values.VECTOR_ROWS * longest)
         is_tight = bool(longest) and 2 * usable_cores() * inputs.vector_bytes > POOL.available_bytes()
         with POOL.admitted(n_bytes, cancellation.check, is_alone=is_tight and not is_exempt) as reservation:
@@ -271,7 +279,8 @@ class Database:
             [Answer.of(Position(0), x.columns, [null_column(x.schema.column(c), 0) for c in x.columns])]
             for x in program.extracts
         ]
-        self.run(program._replace(sql=f"SELECT * FROM ({program.sql}) LIMIT 0"), tables, Cancellation())
+        sql = f"SELECT * FROM ({program.sql}) LIMIT 0"
+        self.run(program._replace(sql=sql, marked_sql=sql), tables, Cancellation())
 
     def _register(self, callback: Callback) -> None:
         def function(numbers: Any, *arrays: Any) -> Any:
@@ -318,6 +327,14 @@ class Database:
         if line.startswith(("FATAL", "INTERNAL")):
             _instances.pop(os.getpid(), None)  # DuckDB may have invalidated the instance.
         return ReadFailedError(message, sqlstate=sqlstate)
+
+
+def _claim_strings(connections: Any, lengths: Any) -> Any:
+    import pyarrow as pa
+
+    if len(lengths):
+        Caller.of(connections[0].as_py()).claim(_RESULT_COPIES * int(lengths.to_numpy().sum()))
+    return pa.repeat(True, len(lengths))
 
 
 def _call_routine(connection: int, key: int, arguments: list[str | None]) -> str | None:

@@ -16,6 +16,8 @@ from crescando.schema import DataType
 TO_LIST, FROM_LIST, FROM_DISTINCT = OPERATORS = "unnest", "array_agg", "array_agg_distinct"
 """The operators of a `Callback` in which the type of the elements stands for a list of them."""
 
+LIST_INPUTS = FROM_LIST, FROM_DISTINCT
+
 _OBJECT_FACTOR = 16
 """As Python objects, short elements take up to this many times their stored size."""
 

@@ -18,10 +18,12 @@ from typing import Any, NamedTuple, TypeGuard
 from crescando.datatypes.vardecimal import VARDECIMAL, pack, scale_of, unpack
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE
-from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions import FUNCTIONS, GROWING
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
+from crescando.query.execute.analytic.lists import LIST_INPUTS
+from crescando.query.execute.analytic.measuring import marked
 from crescando.query.execute.analytic.routines import NAMES, RoutineCall
 from crescando.query.typer.columns import FLOAT_DIGITS as FLOAT_DIGITS
 from crescando.schema import DIGITS_MAX, DataType
@@ -157,6 +159,8 @@ class Bindings:
     def call(self, callback: Callback, arguments: Iterable[str]) -> str:
         """Return the SQL that calls back into the engine's evaluator."""
         self.callbacks.add(callback)
+        if callback.op not in LIST_INPUTS:
+            arguments = map(marked, arguments, callback.arguments)
         return f'"{callback.name}"({", ".join(arguments)})'
 
     def key(self, sql: str, kind: DataType) -> str:
@@ -305,6 +309,8 @@ class TermWriter:
         if template is None:
             return None
         written = list(map(self.write, args))
+        if op in GROWING:
+            written = [marked(sql, arg.type) for sql, arg in zip(written, args, strict=True)]
         return template.format(*written, all=", ".join(written), type=sql_type(kind))
 
     def _arithmetic(self, term: Apply) -> str | None:
