@@ -57,6 +57,9 @@ from crescando.types import FULL_RING
 CHANGED_MAX = 1 << 20
 """Maximum number of rows that one update or delete may fetch into the client."""
 
+_ROW_BYTES, _VALUE_BYTES = 300, 64
+"""The approximate memory of a changed row as Python objects, and of each of its values."""
+
 FETCHES_MAX = 4 * FEW
 """After so many predicates, a table without a key is fetched whole, since each read must exclude them all."""
 
@@ -286,11 +289,12 @@ class Overlay:
         return self._rows_of((yield from self.reads.run(exclude(request, skipped), is_cached=True)))
 
     def _rows_of(self, outcome: ReadOutcome) -> list[Values]:
-        if sum(map(len, outcome.pages)) > CHANGED_MAX:
+        if (n_rows := sum(map(len, outcome.pages))) > CHANGED_MAX:
             raise TransactionTooLargeError(
                 f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
                 f"{self.layout.schema.name!r}; change them in parts"
             )
+        guard.claim_whole(n_rows * (_ROW_BYTES + _VALUE_BYTES * len(self.layout.indices)))
         return physical_rows(outcome)
 
     def _matching(
