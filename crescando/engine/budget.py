@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
-from crescando.engine.guard import BATCH_BYTES, GUARD
+from crescando.engine.guard import BATCH_BYTES, GUARD, call_with
 
 T = TypeVar("T")
 
@@ -42,13 +42,10 @@ class Budget(NamedTuple):
 
     def attempt(self, work: Callable[..., T], *arguments: Any) -> T | None:
         """Return the result of a call, or None if it would exceed the budget."""
-        token = GUARD.set(_Account(self))
         try:
-            return work(*arguments)
+            return call_with(GUARD, _Account(self), work, *arguments)
         except _ExceededError:
             return None
-        finally:
-            GUARD.reset(token)
 
 
 INLINE = Budget(BATCH_BYTES, 64)

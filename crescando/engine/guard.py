@@ -9,10 +9,12 @@ Storage applies writes without a guard, because every replica must reach the sam
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Protocol
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+V = TypeVar("V")
 
 UNCLAIMED_BYTES = 1 << 18
 """Callers need not claim up to this much, so short statements pay nothing."""
@@ -46,14 +48,22 @@ IS_DIVISIBLE: ContextVar[bool] = ContextVar("IS_DIVISIBLE", default=False)
 """Whether the caller handles `BatchTooLargeError`."""
 
 
-@contextmanager
-def guarded(guard: Guard | None) -> Iterator[None]:
-    """Replace the guard of this thread for a block, which must not yield."""
-    token = GUARD.set(guard)
+def call_with(variable: ContextVar[V], value: V, work: Callable[..., T], *arguments: Any) -> T:
+    """Call a function while one of these variables has a value.
+
+    A ``with`` block would not do: a `KeyboardInterrupt` on entry or exit would leave the value in place.
+    """
+    outer = variable.get()
     try:
-        yield
+        variable.set(value)
+        return work(*arguments)
     finally:
-        GUARD.reset(token)
+        variable.set(outer)
+
+
+def unguarded(work: Callable[..., T], *arguments: Any) -> T:
+    """Call a function that the guard of the caller must not stop."""
+    return call_with(GUARD, None, work, *arguments)
 
 
 def claim(n_bytes: int) -> None:

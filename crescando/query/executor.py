@@ -536,16 +536,18 @@ class Executor:
         if answer is not None:
             return answer
 
+        def complete(run: StatementRun) -> Any:
+            try:
+                return direct.answer(outcomes, run)
+            except QueryMemoryError:
+                raise
+            except _DECLINED:
+                pass
+            return self._retrying(text, run, lambda plan: plan.run(run, params))
+
         def finish(run: StatementRun) -> Any:
             run.duckdb_workers = self._workers.readers
-            with ClientGuard(run.check_query):
-                try:
-                    return direct.answer(outcomes, run)
-                except QueryMemoryError:
-                    raise
-                except _DECLINED:
-                    pass
-                return self._retrying(text, run, lambda plan: plan.run(run, params))
+            return ClientGuard(run.check_query).run(complete, run)
 
         return self._defer(self._dispatcher, self._workers.waiters, self._reading, finish, planned_for)
 
@@ -771,8 +773,7 @@ class Executor:
             return None
 
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
-        with ClientGuard(run.check_query):
-            return self._run_plan(run, params, plan)
+        return ClientGuard(run.check_query).run(self._run_plan, run, params, plan)
 
     def _run_plan(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         if plan.may_scan and run.dispatcher is self._home and run.dispatcher.has_replica:
@@ -825,8 +826,8 @@ class Executor:
         def read(run: StatementRun) -> Any:
             if pool is workers.waiters:
                 run.duckdb_workers = workers.readers
-            with ClientGuard(run.check_query):
-                return self._retrying(text, run, lambda current: current.run(run, params), plan)
+            guard = ClientGuard(run.check_query)
+            return guard.run(self._retrying, text, run, lambda current: current.run(run, params), plan)
 
         return self._defer(dispatcher, pool, self._reading, read, planned_for)
 

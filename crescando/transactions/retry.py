@@ -17,7 +17,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import PAUSE_S_MAX
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
-from crescando.engine.guard import guarded
+from crescando.engine.guard import unguarded
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -121,8 +121,8 @@ class RetryPolicy:
 def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
     """Block on the steps that end a transaction, and roll it back unless its commit was sent."""
     try:
-        with guarded(None):  # A commit may lead the round of other transactions.
-            return wait(steps, timeout_s, what=_WHAT, flush=dispatcher.backend.flush)
+        # A commit may lead the round of other transactions.
+        return unguarded(lambda: wait(steps, timeout_s, what=_WHAT, flush=dispatcher.backend.flush))
     except DeadlineError as error:
         raise dispatcher.timed_out(error) from None
     finally:

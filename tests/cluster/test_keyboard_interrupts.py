@@ -6,6 +6,7 @@ import sys
 import time
 import traceback
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import count
 from types import FrameType
 from typing import Any
@@ -15,7 +16,9 @@ import pytest
 
 import crescando
 from crescando.composition import readers
+from crescando.engine.guard import GUARD, IS_DIVISIBLE
 from crescando.engine.kernels import grouping
+from crescando.memory.guard import ClientGuard
 from tests.engine.compiled import compiled_module, using
 from tests.scale import scaled
 from tests.transactions.test_interrupts import interrupted
@@ -84,6 +87,7 @@ def test_a_query_can_be_interrupted_at_any_point(store: crescando.Store[Any], qu
                 store.sql(query)
         except KeyboardInterrupt:
             n_interrupts += 1
+        assert (GUARD.get(), IS_DIVISIBLE.get()) == (None, False), after
         assert store.sql(query).rows() == expected, after
         if next(points) <= after:
             break
@@ -115,3 +119,14 @@ def test_an_interrupted_handover_does_not_lose_the_next_scan(
         time.sleep(0.02)  # The threads become idle.
         assert store.sql(query, timeout_s=20).rows() == expected, after
     assert n_interrupts
+
+
+def test_an_interrupt_leaves_no_guard_behind() -> None:
+    for after in count():
+        points = count()
+        with suppress(KeyboardInterrupt), interrupted(after, points):
+            ClientGuard(bool).run(len, ())
+        assert GUARD.get() is None, after
+        if next(points) <= after:
+            break
+    assert after > 5

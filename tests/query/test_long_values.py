@@ -114,7 +114,8 @@ def test_a_statement_whose_strings_do_not_fit_fails_alone(store, monkeypatch, sq
     "sql",
     [
         "SELECT string_agg(repeat(name, 50), ',') OVER () FROM t",
-        "SELECT s || name FROM t NATURAL JOIN (SELECT n, string_agg(lpad(name, 999), '') s FROM t GROUP BY 1) x",
+        "SELECT s || name FROM t "
+        "NATURAL JOIN (SELECT n, string_agg(lpad(name, 999), '') s FROM t GROUP BY 1) x",
         "SELECT repeat('x', 500000) FROM generate_series(1, 2000)",
     ],
 )

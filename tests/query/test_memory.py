@@ -181,9 +181,13 @@ def test_a_timeout_ends_the_calls_of_a_slow_function(store, monkeypatch, sql, n_
 
 
 def test_the_check_of_an_expired_query_does_not_stop_work_in_another_thread(store):
-    with ClientGuard(StatementRun(store._dispatcher, 0).check_query), ThreadPoolExecutor(1) as threads:
+    def expired():
         inherited = copy_context()
-        assert threads.submit(inherited.run, guard.check).exception() is None
+        with ThreadPoolExecutor(1) as threads:
+            assert threads.submit(inherited.run, guard.check).exception() is None
         with pytest.raises(DeadlineError):
             guard.check()
+        return inherited
+
+    inherited = ClientGuard(StatementRun(store._dispatcher, 0).check_query).run(expired)
     inherited.run(guard.check)

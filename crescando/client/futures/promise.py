@@ -18,7 +18,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
-from crescando.engine.guard import GUARD, guarded
+from crescando.engine.guard import GUARD, unguarded
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -109,8 +109,7 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
             if callback is not None and GUARD.get() is None:
                 callback(self)
             elif callback is not None:
-                with guarded(None):  # It may do the work of another statement.
-                    callback(self)
+                unguarded(callback, self)  # It may do the work of another statement.
 
     def set_result(self, value: T) -> None:
         """Store the value and run the callbacks."""

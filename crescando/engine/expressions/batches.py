@@ -29,13 +29,10 @@ _GROWTH_STREAK = 8
 
 def in_batches(apply: Operator, term: Apply, frame: Frame) -> Value:
     """Return ``apply(term, frame)`` for a frame of several rows."""
-    token = IS_DIVISIBLE.set(True)
     try:
-        return apply(term, frame)
+        return guard.call_with(IS_DIVISIBLE, True, apply, term, frame)
     except BatchTooLargeError as error:
         n_bytes = error.n_bytes
-    finally:
-        IS_DIVISIBLE.reset(token)
     n_rows = _fewer(frame.n_rows, n_bytes)
     if n_bytes < _LONG_ROW_BYTES * frame.n_rows:
         return _joined(apply, term, frame, np.arange(frame.n_rows), n_rows)
@@ -56,14 +53,12 @@ def _joined(apply: Operator, term: Apply, frame: Frame, rows: I64, n_rows: int) 
     while start < len(rows):
         guard.check()
         batch = rows[start : start + n_rows]
-        token = IS_DIVISIBLE.set(len(batch) > 1)
         try:
-            part = apply(term, _restricted(frame, batch)).broadcast(len(batch))
+            part = guard.call_with(IS_DIVISIBLE, len(batch) > 1, apply, term, _restricted(frame, batch))
         except BatchTooLargeError as error:
             n_rows, n_fitting = _fewer(len(batch), error.n_bytes), 0
             continue
-        finally:
-            IS_DIVISIBLE.reset(token)
+        part = part.broadcast(len(batch))
         parts.append(part if dictionary is None else recode(part, dictionary))
         lengths.append(len(batch))
         start, n_fitting = start + len(batch), n_fitting + 1

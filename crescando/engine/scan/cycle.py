@@ -20,7 +20,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import Frame, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
-from crescando.engine.guard import guarded
+from crescando.engine.guard import GUARD, call_with
 from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.cycle_guard import CycleGuard
@@ -267,8 +267,7 @@ class Cycle:
         if (reads := collector.withdraw_cut_short()) is not None:
             reads.n_attempts += 1
             self._cut_short.append(reads)
-        with guarded(self._guard(None)):
-            builder.add_reads(collector, workers)
+        call_with(GUARD, self._guard(None), builder.add_reads, collector, workers)
         self._may_wait = False  # The cycle cannot start again once it has reported a result.
 
     @property

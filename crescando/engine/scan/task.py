@@ -20,7 +20,7 @@ import numpy as np
 from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import both_valid
-from crescando.engine.guard import guarded
+from crescando.engine.guard import GUARD, call_with
 from crescando.engine.scan.cycle_guard import CycleGuard
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.bitmaps import Bitmaps
@@ -83,11 +83,14 @@ class ScanTask:
 
     def scan(self, blocks: Iterable[Block], cancelled: Cancelled | None, guard: CycleGuard | None) -> None:
         """Scan some blocks, checking for cancelled reads before each."""
+        call_with(GUARD, guard, self._scan, blocks, cancelled, guard)
+
+    def _scan(self, blocks: Iterable[Block], cancelled: Cancelled | None, guard: CycleGuard | None) -> None:
         known: Collection[tuple[ProcessId, int]] = ()
         remaining = None
         # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings. NumPy's error state
         # is per thread, so each task sets it.
-        with np.errstate(all="ignore"), guarded(guard):
+        with np.errstate(all="ignore"):
             for block in blocks:
                 latest = known if cancelled is None else cancelled()
                 if latest is not known:

@@ -82,11 +82,8 @@ class Remainder:
                 columns = interpreter.run(self._root)
             else:
                 n_bytes = _INPUT_FACTOR * sum([column_bytes(x) for each in given.values() for x in each])
-                with (
-                    POOL.admitted(n_bytes, run.check_query) as reserved,
-                    ClientGuard(run.check_query, reserved),
-                ):
-                    columns = interpreter.run(self._root)
+                with POOL.admitted(n_bytes, run.check_query) as reserved:
+                    columns = ClientGuard(run.check_query, reserved).run(interpreter.run, self._root)
         except DeclinedError as error:
             self.may_interpret = not isinstance(error, UnimplementedError)
             return None

@@ -71,5 +71,4 @@ class QueryHandle(ReadHandle[Answer], gc=False, eq=False):
         return self._finished.result()
 
     def _finish_guarded(self, outcome: ReadOutcome) -> Answer:
-        with ClientGuard(self._check):
-            return self._finish(outcome)
+        return ClientGuard(self._check).run(self._finish, outcome)

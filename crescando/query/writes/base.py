@@ -14,7 +14,7 @@ from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
-from crescando.engine.guard import guarded
+from crescando.engine.guard import unguarded
 from crescando.errors import (
     TableChangedError,
 )
@@ -167,8 +167,7 @@ class WritePlan(RequestPlan):
                 return super().run(run, params)
             with undone_on_failure(run.dispatcher):
                 return self._attempt(run, self._execution(params), run.dispatcher)
-        with guarded(None):  # Once it is sent, only the store can report it as failed.
-            return super().run(run, params)
+        return unguarded(super().run, run, params)  # Once it is sent, only the store can report a failure.
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> WriteHandle:
         """Send the write."""
@@ -216,8 +215,7 @@ class WritePlan(RequestPlan):
         run.check()
         if (handle := self.submit_atomic(run.dispatcher, params)) is not None:
             run.track(handle)
-            with guarded(None):
-                return handle.result(run.left_s)
+            return unguarded(handle.result, run.left_s)
         return self.run_in_transaction(run, params)
 
     def run_in_transaction(self, run: StatementRun, params: Any) -> WriteResult:

@@ -30,7 +30,7 @@ from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
-from crescando.engine.guard import guarded
+from crescando.engine.guard import unguarded
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.atomic.write import (
@@ -192,8 +192,7 @@ class SessionOrder:
             self._has_keys |= has_keys
             self._waiting.append(entry)
             self._session.backend = cast("Backend", self)
-        with guarded(None):  # The queue has the writes of other statements too.
-            self._advance()
+        unguarded(self._advance)  # The queue has the writes of other statements too.
 
     def _advance(self, _: object = None) -> None:
         with self._lock:

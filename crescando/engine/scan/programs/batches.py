@@ -8,7 +8,7 @@ from functools import partial
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.guard import GUARD
+from crescando.engine.guard import GUARD, call_with
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels import programs
 from crescando.engine.memory import NoRoomError
@@ -62,13 +62,22 @@ def _run_in_parallel(scans: list[Scan], budget: int, workers: Workers) -> None:
         _run(new, _TRIAL_WORK)
         scans = [each for each in scans if each.frame[ops.STATUS] == ops.READY]
     for each in scans[:] if len(scans) < workers.width else ():
-        scans += divide(each, workers.width // len(scans))
+        try:
+            scans += divide(each, workers.width // len(scans))
+        except Exception as error:  # noqa: BLE001  # The frame of a part may find no memory.
+            _fail(each, error)
+            return
     n_tasks = min(workers.width, len(scans), len(scans) * budget // PART_WORK_MIN)
     if n_tasks > 1:
         bounds = [len(scans) * number // n_tasks for number in range(n_tasks + 1)]
         workers.run([partial(_run, scans[bounds[n] : bounds[n + 1]], budget) for n in range(n_tasks)])
     elif scans:
         _run(scans, budget)
+
+
+def _fail(scan: Scan, error: Exception) -> None:
+    """Leave an error for the execution of a scan to raise."""
+    scan.error = error.with_traceback(None) if isinstance(error, NoRoomError) else error
 
 
 def _run(scans: Sequence[Scan], budget: int) -> None:
@@ -80,13 +89,10 @@ def _run(scans: Sequence[Scan], budget: int) -> None:
         if not (suspended := [each for each in scans if each.frame[ops.STATUS] > ops.DONE]):
             return
         for each in suspended:
-            token = GUARD.set(each.binding)
             try:
                 with np.errstate(all="ignore"):
-                    each.resume()
+                    call_with(GUARD, each.binding, each.resume)
             except Exception as error:  # noqa: BLE001  # Its execution raises it.
-                each.error = error.with_traceback(None) if isinstance(error, NoRoomError) else error
+                _fail(each, error)
                 return
-            finally:
-                GUARD.reset(token)
         left = budget - max([each.frame.item(ops.WORK) for each in scans])

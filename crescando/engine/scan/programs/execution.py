@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.engine.guard import GUARD
+from crescando.engine.guard import GUARD, call_with
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
@@ -105,9 +105,8 @@ class Execution:
         if self.binding.is_cancelled:
             self.end()
             return
-        token = GUARD.set(self.binding)
         try:
-            self._step()
+            call_with(GUARD, self.binding, self._step)
         except StopIteration as stop:
             self.results = stop.value
             if self.binding.members:
@@ -127,8 +126,6 @@ class Execution:
             self.failure = SCAN_FAULT
             self.end()
             raise
-        finally:
-            GUARD.reset(token)
 
     def _step(self) -> None:
         error = None

@@ -45,8 +45,7 @@ class Caller:
 
     def check(self) -> None:
         """Raise if the query has been cancelled. DuckDB itself checks only between two vectors."""
-        with self._guard:
-            self._guard.check()
+        self._guard.run(self._guard.check)
 
     def claim(self, n_bytes: int) -> None:
         """Claim memory that DuckDB is about to allocate."""
@@ -62,9 +61,8 @@ class Caller:
     def _guarded(self, work: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function under the query's guard, in any thread."""
         try:
-            with self._guard:
-                self._guard.check()
-                return work(*arguments)
+            self.check()
+            return self._guard.run(work, *arguments)
         except QueryMemoryError as error:
             self.refusal = QueryMemoryError(str(error))  # Without the frames, which hold the memory.
         raise RuntimeError(NO_MEMORY)

@@ -211,10 +211,14 @@ class Database:
         """Make one attempt, which the pool's backstop can interrupt."""
         attempt = Cancellation()
         guard = ClientGuard(attempt.check, reservation)
+
+        def columns() -> list[Column]:
+            result = self._execute(program, inputs, attempt, guard)
+            return list(map(column_of, result.columns, (field.type for field in program.fields)))
+
         try:
-            with cancellation.calling(attempt.cancel), reservation.watched(attempt.cancel), guard:
-                result = self._execute(program, inputs, attempt, guard)
-                return list(map(column_of, result.columns, (field.type for field in program.fields)))
+            with cancellation.calling(attempt.cancel), reservation.watched(attempt.cancel):
+                return guard.run(columns)
         except ReadCancelledError:
             cancellation.check()
             if attempt.is_cancelled:

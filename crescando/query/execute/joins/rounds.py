@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -276,8 +275,10 @@ def _finish(read: _Read, sent: Pending) -> None:
         if statement.outcome is None:
             try:
                 # A caller that runs its own round has a guard, which also knows its deadline.
-                with nullcontext() if GUARD.get() else ClientGuard(partial(_check_wanted, statement)):
+                if GUARD.get():
                     answer = finish(sent.result())
+                else:
+                    answer = ClientGuard(partial(_check_wanted, statement)).run(finish, sent.result())
                 statement.outcome = replace(answer, warnings=read.warnings) if read.warnings else answer
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 statement.outcome = error

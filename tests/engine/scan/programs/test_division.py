@@ -6,8 +6,11 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs import division, totals
 from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.statement.row_errors import NO_MEMORY
+from crescando.errors import QueryMemoryError
 from crescando.runtime.scan_threads import HelperPool
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.scan.programs.harness import BackwardWorkers, Recorded, dividing, routed, spy
@@ -64,6 +67,21 @@ def test_the_distinct_values_of_a_partial_scope_are_merged(store, monkeypatch, n
 
     assert is_unchanged(recorded, BackwardWorkers(), reads)
     assert recorded.answers(reads) != recorded.answers()
+
+
+@pytest.mark.parametrize("error", [QueryMemoryError(NO_MEMORY), MemoryError(), NoRoomError()], ids=repr)
+def test_a_commit_check_is_answered_although_a_part_finds_no_memory(store, error):
+    recorded = Recorded(store, ["SELECT count(*), sum(n) FROM t WHERE id > 5"])
+    expected, errors = recorded.answers(), [error]
+
+    def add_part(scan, add=Scan.add_part):
+        if errors:
+            raise errors.pop()
+        return add(scan)
+
+    with patch.object(Scan, "add_part", add_part):
+        assert recorded.answers(workers=BackwardWorkers()) == expected
+    assert not errors
 
 
 def test_an_error_in_the_last_part_fails_the_join(store):
