@@ -36,9 +36,10 @@ def test_a_dropped_column_needs_no_copy(pair, is_stopped):
     steps = [
         ["DROP c"],
         ["ADD d int DEFAULT 4"],
-        ["DROP a", "ADD e int DEFAULT 5"],
-        ["DROP b", "RENAME d TO b"],
-        ["DROP e", "DROP b", "ADD f text DEFAULT 'f'"],
+        ["DROP a"],
+        ["ADD e int DEFAULT 5", "ADD f text DEFAULT 'f'"],
+        ["DROP b, DROP e"],
+        ["RENAME d TO b"],
     ]
     for changes in steps:
         if is_stopped:
@@ -59,6 +60,8 @@ def test_a_dropped_column_needs_no_copy(pair, is_stopped):
         ["DROP a", "ALTER b TYPE int USING b + 1"],
         ["DROP id"],
         ["RENAME a TO z", "DROP z"],
+        ["DROP a", "ADD e int DEFAULT 5"],
+        ["DROP c", "DROP a", "ADD f text DEFAULT 'f'"],
     ],
 )
 def test_other_changes_with_a_dropped_column_are_not_missed(pair, changes):

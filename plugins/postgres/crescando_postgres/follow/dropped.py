@@ -1,44 +1,48 @@
-"""Columns that are dropped in place. The log still has their values in the rows that were written before."""
+"""Identify the columns of logged rows, which can be older than the catalog's definition of their table.
+
+The log has no column numbers, and between two readings of the catalog a name can pass to any other column.
+The columns are therefore identified by their count and order. Names and types only confirm the result.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import chain, combinations
 
-from crescando_postgres.follow.publication import Column, Table
-from crescando_postgres.follow.records import Dropped, Record, layout_of
-
-_REUSED_MAX = 4
+from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.records import Record, layout_of
 
 Logged = Sequence[tuple[str, int, int]]
 """The name, type and modifier of each column of a Relation message."""
 
 
-def kept_positions(logged: Logged, table: Table, record: Record) -> list[int] | None:
-    """Return the positions of the logged columns that are not dropped, which are the first ones of a table.
-
-    The log has no column numbers, so this is None unless exactly one choice of dropped columns fits.
-    """
-    names, sent = {each.name for each in table.columns}, {name for name, _, _ in logged}
-    certain = [each for each in record.dropped if each.name in sent - names]
-    reused = [each for each in record.dropped if each.name in sent & names]
-    if len(reused) > _REUSED_MAX:
+def logged_numbers(logged: Logged, table: Table, record: Record) -> list[int] | None:
+    """Return the numbers of the logged columns, or None unless exactly one choice fits."""
+    stored, present = record.numbers_in(table), {each.number: each for each in table.columns}
+    if (numbers := _counted(len(logged), table, record)) is None:
         return None
-    choices = chain.from_iterable(combinations(reused, n) for n in range(len(reused) + 1))
-    found = [x for each in choices if (x := _matched(logged, table, record, [*certain, *each])) is not None]
-    return found[0] if len(found) == 1 else None
+    layouts = {x.number: layout_of(x.oid, x.modifier) for x in record.dropped}
+    layouts |= {number: (x.oid, x.modifier) for number, x in zip(stored, record.layouts, strict=False)}
+    layouts |= {x.number: layout_of(x.oid, x.modifier) for x in table.columns}
+    for number, (name, oid, modifier) in zip(numbers, logged, strict=True):
+        if layouts.get(number) != layout_of(oid, modifier):
+            return None
+        # An added column would get its later name too early.
+        if number in present and number not in stored and present[number].name != name:
+            return None
+    return numbers
 
 
-def _matched(logged: Logged, table: Table, record: Record, dropped: list[Dropped]) -> list[int] | None:
-    kept = table.columns[: max(len(logged) - len(dropped), record.n_columns)]
-    expected: list[Column | Dropped] = [*kept, *dropped]
-    expected.sort(key=lambda each: each.number)
-    if [layout_of(*each[1:]) for each in logged] != [layout_of(x.oid, x.modifier) for x in expected]:
-        return None
-    # The message may precede a rename. Only the name identifies an added or dropped column, however.
-    stored = {each.number for each in kept[: record.n_columns]}
-    if any(
-        x.name != name for (name, _, _), x in zip(logged, expected, strict=True) if x.number not in stored
-    ):
-        return None
-    return [at for at, each in enumerate(expected) if not isinstance(each, Dropped)]
+def _counted(n_logged: int, table: Table, record: Record) -> list[int] | None:
+    stored, present = record.numbers_in(table), {each.number for each in table.columns}
+    kept = [each for each in stored if each in present]
+    dropped = [*(each.number for each in record.dropped), *(each for each in stored if each not in present)]
+    # Those that the table lacks have come and gone unseen, or are not published.
+    new = range(record.n_attributes + 1, table.n_attributes + 1)
+    n_others = n_logged - len(kept)
+    if n_others == 0:
+        return kept
+    if n_others == len(dropped) + len(new):
+        return sorted([*kept, *dropped, *new]) if present.issuperset(new) else None
+    if not dropped and 0 < n_others < len(new) and present.issuperset(new[:n_others]):
+        return [*kept, *new[:n_others]]
+    return None

@@ -41,6 +41,7 @@ from crescando_postgres.follow.status import Status, running
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError
 from crescando_postgres.follow.timelines import has_forked, read_timelines
 from crescando_postgres.follow.tracker import Tracker
+from crescando_postgres.follow.turns import Turns
 from crescando_postgres.follow.upgrades import is_upgrade_of
 from crescando_postgres.follow.values import convert_changed
 
@@ -227,11 +228,11 @@ class Follower:
             suspects: set[int] = set()
             wait_s: int | None = COPY_WAIT_S
             failed: TableError | None = None
-            poller = Poller(link, self._options.publication)
+            poller, turns = Poller(link, self._options.publication), Turns()
             while True:
                 position = self._tracker.position
                 try:
-                    self._replicate(poller, suspects, wait_s, failed)
+                    self._replicate(poller, turns, suspects, wait_s, failed)
                 except TableError as error:
                     suspects, wait_s, failed = set(), COPY_WAIT_S, error
                 except OutdatedError as error:
@@ -259,7 +260,7 @@ class Follower:
         return followed_note(self._store, options.publication)
 
     def _replicate(
-        self, poller: Poller, suspects: set[int], wait_s: int | None, failed: TableError | None
+        self, poller: Poller, turns: Turns, suspects: set[int], wait_s: int | None, failed: TableError | None
     ) -> NoReturn:
         options, link = self._options, poller.link
         note = _note(self._store, options.publication) or self._register_again(link)
@@ -299,7 +300,7 @@ class Follower:
                 raise loss
             is_new = bool(loss) or not is_resumed
             self._warn_of_advice(link)
-            replication = Replication(mirror, self._mapper, poller, options, self._tracker, self._stop)
+            replication = Replication(mirror, self._mapper, poller, turns, options, self._tracker, self._stop)
             is_full, self._is_full = self._is_full, False
             if is_full:
                 replication.make_room(needs_slot=is_new)

@@ -44,6 +44,7 @@ class Dropped(Struct, frozen=True, array_like=True):
 class Record(Struct, frozen=True, array_like=True):
     """Digests of a table's definition. They cover its first columns, so that further ones can be added.
 
+    `n_attributes` is the highest column number that is accounted for; the log can have any higher one.
     `numbers` identify the columns on the source; the records of release 0.3.0 lack them.
     `renamed` has each enum label that was renamed in place: its name in the digest, and in the rows.
     `parts` covers the types inside composite and range types; the records of release 0.4.0 lack it.
@@ -105,6 +106,15 @@ class Record(Struct, frozen=True, array_like=True):
             layouts=tuple(_layout(each, mapper.is_text(table, each), known) for each in columns),
             frame=digest(table.schema, keys[0], sorted(keys[1:]), table.membership + links, files),
         )
+
+    def numbers_in(self, table: Table) -> tuple[int, ...]:
+        """Return the `numbers`. A record without them can only continue as a table's first columns."""
+        return self.numbers or tuple(each.number for each in table.columns[: self.n_columns])
+
+    def succeeded(self, table: Table, mapper: Mapper, n_columns: int) -> Record:
+        """Return the next record, while the log can still have columns that the table no longer has."""
+        new = Record.of(table, mapper, n_columns)
+        return replace(new, n_attributes=max(self.n_attributes, *new.numbers), dropped=self.dropped)
 
     def _digested(self, oid: int, name: str) -> str:
         in_digest, in_rows = self.renamed.get(oid, (name, name))

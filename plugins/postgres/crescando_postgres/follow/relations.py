@@ -86,7 +86,9 @@ class Relation(Struct, frozen=True):
 
     def has_names_of(self, table: Table) -> bool:
         """Return whether nothing was renamed or dropped since an earlier description of this table."""
-        return self.stored_name == table.stored_name and {x.name for x in table.columns} <= set(self.columns)
+        names = dict(zip(self.numbers, self.columns, strict=True))
+        has_columns = all(names.get(each.number) == each.name for each in table.columns)
+        return self.stored_name == table.stored_name and has_columns
 
     @property
     def sql(self) -> str:

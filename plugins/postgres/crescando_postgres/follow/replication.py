@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from collections.abc import Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from contextlib import closing
 from functools import partial
 from math import inf
@@ -51,6 +51,7 @@ from crescando_postgres.follow.status import Omission
 from crescando_postgres.follow.stream import Progress, streaming
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError, Tables
 from crescando_postgres.follow.tracker import FULL, REWRITTEN, Tracker, explained
+from crescando_postgres.follow.turns import Turns
 from crescando_postgres.follow.values import UnfitValueError
 from crescando_postgres.follow.views import Followed
 
@@ -130,6 +131,7 @@ class Replication:
         mirror: Mirror,
         mapper: Mapper,
         poller: Poller,
+        turns: Turns,
         options: Options,
         tracker: Tracker,
         stop: threading.Event,
@@ -141,7 +143,8 @@ class Replication:
         self._altering: set[int] = set()  # The received transactions that may have changed the catalog.
         self._seen = set(read_relations(link))
         self._settings_version = self._objects_version = ""
-        self._tables = Tables(mirror, mapper, self._describe)
+        self._turns = turns
+        self._tables = Tables(mirror, mapper, self._describe, turns)
         self._objects = Objects(mapper.session, mirror, mapper, link, options.slot)
         self._next_objects_s = self._objects_s = -inf
         self._horizon = mirror.position
@@ -192,14 +195,7 @@ class Replication:
             tables.rename_enums()
             tables.rename_labels()
         self._mapper.prepare(tables.followed(), self._mirror)
-        if not needs_slot:
-            tables.redefine(partial(began_empty, self._link))
-            if old := tables.outdated() | (tables.since.keys() & suspects):
-                # A parent must first let go of dropped partitions and columns, or it would be dropped too.
-                self._update_objects(old & tables.published.keys())
-                tables.drop_columns()
-                self._next_objects_s = self._objects_s = -inf
-        old = set(tables.since) if needs_slot else tables.outdated() | (tables.since.keys() & suspects)
+        old = set(tables.since) if needs_slot else self._change_in_place(suspects)
         if not (old or needs_slot):
             self._report()
             return
@@ -231,6 +227,22 @@ class Replication:
         if self._start() == self._horizon:
             self._flush(self._horizon)
             self._update_objects(frozenset())
+
+    def _change_in_place(self, suspects: Set[int]) -> set[int]:
+        """Apply the DDL that is due, and return the tables that must be copied again or dropped."""
+        tables, is_empty = self._tables, partial(began_empty, self._link)
+        copied = tables.await_turns(tables.since.keys() & suspects, is_empty)
+        tables.redefine(copied, is_empty)
+        if changing := (tables.outdated() - tables.dropping()) | copied:
+            # A parent must first let go of dropped partitions and columns, or it would be dropped too.
+            self._update_objects(changing & tables.published.keys())
+            tables.drop_columns(changing - copied)
+            self._next_objects_s = self._objects_s = -inf
+        old = (tables.outdated() - tables.dropping()) | copied
+        # Nothing is stored before the position of new copies, so the stream could not stop for a column.
+        if unable := tables.waiting.keys() & old or (old and tables.dropping()):
+            raise OutdatedError(*old, *unable, wait_s=COPY_WAIT_S)
+        return old
 
     def _replacement(
         self, leaving: Mapping[int, str], arriving: list[Table], *, stops_all: bool
@@ -343,6 +355,8 @@ class Replication:
         for table in tables.followed():
             if table.oid in outdated:
                 changing[table.oid] = tables.kept_columns(table)
+            elif table.oid in tables.waiting:
+                behind.add(table.oid)
             elif table.oid in relations and relations[table.oid].has_names_of(table):
                 current[table.oid] = table
             else:
@@ -429,6 +443,8 @@ class Replication:
                         reached = max(reached, *pgoutput.keepalive(message))
                 elif (kind := message[pgoutput.KIND]) == pgoutput.BEGIN:
                     transaction, xid = pgoutput.begin(message)
+                    if transaction == self._turns.stop and reached >= self._horizon:
+                        self._take_turn(reached, self._turns.stopping)
                 elif kind != pgoutput.COMMIT:
                     if kind == pgoutput.RELATION:
                         self._altering.add(xid)
@@ -451,6 +467,13 @@ class Replication:
                     return
                 batch = _Batch()
         raise TransientError("the source has shut down")
+
+    def _take_turn(self, reached: int, due: Iterable[Table]) -> NoReturn:
+        """Store the transactions before a position, and restart to rename or drop columns there."""
+        self._tables.refresh()
+        self._flush(reached)
+        self._turns.allow(due)
+        raise OutdatedError(wait_s=COPY_WAIT_S)
 
     def _pauses(self, reached: int) -> bool:
         """Return whether the slot is due to advance; if so, the next stream continues from a position."""
@@ -478,6 +501,8 @@ class Replication:
                 for table in () if published is self._extended else published.values():
                     tables.settle(table)
                 self._extended, settled_s = published, time_s
+        if tables.waiting and settled_s is not None:
+            self._take_turn(reached, tables.waiting.values())
         if self._mirror.is_partial and not self._arriving():
             self._mirror.is_partial, tables.has_changed = False, True
         is_due = reached > self._mirror.position and monotonic() - self._flushed_s > QUIET_S
@@ -501,6 +526,8 @@ class Replication:
         if self._postponement:
             if settled_s is not None and self._postponement.blockers.isdisjoint(writers(self._link)):
                 raise OutdatedError(wait_s=self._postponement.next_wait_s)
+            return False
+        if tables.waiting:
             return False
         has_objects_due = tracker.wanted_s > self._objects_s or self._objects_version != self._poller.version
         if settled_s is not None and (has_objects_due or settled_s > self._next_objects_s):
@@ -534,7 +561,7 @@ class Replication:
             return
         self._probed_s = monotonic()
         self._tracker.end, source_s = probe(self._link)
-        if published is not None and not self._postponement:
+        if published is not None and not (self._postponement or tables.waiting):
             self._tracker.verified_s, self._tracker.verified_end = now_s, self._tracker.end
         self._probes.append(_Probe(now_s, self._tracker.end, published))
         self._clock_offset_s = self._probed_s - source_s

@@ -12,14 +12,16 @@ from crescando import ColumnDef, TableSchema
 from crescando.catalog.names import COLLATION, Namespace
 from crescando.errors import RefusedError
 from crescando.mirror import UNCHANGED, Mirror
+from crescando.schema import dependent_views
 from crescando_postgres.follow import pgoutput
-from crescando_postgres.follow.dropped import kept_positions
+from crescando_postgres.follow.dropped import logged_numbers
 from crescando_postgres.follow.in_place import as_published, redefined, renamed
 from crescando_postgres.follow.labels import enums_of, has_reused_name, is_ambiguous, relabeller
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.partitions import earlier_forms
 from crescando_postgres.follow.publication import Enum, Table
 from crescando_postgres.follow.records import Dropped, Note, Record
+from crescando_postgres.follow.turns import Turns, has_passed_name, stored_names, with_names
 
 COPY_WAIT_S = 1
 """How long a new copy first waits for a transaction of the source before it is postponed."""
@@ -58,16 +60,22 @@ class Tables:
         For each followed table but the stalled ones, the position before which it has the transactions.
     postponed : set of int
         The tables whose new copy is postponed. The stream continues until it has a row of one of them.
+    waiting : dict of int to Table
+        The definitions of the tables whose renamed or dropped columns wait for the stream; see `turns`.
+        Unless a column is dropped, `published` has the stored names meanwhile.
     may_be_outdated : bool
         Whether `refresh` must precede the next flush.
     has_changed : bool
         Whether definitions or copies wait for a flush.
     """
 
-    def __init__(self, mirror: Mirror, mapper: Mapper, describe: Callable[[], dict[int, Table]]) -> None:
-        self._mirror, self._mapper, self._describe = mirror, mapper, describe
+    def __init__(
+        self, mirror: Mirror, mapper: Mapper, describe: Callable[[], dict[int, Table]], turns: Turns
+    ) -> None:
+        self._mirror, self._mapper, self._describe, self._turns = mirror, mapper, describe, turns
         self.note = Note.decode(mirror.note)
-        self.published = describe()
+        self.published = self._described = describe()
+        self.waiting: dict[int, Table] = {}
         self.since = {oid: mirror.position for oid in self.note.tables if oid not in self.note.stalled}
         self.postponed: set[int] = set()
         self.may_be_outdated = self.has_changed = False
@@ -171,30 +179,72 @@ class Tables:
         self._mirror.rename_label(Namespace(schema=enum.schema).prefix + enum.name, old, name, note.encode())
         self.note = note
 
-    def redefine(self, began_empty: Callable[[Table, Set[int]], bool]) -> None:
+    def await_turns(self, suspects: Set[int], began_empty: Callable[[Table, Set[int]], bool]) -> set[int]:
+        """Find the `waiting` tables; return the suspects, and the tables that cannot wait and need a copy."""
+        copied = set(suspects)
+        for table in self.followed():
+            record, names = self.note.tables[table.oid], self._stored_names(table)
+            if names.items() <= {(each.number, each.name) for each in table.columns}:
+                continue
+            stored = self._mirror.tables[record.name]
+            is_reused = any(x.number not in names and x.name in names.values() for x in table.columns)
+            is_possible = record.kept_in(table, self._mapper) or self._in_place(table, stored, began_empty)
+            if is_reused or not is_possible or table.oid in suspects:
+                copied.add(table.oid)
+            elif self._turns.due.get(table.oid) != table.columns:
+                self.waiting[table.oid] = table
+        # The partitions of a table share a view, which needs the same columns in all of them.
+        roots = {self.published[oid].root for oid in copied & self.published.keys()}
+        copied |= {oid for oid, table in self.waiting.items() if table.root in roots}
+        self.waiting = {oid: table for oid, table in self.waiting.items() if oid not in copied}
+        self._publish(self._described)
+        return copied
+
+    def dropping(self) -> set[int]:
+        """Return the `waiting` tables that lose a column."""
+        return {
+            oid
+            for oid, table in self.waiting.items()
+            if not {each.number for each in table.columns}.issuperset(self.note.tables[oid].numbers)
+        }
+
+    def _stored_names(self, table: Table) -> dict[int, str]:
+        record = self.note.tables[table.oid]
+        return stored_names(record, self._mirror.tables[record.name], table)
+
+    def _publish(self, described: dict[int, Table]) -> None:
+        renaming = (self.waiting[oid] for oid in self.waiting.keys() - self.dropping())
+        self._described = described
+        self.published = described | {x.oid: with_names(x, self._stored_names(x)) for x in renaming}
+
+    def redefine(self, copied: Set[int], began_empty: Callable[[Table, Set[int]], bool]) -> None:
         """Apply new names, lengths, collations and partitions. It must precede all changes of the mirror.
 
         A table that needs a new copy still gets its new names now, so that its views follow.
         """
         published_names = {each.stored_name for each in self.published.values()}
         changed = self.outdated() | self._reinterpreted() | self.note.stalled.keys()
-        for oid in sorted(changed & self.published.keys()):
+        for oid in sorted((changed & self.published.keys()) - self.dropping()):
             record, table = self.note.tables[oid], self.published[oid]
             stored = self._mirror.tables[record.name]
             # A table that takes over the name also takes over the views, which needs one commit for both.
             is_succeeded = record.name != table.stored_name and record.name in published_names
             if is_succeeded or stored.namespace.schema != table.schema:
                 continue
+            # Until its new copy arrives, such a name would have the values of another column, or be missing.
+            is_misleading = oid in copied and has_passed_name(self._stored_names(table), table)
+            if is_misleading and not dependent_views(self._mapper.session.schemas().values(), record.name):
+                continue
             if oid in self.since and (columns := self._in_place(table, stored, began_empty)):
-                new = replace(Record.of(table, self._mapper, record.n_columns), dropped=record.dropped)
+                new = record.succeeded(table, self._mapper, record.n_columns)
                 self._redefine(table, columns, self._mapper.collations.name(table.collation), new)
             elif columns := renamed(record, stored, table):
                 new = replace(record, name=table.stored_name, definition="")
                 self._redefine(table, columns, stored.collation, new)
 
-    def drop_columns(self) -> None:
+    def drop_columns(self, oids: Set[int]) -> None:
         """Drop columns in place, after `redefine`. The views of the source must have let go of them."""
-        for oid in sorted(self.outdated() & self.published.keys()):
+        for oid in sorted(oids & self.published.keys()):
             record, table = self.note.tables[oid], self.published[oid]
             stored, kept = self._mirror.tables[record.name], record.kept_in(table, self._mapper)
             if kept is None or record.name != table.stored_name:
@@ -207,7 +257,9 @@ class Tables:
                 continue
             pairs = zip(kept, table.columns, strict=False)
             columns = [as_published(stored.columns[at], table, each, self._mapper) for at, each in pairs]
-            new = replace(Record.of(table, self._mapper, len(kept)), dropped=(*record.dropped, *dropped))
+            new = replace(
+                record.succeeded(table, self._mapper, len(kept)), dropped=(*record.dropped, *dropped)
+            )
             self._redefine(table, columns, self._mapper.collations.name(table.collation), new)
 
     def _in_place(
@@ -251,11 +303,12 @@ class Tables:
 
     def refresh(self) -> None:
         """Read the source's catalog, and raise `OutdatedError` unless the stream can continue."""
-        if (published := self._describe()) != self.published:
-            self.published = published
-            if (self.outdated() | self._reinterpreted()) - self.postponed or self._mapper.prerequisites(
-                self.followed()
-            ):
+        if (described := self._describe()) != self._described:
+            if any(described.get(oid) != table for oid, table in self.waiting.items()):
+                raise OutdatedError(wait_s=COPY_WAIT_S)
+            self._publish(described)
+            changed = (self.outdated() | self._reinterpreted()) - self.postponed - self.dropping()
+            if changed or self._mapper.prerequisites(self.followed()):
                 raise OutdatedError(wait_s=COPY_WAIT_S)
         self.may_be_outdated = False
 
@@ -287,7 +340,7 @@ class Tables:
             self._mirror.add_column(old.name, self._mapper.column(table, column), value)
             self._verified.pop(table.oid, None)
         has_new_labels = self._record_labels(table)
-        new = replace(Record.of(table, self._mapper, n_columns), dropped=() if is_settled else old.dropped)
+        new = Record.of(table, self._mapper) if is_settled else old.succeeded(table, self._mapper, n_columns)
         if new != old or has_new_labels:
             self.note.tables[table.oid] = new
             self._mirror.note, self.has_changed = self.note.encode(), True
@@ -319,7 +372,7 @@ class Tables:
             # Before the first row of a partition, its own message follows that of its root.
             if announced and announced[-2:-1] == [oid]:
                 self._written_partitions.setdefault(oid, set()).add(announced[-1])
-            name = self._verified.get(oid) or self._verify(oid)
+            name = self._verified.get(oid) or self._verify(oid, position)
             if kind != pgoutput.INSERT and oid in self._unidentified:
                 raise TableError(
                     oid,
@@ -351,21 +404,24 @@ class Tables:
                 if oid in self.since and position >= self.since[oid]:
                     self._mirror.truncate(self.note.tables[oid].name)
 
-    def _verify(self, oid: int) -> str:
+    def _verify(self, oid: int, position: int) -> str:
         (columns, key, is_full), record = self._relations[oid], self.note.tables[oid]
-        written = self._written_partitions.pop(oid, set())
-        if kept_positions(columns, self.published[oid], record) is None or self._lacks_partition(
-            oid, written
-        ):
+        written, is_dropping = self._written_partitions.pop(oid, set()), oid in self.dropping()
+        # A column that was added since the last reading could be taken for a dropped one.
+        is_doubtful = is_dropping or record.dropped or self._lacks_partition(oid, written)
+        if is_doubtful or logged_numbers(columns, self.published[oid], record) is None:
             self.refresh()
         if self._lacks_partition(oid, written):
             raise OutdatedError(oid)  # It has come and gone, and the log omits the removal of its rows.
         table = self.published[oid]
-        if (kept := kept_positions(columns, table, record)) is None:
+        if (numbers := logged_numbers(columns, table, record)) is None:
             raise OutdatedError(oid)
-        own_key = {
-            columns[at][0] for at, each in zip(kept, table.columns, strict=False) if each.name in table.index
-        }
+        if is_dropping:
+            self._require_stored_columns(table, numbers, position)
+        dropped = {each.number for each in record.dropped}
+        kept = [at for at, number in enumerate(numbers) if number not in dropped]
+        indexed = {each.number for each in table.columns if each.name in table.index}
+        own_key = {name for (name, _, _), number in zip(columns, numbers, strict=True) if number in indexed}
         # Without its index, the identity may have had duplicates.
         if (key and key != own_key) or (table.has_identity_index and table.key and not key):
             raise OutdatedError(oid)
@@ -381,6 +437,19 @@ class Tables:
             self._unidentified.discard(oid)
         self._verified[oid] = record.name
         return record.name
+
+    def _require_stored_columns(self, table: Table, numbers: list[int], position: int) -> None:
+        """Raise unless a table that waits to lose columns can take a row as it is."""
+        names = self._stored_names(table)
+        if numbers == list(names) and not relabeller(table, self._mapper, self.note):
+            return
+        # The row proves that the columns are dropped by now, but not that anything else has happened yet.
+        is_plain = all(names.get(each.number) == each.name for each in table.columns)
+        if not is_plain or len(numbers) != len(table.columns):
+            raise OutdatedError(table.oid)
+        self._turns.stop = position
+        self._turns.stopping = [each for each in self.waiting.values() if each.root == table.root]
+        raise OutdatedError(wait_s=COPY_WAIT_S)
 
     def _lacks_partition(self, oid: int, written: Set[int]) -> bool:
         table = self.published[oid]

@@ -29,6 +29,7 @@ from crescando_postgres.follow.source import Options
 from crescando_postgres.follow.stream import Progress, streaming
 from crescando_postgres.follow.tables import OutdatedError, TableError, Tables
 from crescando_postgres.follow.tracker import Tracker
+from crescando_postgres.follow.turns import Turns
 from crescando_postgres.follow.values import UnfitValueError, convert_changed
 
 BATCH_ROWS = 1 << 22
@@ -140,7 +141,7 @@ class _Comparer:
         options, publication = self._options, self._options.publication
         with closing(Mirror(self._scratch, publication, convert_changed)) as mirror:
             mirror.note = Note("", "").encode()
-            tables = Tables(mirror, self._mapper, partial(describe, self._link, publication))
+            tables = Tables(mirror, self._mapper, partial(describe, self._link, publication), Turns())
             wanted = [each for each in tables.published.values() if each.oid in batch]
             copies = Replacement(mirror, self._mapper, {}, wanted, stops_all=False)
             copies.stage()
