@@ -361,7 +361,7 @@ def test_a_timeout_cancels_the_reads(store, monkeypatch):
     monkeypatch.setattr(backend, "cancel", cancel := Mock())
 
     with pytest.raises(DeadlineError):
-        store.sql(SUM, ("a",), timeout_s=0.01)
+        store.sql(SUM, ("a",), timeout_s=1)  # On a busy machine too, it expires after the reads are sent.
     assert list(cancel.call_args.args[0]) == submit.call_args.args[1]
 
 
