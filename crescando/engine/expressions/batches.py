@@ -28,11 +28,14 @@ _GROWTH_STREAK = 8
 
 
 def in_batches(apply: Operator, term: Apply, frame: Frame) -> Value:
-    """Return ``apply(term, frame)`` for a frame of several rows."""
+    """Return ``apply(term, frame)`` for a frame of several rows, outside any batch."""
     try:
-        return guard.call_with(IS_DIVISIBLE, True, apply, term, frame)
+        IS_DIVISIBLE.set(True)
+        return apply(term, frame)
     except BatchTooLargeError as error:
         n_bytes = error.n_bytes
+    finally:
+        IS_DIVISIBLE.set(False)
     n_rows = _fewer(frame.n_rows, n_bytes)
     if n_bytes < _LONG_ROW_BYTES * frame.n_rows:
         return _joined(apply, term, frame, np.arange(frame.n_rows), n_rows)
