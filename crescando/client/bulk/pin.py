@@ -24,6 +24,7 @@ from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
+from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.ranges import intersect
@@ -454,6 +455,7 @@ class _PartReader:
         progress_s = time.monotonic()
         fetch = self._fetch(strip, offset)
         while strip < self._part.n_strips:
+            guard.check()  # Many pages may be fetched before the first is yielded.
             answer = self._wait(fetch, progress_s, is_streaming=is_streaming)
             if not isinstance(answer, PinnedRows):
                 if is_streaming and self._is_busy and time.monotonic() < progress_s + self._timeout_s:
