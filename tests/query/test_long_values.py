@@ -3,14 +3,16 @@
 import mmap
 import sys
 import tracemalloc
+from concurrent.futures import Future
 
 import pytest
 
 import crescando
+from crescando.client.bulk import pin
 from crescando.engine import guard
 from crescando.engine.expressions import batches
 from crescando.engine.functions import vectors
-from crescando.errors import MemoryFullError, QueryMemoryError, ReadFailedError
+from crescando.errors import MemoryFullError, QueryMemoryError, ReadCancelledError, ReadFailedError
 from crescando.memory import host_memory
 from crescando.memory import pool as memory_pool
 from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
@@ -184,3 +186,20 @@ def test_a_mapped_file_does_not_count_as_used(tmp_path):
         with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as pages:
             assert not any(pages[:: mmap.PAGESIZE])
             assert before - host_memory.room().free_bytes < 128 * MIB
+
+
+def test_a_cancelled_rewrite_fetches_no_further_page(store, monkeypatch):
+    fetches, handle = [], Future()
+
+    def fetch(*arguments, original=pin._PartReader._fetch):
+        fetches.append(arguments)
+        handle.result(60).cancel()
+        return original(*arguments)
+
+    store.sql("CREATE TABLE rewritten AS SELECT g AS id, 'é' || g AS name FROM generate_series(1, 20000) g")
+    monkeypatch.setattr(pin._PartReader, "_fetch", fetch)
+    handle.set_result(store.sql_nowait("ALTER TABLE rewritten ALTER name TYPE text USING rpad(name, 100000)"))
+    with pytest.raises(ReadCancelledError):
+        handle.result().result()
+    store.sql("DROP TABLE rewritten")
+    assert len(fetches) == 1
