@@ -235,6 +235,13 @@ class MemoryPool:
         with self._lock:
             self._trim(is_thorough=False)
 
+    def reclaim(self) -> int:
+        """Collect garbage and clear all caches, as before a refusal; return the bytes that this has freed."""
+        with self._lock:
+            free = self._measure()[1]
+            self._trim(is_thorough=True)
+            return self._measure()[1] - free
+
     def counters(self) -> dict[str, int]:
         """Return the figures for monitoring."""
         return {

@@ -8,13 +8,17 @@ transaction evaluates its updates itself, and counts their strings in `LocalGrow
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import Any
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import merged_groups
 from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
+from crescando.engine.guard import BATCH_BYTES
 from crescando.engine.memory import NoRoomError
 from crescando.engine.statement.functions import can_cast
 from crescando.engine.statement.shape import Aggregate, Apply, Assignment, ColumnRef, Parameter, Term
@@ -98,11 +102,13 @@ class LocalGrowth:
     def __init__(self) -> None:
         self._long: dict[str | bytes, str | bytes] = {}
         self._n_bytes = self._claimed_bytes = self._admitted_bytes = 0
+        self._unpaused_bytes = 0
 
     def added(self, new: Any, old: Any) -> Any:
         """Count a new value of a column, and return it. Equal long values become one object."""
         if not isinstance(new, str | bytes) or new == old:
             return new
+        self._unpaused_bytes += len(new)
         if len(new) >= _LONG_LENGTH:
             if (known := self._long.get(new)) is not None:
                 return known
@@ -116,6 +122,17 @@ class LocalGrowth:
                 self._forget_statement()
                 raise
         return new
+
+    def give_way(self, dispatcher: Dispatcher) -> Steps[None]:
+        """Pause after each batch of strings, since the caller may be the event loop of many sessions."""
+        if self._unpaused_bytes > BATCH_BYTES:
+            self._unpaused_bytes, paused = 0, Future[None]()
+            dispatcher.backend.call_later(0, partial(resolve, paused, None))
+            try:
+                yield paused
+            except GeneratorExit:
+                self._forget_statement()
+                raise
 
     def require_room(self, dispatcher: Dispatcher, update: Request) -> Steps[None]:
         """After a statement, raise unless storage can take all strings so far."""

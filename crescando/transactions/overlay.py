@@ -57,6 +57,9 @@ from crescando.types import FULL_RING
 CHANGED_MAX = 1 << 20
 """Maximum number of rows that one update or delete may fetch into the client."""
 
+_SLICE_ROWS = 128
+"""An update that computes strings can pause after so many rows."""
+
 _ROW_BYTES, _VALUE_BYTES = 300, 64
 """The approximate memory of a changed row as Python objects, and of each of its values."""
 
@@ -527,9 +530,13 @@ class Overlay:
         """Return an update or delete as the commit must send it, and its changes."""
         where, local = yield from self._candidates(request)
         matching = self._matching(where, request.parameters, local)
-        changes = self._changes(request, self.layout.indices, matching)
-        if request.shape.computes_strings:
-            yield from self._growth.require_room(self.reads.sender.home, request)
+        if not request.shape.computes_strings:
+            return request, [*self._changes(request, self.layout.indices, matching)]
+        home, changes = self.reads.sender.home, list[tuple[Any, Values, Any]]()
+        for start in range(0, len(matching), _SLICE_ROWS):
+            changes += self._changes(request, self.layout.indices, matching[start : start + _SLICE_ROWS])
+            yield from self._growth.give_way(home)
+        yield from self._growth.require_room(home, request)
         return request, [*changes]
 
     def _changes(

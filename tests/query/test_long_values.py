@@ -1,9 +1,11 @@
 """Long strings are computed in bounded batches, and what cannot fit is refused before it is built."""
 
+import asyncio
 import mmap
 import sys
 import tracemalloc
 from concurrent.futures import Future
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -16,7 +18,10 @@ from crescando.errors import MemoryFullError, QueryMemoryError, ReadCancelledErr
 from crescando.memory import host_memory
 from crescando.memory import pool as memory_pool
 from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
+from crescando.query.execute.analytic.admission import Admission
+from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.spec import ClusterSpec, StorageLimits
+from crescando.transactions.growth import LocalGrowth
 
 MIB, N_ROWS = 1 << 20, 2_000
 
@@ -203,3 +208,28 @@ def test_a_cancelled_rewrite_fetches_no_further_page(store, monkeypatch):
         handle.result().result()
     store.sql("DROP TABLE rewritten")
     assert len(fetches) == 1
+
+
+def test_an_update_in_a_transaction_lets_the_event_loop_run(store):
+    async def main():
+        update, seen = asyncio.ensure_future(tx.sql_nowait("UPDATE t SET name = rpad(name, 20000)")), set()
+        while not update.done():
+            seen.add(added.call_count)
+            await asyncio.sleep(0)
+        return update.result().affected, seen
+
+    tx = store.begin()
+    with patch.object(LocalGrowth, "added", autospec=True, side_effect=LocalGrowth.added) as added:
+        affected, seen = asyncio.run(main())
+    tx.rollback()
+    assert affected == N_ROWS
+    assert any(0 < each < N_ROWS for each in seen)
+
+
+@pytest.mark.parametrize(("freed_bytes", "n_attempts"), [(0, 1), (100 * MIB, 2)])
+def test_duckdb_tries_again_once_the_caches_have_made_room(monkeypatch, freed_bytes, n_attempts):
+    monkeypatch.setattr(POOL, "reclaim", lambda: freed_bytes)
+    query = Mock(side_effect=ReadFailedError("no memory", sqlstate="53200"))
+    with pytest.raises(ReadFailedError):
+        Admission().run(query, Cancellation(), is_repeatable=True, is_exempt=False)
+    assert query.call_count == n_attempts

@@ -9,11 +9,15 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from crescando.errors import ReadFailedError
+from crescando.memory.pool import POOL
 from crescando.query.execute.analytic.cancellation import Cancellation
 
 T = TypeVar("T")
 
 OUT_OF_MEMORY = "53200"
+
+_RETRY_BYTES_MIN = 32 << 20
+"""A query that has failed alone is repeated if clearing the caches frees this much."""
 
 
 @dataclass(eq=False)
@@ -42,13 +46,15 @@ class Admission:
     def run(
         self, query: Callable[[], T], cancellation: Cancellation, *, is_repeatable: bool, is_exempt: bool
     ) -> T:
-        """Call `query`, and once more if its neighbours may have taken the memory that it needs."""
+        """Call `query`, and once more if its neighbours or caches may have held the memory that it needs."""
         attempt = _Attempt()
         try:
             with self._shared(attempt, cancellation, is_exempt):
                 return query()
         except ReadFailedError as error:
-            if error.sqlstate != OUT_OF_MEMORY or not (is_repeatable and attempt.had_neighbours):
+            if error.sqlstate != OUT_OF_MEMORY or not is_repeatable:
+                raise
+            if not attempt.had_neighbours and POOL.reclaim() < _RETRY_BYTES_MIN:
                 raise
         with self._exclusive(cancellation):
             return query()
