@@ -26,7 +26,6 @@ from crescando.client.execution.locks import (
 )
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps, checked_timeout, timeout_error, wait
-from crescando.engine import guard
 from crescando.engine.statement.shape import Column
 from crescando.errors import (
     LOCKED,
@@ -188,7 +187,6 @@ class SchemaChange:
         named = [each.alias(f"c{index}") for index, each in enumerate(outputs)]
         for part in pinned.parts(table):
             for page in read_pinned(self.dispatcher, pinned.ticket, part, named, None, (), self.left_s):
-                guard.check()
                 if self.dispatcher.draft is not None:  # Other changes complete once they have their lock.
                     current_waits().check()
                 if self.left_s and len(page):

@@ -455,7 +455,8 @@ class _PartReader:
         progress_s = time.monotonic()
         fetch = self._fetch(strip, offset)
         while strip < self._part.n_strips:
-            guard.check()  # Many pages may be fetched before the first is yielded.
+            if buffered:  # Many pages may be fetched before the caller gets control.
+                guard.check()
             answer = self._wait(fetch, progress_s, is_streaming=is_streaming)
             if not isinstance(answer, PinnedRows):
                 if is_streaming and self._is_busy and time.monotonic() < progress_s + self._timeout_s:
