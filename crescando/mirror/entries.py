@@ -148,7 +148,7 @@ class Entries:
         self.commit(change_of, note)
 
     def replace_enum(self, old: EnumType, new: EnumType) -> None:
-        """Give an enum another name or further labels. Unlike ALTER TYPE, this waits for no table lock."""
+        """Rename an enum or add labels to it. Unlike ALTER TYPE, this waits for no table lock."""
 
         def change_of(catalog: Catalog) -> Change:
             users = {each.id for each in catalog.values() if old in each.used_types}

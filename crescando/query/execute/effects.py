@@ -168,7 +168,7 @@ def _nulls(kind: DataType, n_rows: int) -> Column:
 
 
 def _converted(column: Column, kind: DataType) -> Column:
-    """Give a column of a branch the type that all branches share. That of a bare NULL is arbitrary."""
+    """Cast a column of a branch to the common type of all branches. A bare NULL has an arbitrary type."""
     if column.type is kind:
         return column
     if not len(column) or (column.valid is not None and not column.valid.any()):

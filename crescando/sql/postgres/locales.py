@@ -33,7 +33,7 @@ def collation_of(relation: TableSchema, schemas: Mapping[str, TableSchema]) -> s
 
 
 def with_current_types(relation: TableSchema, schemas: Mapping[str, TableSchema]) -> TableSchema:
-    """Give a view the marks that its source types now have in its tables. A local one keeps the old ones."""
+    """Update the marks of a view from the source types in its tables. A local one keeps the old ones."""
     if not (relation.view and any(each.source_type for each in relation.columns)):
         return relation
     tables = [schemas[name] for name in sources_of(schemas, [relation]) if not schemas[name].view]
