@@ -36,9 +36,23 @@ from crescando.datatypes.registry import (
 BYTES_MAX = 64 << 20
 """The maximum size of the strings in an array."""
 
-_BIAS = 1 << 31
-_TRAILER = 5
+BIAS = 1 << 31
+"""The offset of the stored first subscript."""
+
+TRAILER = 5
+"""The size of the zero byte and the first subscript."""
+
 _NAN = struct.unpack(">d", b"\x7f\xf8" + bytes(6))[0]
+
+
+def out_of_range() -> DataError:
+    """Return the error for a number that does not fit the type of the elements."""
+    return DataError("22003", "an array element is out of range for its type")
+
+
+def too_large() -> DataError:
+    """Return the error for an array that exceeds `BYTES_MAX`."""
+    return DataError("54000", f"array size exceeds the maximum allowed ({BYTES_MAX >> 20} MiB)")
 
 
 class Layout(ABC):
@@ -51,21 +65,21 @@ class Layout(ABC):
         """Return the stored form."""
         if len(array) > ELEMENTS_MAX:
             raise too_many()
-        if not -_BIAS <= (lower := lower_bound(array)) < _BIAS - len(array):
+        if not -BIAS <= (lower := lower_bound(array)) < BIAS - len(array):
             raise DataError("54000", f"array lower bound is too large: {lower}")
-        items, trailer = self._items(array), (lower + _BIAS).to_bytes(_TRAILER)
+        items, trailer = self._items(array), (lower + BIAS).to_bytes(TRAILER)
         key = self._items(mapped(self.canonical_element, array)) if self.canonical_element else items
         return key + trailer if key == items else key + trailer + items
 
     def load(self, stored: bytes) -> list[Any]:
         """Return the elements. The row of a NULL can hold empty bytes, which have none."""
         end = self._end(stored) if stored else 0
-        lower = int.from_bytes(stored[end : end + _TRAILER]) - _BIAS
-        return starting_at(lower, self._elements(stored[end + _TRAILER :] or stored[:end]))
+        lower = int.from_bytes(stored[end : end + TRAILER]) - BIAS
+        return starting_at(lower, self._elements(stored[end + TRAILER :] or stored[:end]))
 
     def canonical(self, stored: bytes) -> bytes:
         """See `Descriptor.canonical`."""
-        return stored and stored[: self._end(stored) + _TRAILER]
+        return stored and stored[: self._end(stored) + TRAILER]
 
     @abstractmethod
     def _items(self, array: list[Any]) -> bytes: ...
@@ -90,7 +104,7 @@ class _Integers(Layout):
         try:
             return b"".join([pack(2, 0) if x is None else pack(1, x + sign) for x in array])
         except struct.error:
-            raise DataError("22003", "an array element is out of range for its type") from None
+            raise out_of_range() from None
 
     def _elements(self, items: bytes) -> list[Any]:
         convert, sign = self._class, self._sign
@@ -138,7 +152,7 @@ class _Strings(Layout):
 
     def _items(self, array: list[Any]) -> bytes:
         if sum(map(len, filter(None, array))) > BYTES_MAX:
-            raise DataError("54000", f"array size exceeds the maximum allowed ({BYTES_MAX >> 20} MiB)")
+            raise too_large()
         return b"".join(
             b"\2\0" if x is None else b"\1%b\0" % x.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1")
             for x in (mapped(str.encode, array) if self._is_text else array)

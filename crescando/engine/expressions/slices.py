@@ -32,6 +32,14 @@ class Slices(NamedTuple):
             return np.zeros(len(self.starts), np.uint8)
         return self.heap.take(self.starts + offsets, mode="clip")
 
+    def take(self, rows: I64) -> Slices:
+        """Return some of the strings."""
+        return Slices(self.heap, self.starts[rows], self.lengths[rows])
+
+    def only(self, is_kept: Mask) -> Slices:
+        """Return the strings in some rows, and empty strings in the others."""
+        return Slices(self.heap, self.starts, self.lengths * is_kept)
+
 
 class Incomplete(NamedTuple):
     """The result of a vectorised function that leaves some rows to the function for single values."""

@@ -7,9 +7,11 @@ from typing import Any
 import numpy as np
 
 from crescando.datatypes.arrays import LAYOUTS
+from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, to_column
+from crescando.engine.functions.array_packing import packed, unpacked_arrays
 from crescando.query.execute.interpreter.aggregates import Level
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.vectors import (
@@ -27,6 +29,21 @@ COLLECTING = "array_agg", "string_agg"
 
 _BYTES_MAX = 1 << 18
 """The total size of the strings that are collected. It is below the limits of arrays and strings."""
+
+
+def arrays_of(elements: Value, lengths: I64, kind: DataType) -> Value:
+    """Return one array of the type `kind` for each length, from consecutive elements."""
+    arrays = packed(elements, lengths, kind)
+    if arrays.error is not None:
+        raise DeclinedError
+    return arrays
+
+
+def elements_of(arrays: Value) -> tuple[Value, I64]:
+    """Return the elements of all arrays in order, and the length of each array. NULL has the length 0."""
+    found = unpacked_arrays(arrays)
+    bounded(int(found.lengths.sum()))
+    return found.flattened(), found.lengths
 
 
 def collected(expressions: Expressions, call: plan.Aggregation, rows: Rows, groups: Level) -> Value:
