@@ -172,6 +172,10 @@ bench-tenants: kernels ## The usage pages of a product with many tenants on a li
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.tenants $(BENCH)
 
+bench-apps: kernels ## The kinds of SQL that applications write on a live follower, against the indexed source
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
+	$(BIN)/python -m benchmarks.apps $(BENCH)
+
 bench-history: kernels ## Reads of one day, one parent key and the latest rows, with ten times the history
 	$(BIN)/python -m benchmarks.history $(BENCH)
 
