@@ -1,6 +1,8 @@
-"""Rounds exact sums of floats, given as digits in base 2**32."""
+"""Splits floats into digits in base 2**32, whose sums are exact, and rounds those sums."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
 
 import numpy as np
 
@@ -8,6 +10,26 @@ from crescando.engine.columns.scaled import F64, I64
 
 _BITS = 32
 _MASK = (1 << _BITS) - 1
+_MANTISSA_BITS = 53
+
+
+def float_digits(floats: F64) -> tuple[Iterator[I64], int]:
+    """Return the signed digits of finite floats, the lowest first, and the exponent of the lowest."""
+    fractions, exponents = np.frexp(floats)
+    used = exponents[fractions != 0] if fractions.any() else np.zeros(1, np.int64)
+    lowest = int(used.min()) - _MANTISSA_BITS
+    mantissas = np.ldexp(np.abs(fractions), _MANTISSA_BITS).astype(np.int64)
+    signs, shifts = (
+        np.sign(fractions).astype(np.int64),
+        exponents.astype(np.int64) - (_MANTISSA_BITS + lowest),
+    )
+
+    def digits_at(bit: int) -> I64:
+        shifted = mantissas >> np.clip(bit - shifts, 0, 63) << np.clip(shifts - bit, 0, _BITS)
+        digits: I64 = (shifted & _MASK) * signs
+        return digits
+
+    return map(digits_at, range(0, int(used.max()) - lowest, _BITS)), lowest
 
 
 def _carry(digits: I64) -> None:

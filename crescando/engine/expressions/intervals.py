@@ -9,10 +9,10 @@ import numpy as np
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.string_heap import StringArray, offsets_of
-from crescando.engine.expressions.values import Value, distinct_codes, new_dictionary
+from crescando.engine.expressions.values import Value, broadcast_array, distinct_codes, new_dictionary
 from crescando.schema import DataType
 
-_INTERVAL = DataType("interval")
+INTERVAL = DataType("interval")
 _LAYOUT = np.dtype([("high", ">u2"), ("low", ">i8"), ("months", ">u4"), ("days", ">u4")])
 """The stored form of `datatypes.intervals`."""
 
@@ -27,19 +27,27 @@ class Spans(Value):
     __slots__ = ("days", "length", "months")
 
     def __init__(self, months: I64, days: I64, micros: I64) -> None:
-        self.type, self.valid, self.error = _INTERVAL, None, None
-        self.months, self.days, self.length = months, days, (months * MONTH_DAYS + days) * DAY + micros
+        self.type, self.valid, self.error = INTERVAL, None, None
+        length = (months * MONTH_DAYS + days) * DAY + micros
+        self.months, self.days = broadcast_array(months, length.shape), broadcast_array(days, length.shape)
+        self.length = length
 
     def __getattr__(self, name: str) -> Any:
         if name not in ("data", "dictionary"):
             raise AttributeError(name)
-        records, dictionary = np.empty(len(self.length), _LAYOUT), new_dictionary(_INTERVAL)
+        records, dictionary = np.empty(len(self.length), _LAYOUT), new_dictionary(INTERVAL)
         records["high"], records["low"] = 0x8000 - (self.length < 0), self.length
         records["months"], records["days"] = self.months + _HALF_32, self.days + _HALF_32
         offsets = offsets_of(np.full(len(records), _LAYOUT.itemsize))
         codes = dictionary.intern_array(StringArray(records.view(np.uint8), offsets, True))
         self.dictionary, self.data = dictionary, codes
         return getattr(self, name)
+
+    @property
+    def micros(self) -> I64:
+        """The part that is neither months nor days."""
+        micros: I64 = self.length - (self.months * MONTH_DAYS + self.days) * DAY
+        return micros
 
 
 def compared_intervals(*values: Value) -> Value | None:
@@ -55,6 +63,8 @@ def compared_intervals(*values: Value) -> Value | None:
 
 def spans(value: Value) -> tuple[I64, I64, I64]:
     """Return the months, days and microseconds of intervals."""
+    if isinstance(value, Spans):
+        return value.months, value.days, value.micros
     used, index = distinct_codes(value.data, len(dictionary := value.get_dictionary()))
     heap, starts, lengths = dictionary.slices(used)
     is_stored, parts = lengths == _LAYOUT.itemsize, np.zeros((3, len(used)), np.int64)
@@ -63,6 +73,12 @@ def spans(value: Value) -> tuple[I64, I64, I64]:
     # The product can wrap around, but the difference fits.
     parts[:, is_stored] = months, days, records["low"] - (months * MONTH_DAYS + days) * DAY
     return parts[0].take(index), parts[1].take(index), parts[2].take(index)
+
+
+def length_keys(value: Value) -> list[I64]:
+    """Return the whole days and the remaining microseconds by which intervals are compared."""
+    months, days, micros = spans(value)
+    return [months * MONTH_DAYS + days + micros // DAY, micros % DAY]
 
 
 def are_moderate(*parts: Any) -> bool:
@@ -87,7 +103,7 @@ def canonical_intervals(value: Value) -> Value | None:
     if isinstance(value, Spans):
         return elapsed(Value(DataType.INT64, value.length))
     used, index = distinct_codes(value.data, len(value.get_dictionary()))
-    months, days, micros = spans(Value(_INTERVAL, used, dictionary=value.dictionary))
+    months, days, micros = spans(Value(INTERVAL, used, dictionary=value.dictionary))
     if not are_moderate(months, days, micros):
         return None
     found = elapsed(Value(DataType.INT64, (months * MONTH_DAYS + days) * DAY + micros))

@@ -13,15 +13,21 @@ from crescando.engine import kernels
 from crescando.engine.columns import limbs
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions import joining
+from crescando.engine.expressions.float_sums import float_digits, nearest_floats
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
+from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
+from crescando.query.execute.interpreter.lists import COLLECTING, listed
+from crescando.query.execute.interpreter.members import MODES, PERCENTILES, Members
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     Rows,
     UnimplementedError,
     applied,
+    bounded,
     converted,
     keys_of,
     numbered,
@@ -32,7 +38,14 @@ from crescando.query.execute.interpreter.vectors import (
 from crescando.query.logical import plan
 from crescando.schema import DataType
 
-_NAMES = "count", "sum", "avg", "min", "max"
+_SUMS = "sum", "avg"
+_CHOICES = "min", "max", "bool_and", "every", "bool_or", "any_value"
+"""The aggregates whose result is the least or the greatest value."""
+
+_MERGED = "count", *_SUMS, *_CHOICES
+"""The aggregates that follow from those of finer groups, unless they have DISTINCT."""
+
+_EXACT_FLOAT_MAX = (1 << 53) - 1
 
 _VISITS_MAX = 1 << 24
 """The total size of the ranges of a maximum, which visits all their rows."""
@@ -63,6 +76,13 @@ class Ranges(NamedTuple):
         bounds = np.stack([self.starts, self.stops], axis=1).ravel()
         return np.where(sizes > 0, np.maximum.reduceat(np.append(numbers[self.order], 0), bounds)[::2], 0)
 
+    def members(self) -> Members:
+        """Return the rows of each range, in their order."""
+        sizes = self.sizes()
+        bounded(int(sizes.sum()))
+        rows = self.order[joining.ranges(self.starts, sizes)]
+        return Members(rows, np.arange(len(sizes)).repeat(sizes), len(sizes))
+
 
 class Level(NamedTuple):
     """The groups of one grouping set. `ids` assigns the rows to them, or the groups of a `finer` level."""
@@ -89,6 +109,17 @@ class Groups(NamedTuple):
         """See `Ranges.maxima`."""
         return -self._merged(np.negative(numbers, dtype=np.int64), MINIMUM)
 
+    def members(self) -> Members:
+        """See `Ranges.members`."""
+        n_rows, n_groups = len(self.levels[0].ids), 0
+        bounded(n_rows * len(self.levels))
+        by_row, groups = list[I64](), list[I64]()
+        for firsts, ids, finer in self.levels:
+            by_row.append(ids if finer is None else ids[by_row[finer]])
+            groups.append(by_row[-1] + n_groups)
+            n_groups += len(firsts)
+        return Members(np.tile(np.arange(n_rows), len(groups)), np.concatenate(groups), n_groups)
+
     def _merged(self, numbers: I64, operator: int) -> I64:
         totals = [np.zeros(len(each.firsts), np.int64) for each in self.levels]
         for own, (_, ids, finer) in zip(totals, self.levels, strict=True):
@@ -102,32 +133,93 @@ def aggregated(
     expressions: Expressions, call: plan.Aggregation, rows: Rows, ranges: Ranges | Groups
 ) -> Value:
     """Return an aggregate of each range."""
-    if call.name not in _NAMES or call.is_distinct or call.order or call.within or call.ignores_nulls:
+    name, arguments = call.name, Arguments(expressions, call, rows)
+    if name in COLLECTING:
+        return listed(arguments, ranges.members())
+    if name in MODES or name in PERCENTILES:
+        return _of_sorted_rows(arguments, ranges.members())
+    if name not in _MERGED:
         raise UnimplementedError
-    typed = expressions.typing.call(call)
-    evaluate = expressions.summand if call.name in ("sum", "avg") else expressions.typed
-    arguments = [evaluate(each, rows) for each in typed.arguments]
-    is_counted = arguments[0].valid if arguments else None
-    if call.filter is not None:
-        holds = expressions.holds(expressions.typing.expression(call.filter, DataType.BOOL), rows)
-        is_counted = both_valid(is_counted, holds)
-    if call.name in ("min", "max"):
+    if not call.arguments:
+        return _counts(arguments.is_kept, ranges)
+    value = arguments.summand() if name in _SUMS else arguments.value()
+    is_counted = both_valid(value.valid, arguments.is_kept)
+    if name in _CHOICES:
         is_counted = np.ones(rows.n_rows, np.bool_) if is_counted is None else is_counted
-        return _extremes(arguments[0], is_counted, ranges, is_greatest=call.name == "max")
-    counts = Value(DataType.INT64, ranges.sizes() if is_counted is None else ranges.sums(is_counted))
-    if call.name == "count":
+        return _extremes(value, is_counted, ranges, is_greatest=name in ("max", "bool_or"))
+    if call.is_distinct:
+        members = ranges.members().where(is_counted)
+        if spelling := spelling_of(value):  # Of equal numbers, the one with the smallest scale counts.
+            members = members.sorted(spelling)
+        members = members.distinct(value)
+        value, is_counted = value.take(members.rows), None
+        ranges = Groups([Level(np.full(members.n_groups, -1), members.groups, None)])
+    counts = _counts(is_counted, ranges)
+    if name == "count":
         return counts
-    if typed.result.is_float:
-        raise UnimplementedError
-    totals = _totals(numbers_of(arguments[0]), is_counted, ranges)
-    if not counts.data.all():
-        totals.valid = counts.data > 0
-    if call.name == "avg":
-        return applied("div", typed.result, [totals, counts], totals.n_rows)
-    kind = typed.result
+    valid = None if counts.data.all() else counts.data > 0
+    if value.type.is_float:
+        sums = _float_totals(value.data, is_counted, ranges)
+        return Value(DataType.FLOAT64, sums if name == "sum" else sums / np.maximum(counts.data, 1), valid)
+    totals, kind = _totals(numbers_of(value), is_counted, ranges), arguments.result
+    totals.valid = valid
+    if name == "avg":
+        if kind.is_float:
+            return _float_means(totals, counts.data)
+        return applied("div", kind, [totals, counts], totals.n_rows)
     if kind.is_wide_decimal and kind.precision and kind.scale == totals.scale and len(totals.units) == 1:
         return Unpacked(kind, totals.units, kind.scale, None, totals.valid)  # Any such type holds one limb.
     return converted(totals, kind, totals.n_rows)
+
+
+def _counts(is_counted: Mask | None, ranges: Ranges | Groups) -> Value:
+    return Value(DataType.INT64, ranges.sizes() if is_counted is None else ranges.sums(is_counted))
+
+
+def _of_sorted_rows(arguments: Arguments, members: Members) -> Value:
+    """Return a mode or a percentile."""
+    call, value = arguments.call, arguments.value()
+    if call.is_distinct or (call.window and call.within):
+        raise UnimplementedError
+    order = call.within or call.order
+    keys = arguments.sort_keys(order)
+    if call.name in PERCENTILES:
+        if not order:
+            raise UnimplementedError
+        keys += [~each if order[0].is_descending else each for each in spelling_of(value)]
+    members = members.where(both_valid(value.valid, arguments.is_kept)).sorted(keys)
+    if call.name in MODES:
+        return members.mode(value)
+    if not 0 <= (fraction := float(arguments.constant().data[0])) <= 1:
+        raise DeclinedError
+    return members.percentile(call.name, value, fraction)
+
+
+def _float_totals(floats: NDArray[Any], is_counted: Mask | None, ranges: Ranges | Groups) -> NDArray[Any]:
+    """Sum exactly and round once, as storage does."""
+    floats = np.where(True if is_counted is None else is_counted, floats, np.float64(0))
+    is_finite = np.isfinite(floats)
+    digits, exponent = float_digits(np.where(is_finite, floats, 0))
+    sums = nearest_floats(np.array([ranges.sums(each) for each in digits]), exponent)
+    if np.isinf(sums).any():
+        raise DeclinedError  # An overflow is an error in one dialect.
+    if not is_finite.all():
+        is_nan = np.isnan(floats)
+        has_plus, has_minus = (ranges.sums(is_nan | (floats == each)) > 0 for each in (np.inf, -np.inf))
+        sums[has_plus], sums[has_minus], sums[has_plus & has_minus] = np.inf, -np.inf, np.nan
+    return sums
+
+
+def _float_means(totals: Unpacked, counts: I64) -> Value:
+    """Divide exact numbers, which is rounded once if floats hold both operands."""
+    units, divisors = totals.units[0], np.maximum(counts, 1) * 10.0**totals.scale
+    if (
+        len(totals.units) > 1
+        or (np.abs(units) > _EXACT_FLOAT_MAX).any()
+        or (divisors > _EXACT_FLOAT_MAX).any()
+    ):
+        raise DeclinedError
+    return Value(DataType.FLOAT64, units / divisors, totals.valid)
 
 
 def _totals(numbers: Unpacked, is_counted: Mask | None, ranges: Ranges | Groups) -> Unpacked:

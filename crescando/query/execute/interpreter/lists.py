@@ -1,38 +1,35 @@
-"""Collects few rows into arrays or strings, and expands an array into rows."""
+"""Collects rows into arrays or strings, and expands arrays into rows."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 import numpy as np
 
-from crescando.datatypes.arrays import LAYOUTS
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.distinct import stable_order
-from crescando.engine.expressions.values import Value, to_column
+from crescando.engine.expressions.joining import joined, rows_of, run_starts, runs_of, value_of
+from crescando.engine.expressions.values import Value
 from crescando.engine.functions.array_packing import packed, unpacked_arrays
-from crescando.query.execute.interpreter.aggregates import Level
+from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
-from crescando.query.execute.interpreter.vectors import (
-    CALLS_MAX,
-    DeclinedError,
-    Rows,
-    UnimplementedError,
-    bounded,
-    numbered,
-)
+from crescando.query.execute.interpreter.members import Members
+from crescando.query.execute.interpreter.vectors import DeclinedError, Rows, bounded, keys_of
 from crescando.query.logical import plan
 from crescando.schema import DataType
 
-COLLECTING = "array_agg", "string_agg"
+if TYPE_CHECKING:
+    from crescando.query.execute.interpreter.aggregates import Level
 
-_BYTES_MAX = 1 << 18
-"""The total size of the strings that are collected. It is below the limits of arrays and strings."""
+COLLECTING = "array_agg", "string_agg", "group_concat"
+
+_BYTES_MAX = 1 << 25
+"""The total size of the strings that one step collects. It bounds the time between deadline checks."""
 
 
 def arrays_of(elements: Value, lengths: I64, kind: DataType) -> Value:
     """Return one array of the type `kind` for each length, from consecutive elements."""
+    _check_size(elements)
     arrays = packed(elements, lengths, kind)
     if arrays.error is not None:
         raise DeclinedError
@@ -46,44 +43,51 @@ def elements_of(arrays: Value) -> tuple[Value, I64]:
     return found.flattened(), found.lengths
 
 
+def _check_size(value: Value, n_added: int = 0) -> None:
+    """Decline too many bytes, if each row adds some to its string."""
+    if (dictionary := value.dictionary) is None:
+        return
+    n_rows = len(value.data)
+    may_exceed = n_rows * (dictionary.longest + n_added) > _BYTES_MAX
+    if may_exceed and dictionary.bytes_of(value.data) + n_rows * n_added > _BYTES_MAX:
+        raise DeclinedError
+
+
 def collected(expressions: Expressions, call: plan.Aggregation, rows: Rows, groups: Level) -> Value:
     """Return one of `COLLECTING` for each group."""
-    typed = expressions.typing.call(call)
-    value, *separators = (expressions.typed(each, rows) for each in typed.arguments)
-    is_array = call.name == "array_agg"
-    if not call.order or call.ignores_nulls or plan.operands(call.arguments[1:]):
-        raise UnimplementedError
-    if not (value.type is DataType.STRING or (is_array and value.type.is_integer)):
-        raise UnimplementedError
-    n_bytes = sum(each.dictionary.longest for each in (value, *separators) if each.dictionary)
-    if rows.n_rows > CALLS_MAX or rows.n_rows * n_bytes > _BYTES_MAX:
-        raise DeclinedError
-    order = stable_order(numbered(expressions.sort_keys(call.order, rows), rows.n_rows)[1], rows.n_rows)
-    if call.filter is not None:
-        order = order[
-            expressions.holds(expressions.typing.expression(call.filter, DataType.BOOL), rows)[order]
-        ]
-    lists: list[list[Any]] = [[] for _ in groups.firsts]
-    for group, element in zip(groups.ids[order].tolist(), _stored(value.take(order)), strict=True):
-        if is_array or element is not None:
-            lists[group].append(element)
+    members = Members(np.arange(rows.n_rows), groups.ids, len(groups.firsts))
+    return listed(Arguments(expressions, call, rows), members)
+
+
+def listed(arguments: Arguments, members: Members) -> Value:
+    """Like `collected`, for any groups. Without ORDER BY, the rows keep their order."""
+    call, value, is_array = arguments.call, arguments.value(), arguments.call.name == "array_agg"
+    keys = arguments.sort_keys(call.order)
+    if call.is_distinct and not (keys or is_array):
+        keys = keys_of(value)
+    members = members.where(arguments.is_kept).where(None if is_array else value.valid).sorted(keys)
     if call.is_distinct:
-        lists = [list(dict.fromkeys(each)) for each in lists]
+        members = members.distinct(value)
+    elements, lengths = value.take(members.rows), members.sizes()
     if is_array:
-        return as_value([LAYOUTS[typed.result].store(each) if each else None for each in lists], typed.result)
-    separator = _stored(separators[0])[0] if separators and rows.n_rows else ","
-    if not isinstance(separator, str):
-        raise DeclinedError
-    return as_value([separator.join(each) if each else None for each in lists], typed.result)
+        found = arrays_of(elements, lengths, arguments.result)
+    else:
+        separator = arguments.constant() if call.arguments[1:] else as_value([","], DataType.STRING)
+        found = _joined_strings(elements, lengths, separator)
+    if not lengths.all():
+        found.valid = lengths > 0
+    return found
+
+
+def _joined_strings(strings: Value, lengths: I64, separator: Value) -> Value:
+    _check_size(strings, separator.get_dictionary().longest)
+    parts = [rows_of(separator).only(~run_starts(lengths)), rows_of(strings)]
+    return value_of(runs_of(joined(parts, len(strings.data)), lengths), DataType.STRING)
 
 
 def unnested(array: Value) -> Value:
     """Return the elements of one array."""
-    (stored,), kind = _stored(array), array.type.descriptor.element
-    assert kind is not None
-    if stored is not None and len(stored) > _BYTES_MAX:
-        raise DeclinedError
-    return as_value([] if stored is None else list(LAYOUTS[array.type].load(stored)), kind)
+    return elements_of(array)[0]
 
 
 def series(bounds: list[Value]) -> Value:
@@ -94,7 +98,3 @@ def series(bounds: list[Value]) -> Value:
     if not step:
         raise DeclinedError
     return Value(DataType.INT64, start + step * np.arange(bounded(max((stop - start) // step + 1, 0))))
-
-
-def _stored(value: Value) -> list[Any]:
-    return to_column(value).to_list()

@@ -13,8 +13,10 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.distinct import factorise, stable_order
+from crescando.engine.expressions.intervals import INTERVAL, length_keys, spans
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
 from crescando.engine.expressions.values import Value, both_valid
+from crescando.engine.functions.equality import canonical_values
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.query.logical import plan
@@ -25,9 +27,6 @@ ROWS_MAX = 1 << 19
 
 VALUES_MAX = 1 << 23
 """The values of an intermediate result, which bounds its memory."""
-
-CALLS_MAX = 4_096
-"""The rows for which a step can run Python code."""
 
 _COMPARED_ROWS_MAX = 512
 """Up to this many rows are sorted fastest by a kernel that compares them."""
@@ -107,10 +106,12 @@ def padded(value: Value, index: I64) -> Value:
 
 def keys_of(value: Value, *, is_descending: bool = False, are_nulls_first: bool = True) -> list[I64]:
     """Return integer columns that sort as a value does, the most significant first."""
-    if value.type.is_wide_decimal:
-        keys = numbers_of(value).units[::-1]
+    if value.type.is_wide_decimal and (numbers := unpacked(value)):
+        keys = numbers.units[::-1]
+    elif value.type is INTERVAL:
+        keys = length_keys(value)
     elif value.type.descriptor.canonical:
-        raise UnimplementedError
+        keys = [canonical_values(value).keys().astype(np.int64)]
     else:
         keys = [value.keys().astype(np.int64, copy=False)]
     if is_descending:
@@ -123,9 +124,12 @@ def keys_of(value: Value, *, is_descending: bool = False, are_nulls_first: bool 
 
 def spelling_of(value: Value) -> list[I64]:
     """Return further keys that distinguish equal values, such as 1.0 and 1.00."""
-    if value.type is not VARDECIMAL or (scales := numbers_of(value).scales) is None:
+    if not value.type.descriptor.canonical:
         return []
-    return [scales.astype(np.int64) * value.known()]
+    if value.type is VARDECIMAL and (numbers := unpacked(value)):
+        return [] if numbers.scales is None else [numbers.scales.astype(np.int64) * value.known()]
+    keys = spans(value)[:2] if value.type is INTERVAL else [value.keys()]
+    return [each.astype(np.int64) * value.known() for each in keys]
 
 
 def identities(values: Sequence[Value]) -> list[I64]:
