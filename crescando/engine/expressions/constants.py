@@ -82,6 +82,10 @@ class Constants:
     def __init__(self, batches: Sequence[ParameterBatch]) -> None:
         self._batches = batches
         self.n = sum(map(len, batches))
+        self.only: tuple[Any, ...] | None = None
+        """The parameters, if there is just one operation."""
+        if self.n == 1 and type(batches[0]) is list and batches[0]:
+            self.only = batches[0][0]
         self._scalars: dict[Parameter, Value] = {}
         self._lists: dict[Parameter, InLists] = {}
         self._tables: dict[tuple[Parameter, Parameter], LookupTables] = {}

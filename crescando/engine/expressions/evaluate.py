@@ -31,6 +31,7 @@ from crescando.engine.expressions import (
     decimals,
     predicates,
     printed,
+    repeats,
     time_strings,
     wide,
     wide_scalars,
@@ -76,11 +77,25 @@ def evaluate(term: Term, frame: Frame) -> Value:
         return frame.column(term.column)
     if isinstance(term, Parameter):
         return frame.parameter(term)
+    if frame.n_rows >= repeats.ROWS_MIN and term.op in FUNCTIONS and term.op not in wide.OPERATORS:
+        return _once(term, frame)
     if frame.n_rows > 1 and not IS_DIVISIBLE.get():
         for each in term, *term.args:
             if each.type.is_textual:
                 return in_batches(_applied, term, frame)
     return _applied(term, frame)
+
+
+def _once(term: Apply, frame: Frame) -> Value:
+    """Evaluate a function, unless the frame has the result of an equal expression."""
+    parameters = frame.constants.only
+    key = term if parameters is None else repeats.skeleton(term).key(parameters)
+    found = frame.results.pop(key, None)
+    if found is None:
+        needs_batches = not IS_DIVISIBLE.get() and any(each.type.is_textual for each in (term, *term.args))
+        found = in_batches(_applied, term, frame) if needs_batches else _applied(term, frame)
+    repeats.keep_result(frame.results, key, found)
+    return found
 
 
 def _applied(term: Apply, frame: Frame) -> Value:

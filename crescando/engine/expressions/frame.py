@@ -6,6 +6,7 @@ The evaluator treats both the same way.
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from typing import Protocol
 
 import numpy as np
@@ -79,7 +80,7 @@ class Frame:
     frame row's operation as an index into `constants`, or is a single index for all of them.
     """
 
-    __slots__ = ("_columns", "constants", "evaluator", "n_rows", "operations", "rows", "source")
+    __slots__ = ("_columns", "constants", "evaluator", "n_rows", "operations", "results", "rows", "source")
 
     def __init__(
         self,
@@ -96,6 +97,8 @@ class Frame:
         self.evaluator = evaluator
         self.n_rows = source.n_rows if rows is None else len(rows)
         self._columns: dict[int, Value] = {}
+        self.results: dict[Hashable, Value] = {}
+        """The latest results of functions, the most recently used last; see `repeats`."""
 
     def column(self, column_id: int) -> Value:
         """Return a column for the frame's rows."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions.values import Value, broadcast_array, distinct_codes, new_dictionary
 from crescando.schema import DataType
@@ -48,6 +50,24 @@ class Spans(Value):
         """The part that is neither months nor days."""
         micros: I64 = self.length - (self.months * MONTH_DAYS + self.days) * DAY
         return micros
+
+    def _mapped(self, change: Callable[[NDArray[Any]], NDArray[Any]]) -> Spans:
+        found = Spans(change(self.months), change(self.days), change(self.micros))
+        found.valid, found.error = (
+            None if each is None else change(each) for each in (self.valid, self.error)
+        )
+        return found
+
+    def take(self, rows: NDArray[Any]) -> Spans:
+        return self._mapped(lambda each: each[rows])
+
+    def broadcast(self, n: int) -> Spans:
+        if all(each is None or each.size == n for each in (self.length, self.valid, self.error)):
+            return self
+        return self._mapped(lambda each: broadcast_array(each, (n,)))
+
+    def known(self) -> Mask:
+        return Value(self.type, self.length, self.valid, self.error).known()
 
 
 def compared_intervals(*values: Value) -> Value | None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.datatypes.intervals import length
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal import fields
 from crescando.datatypes.temporal.interval_strings import parse_interval
@@ -59,6 +60,17 @@ def _part(index: int, value: Value) -> Computed:
 
 for _n, _name in enumerate(("months_of", "days_of", "micros_of")):
     _define(_name, "_: interval -> int8", vector=partial(_part, _n), can_fail=False)(operator.itemgetter(_n))
+
+
+def _lengths(value: Value) -> Computed | None:
+    found = vectors.intervals(*vectors.spans(value))
+    return None if found is None else (found.length, None)
+
+
+@_define("interval_length", "_: interval -> int8", vector=_lengths)
+def _length(span: Span) -> int | Cause:
+    """The microseconds by which an interval is compared."""
+    return total if abs(total := length(span)) < 1 << 63 else Cause.OVERFLOW
 
 
 @_define("make_interval", "make_interval: int4 int4 int4 int4 int4 int4 float8 -> interval")

@@ -16,6 +16,7 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.casts import convert
+from crescando.engine.expressions.intervals import Spans
 from crescando.engine.expressions.slices import Incomplete
 from crescando.engine.expressions.values import (
     Errors,
@@ -60,6 +61,8 @@ def cached(
 
     `key` and the types must identify the function.
     """
+    if Spans in map(type, values):  # They have no dictionary yet, and a new one would have no results.
+        return compute(values)
     n_rows = max(len(each.data) for each in values)
     encoded = [n for n, each in enumerate(values) if each.type.is_textual and len(each.data) == n_rows]
     if n_rows < cache.ROWS_MIN or not encoded:

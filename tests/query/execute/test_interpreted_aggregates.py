@@ -68,7 +68,7 @@ def test_groups(store, calls):
     "query",
     [
         "SELECT id, array_agg(s) OVER w, sum(f) OVER w FROM # WINDOW w AS (ORDER BY id ROWS 2 PRECEDING)",
-        "SELECT sum(100 % (i - 1)) FILTER (WHERE i <> 1) OVER () FROM #",
+        "SELECT sum(100 % (k - 3)) FILTER (WHERE k <> 3) FROM (SELECT rank() OVER (ORDER BY id) k FROM #) x",
         "SELECT v, a, count(*) FROM # GROUP BY v, a",
         "SELECT id, rank() OVER (ORDER BY v, a DESC) FROM #",
     ],

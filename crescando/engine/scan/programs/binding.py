@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from numpy.typing import NDArray
@@ -16,6 +17,7 @@ from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
 from crescando.engine.memory import UNLIMITED, UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.plan import calls_in
+from crescando.engine.scalar.terms import Prepared, prepare_term
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError
@@ -161,10 +163,17 @@ class Binding:
         """Return the stored form of an expression without columns, or None for NULL."""
         if type(term) is Parameter:
             return self.parameters[term.index]
-        value = self.evaluate(term, {}, 1)
-        if value.error is not None and value.error.any():
+        cheap = _if_cheap(term)
+        found = self._only_value(term) if cheap is None else cheap((), self.parameters)
+        if type(found) is Cause:
             self.facts.failing.add(term)
             raise OutdatedError
+        return found
+
+    def _only_value(self, term: Term) -> Any:
+        value = self.evaluate(term, {}, 1)
+        if value.error is not None and value.error.any():
+            return Cause(int(value.error[0]))
         if not value.known()[0]:
             return None
         return value.data.item(0) if value.dictionary is None else value.dictionary.decode(value.data)[0]
@@ -174,6 +183,12 @@ class Binding:
         if not is_expected:
             self.facts.nullable.add(term)
             raise OutdatedError
+
+
+@lru_cache(maxsize=1_024)
+def _if_cheap(term: Term) -> Prepared | None:
+    """Compile a constant for the scalar evaluator, which is faster but cannot be cancelled."""
+    return None if any(each.op in _COSTLY for each in calls_in([term])) else prepare_term(term, {})
 
 
 def check_errors(value: Value) -> None:

@@ -11,11 +11,12 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.arithmetic import magnitude
+from crescando.engine.expressions.distinct import factorise
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value, new_dictionary, recode
 from crescando.engine.expressions.work import CALLS_PER_CHECK, WORK
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.scan.programs.assembler import Assembler
+from crescando.engine.scan.programs.assembler import Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, check_errors
 from crescando.engine.scan.programs.facts import Facts, OutdatedError
 from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
@@ -42,18 +43,27 @@ def single_units(value: Value, scale: int) -> tuple[I64, I64] | None:
 class Call:
     """An expression on some columns. With a `scale`, it is a summand, and wide decimals become units.
 
-    `on_columns` is `term` with the parts replaced that `columns` already has.
+    `on_columns` is `term` with the parts replaced that `columns` already has. A call that `is_tentative` may
+    receive rows that do not need it, so its failure only makes the compiler avoid it.
     """
 
     def __init__(
-        self, term: Term, on_columns: Term, columns: Mapping[int, Operand], scale: int | None, facts: Facts
+        self,
+        term: Term,
+        on_columns: Term,
+        columns: Mapping[int, Operand],
+        scale: int | None,
+        facts: Facts,
+        *,
+        is_tentative: bool,
     ) -> None:
         self._term, self._on_columns, self._columns = term, on_columns, columns
-        self._scale, self._facts = scale, facts
+        self._scale, self._facts, self._is_tentative = scale, facts, is_tentative
 
-    def emit(self, assembler: Assembler) -> Operand:
-        """Return the result of each row."""
+    def emit(self, assembler: Assembler, places: Linear | None) -> Operand:
+        """Return the result of each row. Rows with the same of the `places` have the same columns."""
         inputs = [register for each in self._columns.values() for register in (each.numbers, each.valid)]
+        inputs += [] if places is None else [places]
         numbers, valid, scales = assembler.scratch(), assembler.scratch(), assembler.scratch()
         assembler.emit(ops.CALL, numbers, valid, scales, *inputs, handler=self._run)
         kind = self._term.type
@@ -72,15 +82,23 @@ class Call:
 
     def _run(self, scan: Scan) -> None:
         binding, (_, numbers, valid, scales, *inputs) = scan.binding, scan.registers()
-        columns = {}
+        columns, n_rows, index = {}, len(numbers), None
+        if len(inputs) > 2 * len(self._columns):
+            firsts, index = factorise([inputs.pop()])
+            inputs, n_rows = [each[firsts] for each in inputs], len(firsts)
         for (column, operand), own, mask in zip(
             self._columns.items(), inputs[::2], inputs[1::2], strict=True
         ):
             columns[column] = operand.value(binding, own, mask != 0 if operand.is_nullable else None)
         n_calls = WORK.calls
-        value = binding.evaluate(self._on_columns, columns, len(numbers))
+        value = binding.evaluate(self._on_columns, columns, n_rows)
         self._facts.has_slow_calls |= WORK.calls - n_calls > CALLS_PER_CHECK
+        if self._is_tentative and value.error is not None and value.error.any():
+            self._facts.failing.add(self._term)
+            raise OutdatedError
         check_errors(value)
+        if index is not None:
+            value = value.take(index)
         if self._scale is not None:
             numbers[:], scales[:] = self._summands(value, self._scale)
         elif value.type.is_textual:

@@ -19,6 +19,7 @@ from crescando.engine.join_plan import columns_in, indexes_in, terms_below
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, TRUE, wrapped
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
+from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.facts import DeclinedError
 from crescando.engine.scan.programs.filters import Filter, all_keys
 from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
@@ -85,6 +86,13 @@ class Compiler:
         self._outline, self._filters, self._sample, self._route = outline, outline.filters, sample, route
         self._tables = {key: StoredTable(key, state) for key, state in sample.states.items()}
         self._pinned: set[int] = set()
+        output = outline.output
+        terms = [
+            *output.group_by,
+            *(x.term for x in output.aggregates),
+            *(x.term for x in output.projections),
+        ]
+        self._comparands = Comparands(filter(None, terms), sample.parameters)
         self._preparations: list[Preparation] = []
         self._n_bytes = 0
         self._differing = frozenset(sample.facts.differing if sample.members else ())
@@ -115,6 +123,7 @@ class Compiler:
             route=self._route,
             not_null={table: each.not_null for table, each in self._tables.items()},
             pinned={each: self._sample.parameters[each] for each in sorted(self._pinned)},
+            equal=self._comparands.equal,
             differing=self._differing if self._sample.members else None,
             is_for_numpy=kernels.compiled("programs") is None,
         )
@@ -150,7 +159,7 @@ class Compiler:
         return rows
 
     def _translator(self) -> Translator:
-        return Translator(self._sample, self._sample.facts, self._pinned, self._differing)
+        return Translator(self._sample, self._sample.facts, self._pinned, self._differing, self._comparands)
 
     def _join_all(self, rows: _Input, relation: Relation) -> None:
         """Add the joins and the conditions of a relation. The joins that drop the most rows come first."""

@@ -17,9 +17,9 @@ from numpy.typing import NDArray
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask
+from crescando.engine.expressions.repeats import skeleton
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.vectors import interpreted
-from crescando.engine.join_plan import indexes_in
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.programs.assembler import TRUE, Assembler, Linear, constant
@@ -114,10 +114,10 @@ class Lookup:
         self._is_key = is_key
         self._width = 4 if self._has_codes or is_key or term.type is DataType.BOOL else 8
         self._is_nullable = term in facts.nullable or any(each.operand.is_nullable for each in digits)
-        self._parameters = indexes_in([on_digits])
+        without_indexes, self._parameters = skeleton(on_digits)  # Equal expressions share their memo.
         self._strings = [each.operand.strings for each in digits if each.operand.strings is not None]
         ranges = [(x.operand.low, x.operand.high, x.operand.is_nullable, x.grain) for x in digits]
-        self._name = msgspec.msgpack.encode((on_digits, ranges, scale, is_key))
+        self._name = msgspec.msgpack.encode((without_indexes, ranges, scale, is_key))
         is_interpreted = any(map(interpreted, calls_in([on_digits])))
         self._ahead_max = _INTERPRETED_AHEAD_MAX if is_interpreted else _AHEAD_MAX
 

@@ -20,9 +20,10 @@ from crescando.engine.join_rules import all_of
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import n_nodes
 from crescando.engine.scan.programs import arithmetic, teams
-from crescando.engine.scan.programs.assembler import FALSE, TRUE, Assembler, Linear, constant, wrapped
+from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.calls import Call, single_units
+from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, with_room
 from crescando.engine.scan.programs.filters import flattened
 from crescando.engine.scan.programs.grains import Grains
@@ -64,11 +65,18 @@ class Translator:
     then has those that accept each row.
     """
 
-    def __init__(self, sample: Binding, facts: Facts, pinned: set[int], differing: frozenset[int]) -> None:
+    def __init__(
+        self,
+        sample: Binding,
+        facts: Facts,
+        pinned: set[int],
+        differing: frozenset[int],
+        comparands: Comparands,
+    ) -> None:
         self.assembler, self.facts, self.differing, self.sets = Assembler(), facts, differing, TRUE
         self.parts: dict[int, Part] = {}
         """By the number of the relation. -1 is the scanned table under its own column ids."""
-        self._sample, self._pinned = sample, pinned
+        self._sample, self._pinned, self._comparands = sample, pinned, comparands
         self._has_rejected = False
         self._memoized: dict[tuple[Term, bool, bool], Operand | None] = {}
         self._lookups: dict[Term, Lookup] = {}
@@ -276,13 +284,20 @@ class Translator:
             known = self._bounded[name] = guarded, max(low, operand.low), min(high, operand.high)
         return operand._replace(numbers=known[0], low=known[1], high=known[2])
 
-    def _call(self, term: Term, scale: int | None) -> Operand:
+    def _call(self, term: Term, scale: int | None, *, is_tentative: bool = False) -> Operand:
         if (term, scale) not in self._called:
             columns: dict[int, Operand] = {}
             rest = self._without_tests(term, columns) if n_nodes(term) <= NODES_MAX else term
             columns |= {x.column: self.column(x) for x in _references(rest) if x.column not in columns}
-            self._called[term, scale] = Call(term, rest, columns, scale, self.facts).emit(self.assembler)
+            call = Call(term, rest, columns, scale, self.facts, is_tentative=is_tentative)
+            self._called[term, scale] = call.emit(self.assembler, self._joined_places(term))
         return self._called[term, scale]
+
+    def _joined_places(self, term: Term) -> Linear | None:
+        """Return each row's place in a joined relation, if an expression depends on no other."""
+        parts = {self.parts[split_id(each)[0]] for each in columns_of(term)}
+        places = parts.pop().places if len(parts) == 1 else None
+        return None if places == PLACES else places
 
     def _without_tests(self, term: Term, columns: dict[int, Operand]) -> Term:
         """Replace the arguments of AND and OR that need no call by new `columns`, which have negative ids."""
@@ -425,11 +440,25 @@ class Translator:
         assert isinstance(term, Apply)
         if term.op in ("and", "or", "not"):
             return self._junction(term)
-        if truth := self._test(term, is_plain=True):
+        if truth := self._test(term, is_plain=True) or self._test_of_comparand(term):
             return truth
         if found := self._memo(term):
             return self._truth_of(found)
         return self._test(term, is_plain=False)
+
+    def _test_of_comparand(self, term: Apply) -> Truth | None:
+        """Translate one of several comparisons of an expression with constants."""
+        if (sides := self._comparands.sides(term)) is None or self.differs(term):
+            return None
+        left, right = sides
+        if not are_comparable(left.type, right.type) or not self.facts.failing.isdisjoint(sides):
+            return None
+        if (operand := self._computed(left) or self._memo(left)) is None:
+            if (first := self._comparands.first(left)) in self.facts.failing:
+                return None
+            operand = self._call(first, None, is_tentative=True)
+        holds, valid = self._compared_with_constant("=" if term.op == "<>" else term.op, operand, right)
+        return None if holds is None else self._where_valid(~holds if term.op == "<>" else holds, valid)
 
     def _truth_of(self, boolean: Operand) -> Truth:
         return self._where_valid(boolean.numbers.times(-1), boolean.valid)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any
@@ -42,6 +42,8 @@ class Program:
     route: Route
     not_null: dict[int, set[int]]
     pinned: dict[int, Any]
+    equal: Collection[tuple[int, int]]
+    """Pairs of parameters that it assumes to be equal."""
     differing: frozenset[int] | None
     """The parameters in which the members of its team may differ; None if it is for one read."""
     is_for_numpy: bool
@@ -68,6 +70,9 @@ class Program:
                 return False
         if self._pick is not None and msgspec.msgpack.encode(self._pick(binding.parameters)) != self._encoded:
             return False
+        for first, second in self.equal:
+            if repr(binding.parameters[first]) != repr(binding.parameters[second]):
+                return False
         if self.is_for_numpy and kernels.compiled("programs") is not None:
             return False
         return route.in_place == self.route.in_place and route.restricted == self.route.restricted
