@@ -77,8 +77,14 @@ SOURCE_KEY = "source key"
 SOURCE_DESCRIPTION = "source description"
 """Among the `options` of a mirror's table or view, with what only the catalog shows, such as its comments."""
 
+SOURCE_FUNCTIONS = "source functions"
+"""Among the `options` of a mirror's entry; see `source_functions`."""
+
 INVOKER = "security_invoker", "true"
 """Among the `options` of a view whose tables are read with the privileges of the current role."""
+
+READ_AS_OWNER = "read as owner"
+"""Among the `options` of an `INVOKER` view, with a JSON list of the relations that are exempt from that."""
 
 RESTORED = "restored"
 """Among the `options` of a table that was followed when its backup was taken, with the mirror's name."""

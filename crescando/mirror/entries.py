@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,12 +15,14 @@ from crescando.catalog.constraints import Constraint
 from crescando.catalog.names import (
     FORMER_SOURCES,
     INVOKER,
+    READ_AS_OWNER,
     SOURCE_DESCRIPTION,
     SOURCE_KEY,
     SOURCE_VERSION,
     SOURCE_VIEW,
     SUSPENDED,
 )
+from crescando.catalog.source_functions import SourceFunction, encode_functions
 from crescando.catalog.sources import Gap, gap_of, with_gap
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
@@ -62,6 +65,12 @@ class Entries:
 
         self._link.retrying(attempt)
 
+    def set_functions(self, functions: Sequence[SourceFunction]) -> None:
+        """Record the functions of the source. If that fails, the mirror's next commit does."""
+        if (encoded := encode_functions(functions)) != self._row.functions:
+            self._row.functions = encoded
+            self.commit(lambda _: Change())
+
     def views(self) -> dict[str, str]:
         """Return the version of each view of this mirror, by name."""
         options = {
@@ -78,16 +87,20 @@ class Entries:
         is_parent: bool,
         key: Sequence[str] = (),
         is_invoker: bool = False,
+        read_as_owner: Sequence[str] = (),
         collations: Mapping[str, str] = {},
     ) -> None:
         """Rename the view `draft`, which replaces the mirror's own view of that name.
 
         It keeps that view's grants unless it reads more. Those on a parent of partitions cover new ones.
-        `collations` replace those that the query gives to some columns.
+        `collations` replace those that the query gives to some columns. For `read_as_owner`, see
+        `READ_AS_OWNER`.
         """
 
         def change_of(catalog: Catalog) -> Change:
             new, options = table_of(catalog, draft), {SOURCE_VIEW: self._name, SOURCE_VERSION: version}
+            if read_as_owner:
+                options[READ_AS_OWNER] = json.dumps(list(read_as_owner))
             if key:
                 options[SOURCE_KEY] = " ".join(str(new.column_names.index(each)) for each in key)
             columns = tuple(replace(x, collation=collations.get(x.name, x.collation)) for x in new.columns)

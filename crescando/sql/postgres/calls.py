@@ -23,12 +23,13 @@ from crescando.sql.postgres import (
     variadic,
 )
 from crescando.sql.postgres.bound_values import resolved
-from crescando.sql.postgres.expressions import Expressions, without_text_cast
+from crescando.sql.postgres.expressions import without_text_cast
 from crescando.sql.postgres.families.datetimes import statement_time
 from crescando.sql.postgres.families.intervals import interpolated
 from crescando.sql.postgres.json_groups import equality_key
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.sets import as_value, unnested
+from crescando.sql.postgres.source_calls import SourceCalls
 from crescando.sql.postgres.system import Function, needs_server
 from crescando.sql.postgres.types import (
     BOOL,
@@ -48,7 +49,7 @@ _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config"
 """The usual functions of a `SystemCatalog`, for the error if there is none."""
 
 
-class Calls(Expressions, ABC):
+class Calls(SourceCalls, ABC):
     """The part of the binder for calls."""
 
     has_effects = False
@@ -57,6 +58,8 @@ class Calls(Expressions, ABC):
     def call(self, node: Node) -> Value:
         """See `Expressions.call`."""
         name = node.this
+        if found := self.source_call(node):
+            return self.source_value(found)
         if any(each.key == "named" for each in node.expressions):
             node = node.copy(expressions=_positional(node))
         if node.args.get("is_variadic"):

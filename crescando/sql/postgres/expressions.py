@@ -20,6 +20,7 @@ from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of, selected_from
+from crescando.sql.postgres.source_bodies import Frame
 from crescando.sql.postgres.stages import changes_sequence, is_volatile
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
@@ -66,6 +67,9 @@ class Expressions(ABC):
         self.body: Node | None = None
         """The whole statement."""
         self.collated: Mapping[Node, str] = {}
+        self.frame: Frame | None = None
+        """The call of a source's function whose body is being bound."""
+        self.source_calls: set[Node] = set()
         self._operands: list[Value] = []
         declared = {i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid and oid in BY_OID}
         declared |= declared_parameters(parameter_oids, self)
@@ -123,6 +127,8 @@ class Expressions(ABC):
             self.collations_used |= meanings.collations_needed(rows, is_ordered=True)
         self.collations_used |= meanings.collations_needed([value])  # Any use may compare it.
         meanings.require_known_use(value, node, operands)
+        if node in self.source_calls and meanings.source_type(value):
+            return self.as_collated(value, node)
         # The expressions of a write are logged, unless they have a column of a followed table.
         is_read = any(each.is_query for each in self.scope.levels())
         default = Meaning(self.collation, Strength.DEFAULT) if is_read else None
@@ -147,6 +153,8 @@ class Expressions(ABC):
     def _bound(self, node: Node) -> Value:
         match key := node.key:
             case "column" | "star":
+                if self.frame and (argument := self.frame.argument(node, self.scope)):
+                    return argument
                 alias = self.scope.qualifier(node)
                 if node.is_star:
                     if not alias:
@@ -360,21 +368,7 @@ class Expressions(ABC):
     def _cast(self, node: Node) -> Value:
         target = node.args["to"]
         if target.args.get("is_defined"):
-            value = self.expression(node.this)
-            if target.this == "tid" and target.db in ("", *SYSTEM_SCHEMAS):
-                raise unsupported('the type "tid"', position=position_of(target))
-            if self.collation and self._is_source_type(target):
-                formats = locales.source_formats(self.schemas)
-                result = locales.cast_to_source_type(value, target.this, self.collation, formats)
-                is_weak = value.is_name_weak or not value.name
-                return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak)
-            if self.collation and (base := locales.source_domain(target, self.names)):
-                is_weak = value.is_name_weak or not value.name
-                result = replace(
-                    values.explicitly(value, base), meaning=meanings.typed(value.meaning), literal=None
-                )
-                return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak)
-            return replace(cast_to_defined(value, target, self), meaning=meanings.typed(value.meaning))
+            return self.cast_to_named(self.expression(node.this), target)
         kind = target.value or BPCHAR  # A national string has a type that was not written.
         if kind.is_array and node.this.key == "array" and "query" not in node.this.args:
             value = arrays.of_items(self.listed(node.this.expressions), kind.base)
@@ -389,6 +383,23 @@ class Expressions(ABC):
         convert = arrays.explicitly if kind.is_array else values.explicitly
         meaning = meanings.typed(value.meaning)
         return replace(convert(value, kind), name=name, is_name_weak=is_weak, literal=None, meaning=meaning)
+
+    def cast_to_named(self, value: Value, target: Node) -> Value:
+        """Bind a cast to a type that is not built in."""
+        if target.this == "tid" and target.db in ("", *SYSTEM_SCHEMAS):
+            raise unsupported('the type "tid"', position=position_of(target))
+        if self.collation and self._is_source_type(target):
+            formats = locales.source_formats(self.schemas)
+            result = locales.cast_to_source_type(value, target.this, self.collation, formats)
+            is_weak = value.is_name_weak or not value.name
+            return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak)
+        if self.collation and (base := locales.source_domain(target, self.names)):
+            is_weak = value.is_name_weak or not value.name
+            result = replace(
+                values.explicitly(value, base), meaning=meanings.typed(value.meaning), literal=None
+            )
+            return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak)
+        return replace(cast_to_defined(value, target, self), meaning=meanings.typed(value.meaning))
 
     def _is_source_type(self, target: Node) -> bool:
         is_known = target.this in (meanings.MONEY, meanings.CITEXT) and not target.args["is_array"]

@@ -17,9 +17,10 @@ from crescando.sql.tree import Node, function
 PREFERRED = frozenset({"float8", "text", "timestamptz", "interval", "inet", "bool"})
 _IMPLICIT_CASTS = frozenset({("time", "interval"), ("cidr", "inet")})
 
+Signature = tuple[Type, ...]
+
 
 class _Candidate(NamedTuple):
-    wanted: tuple[Type, ...]
     overload: Overload
     function: Function
 
@@ -42,12 +43,12 @@ def overloaded(name: str, arguments: Sequence[Value]) -> Value | None:
 
 
 def _is_same(a: Type, b: Type) -> bool:
-    return a.name == b.name and a.is_array == b.is_array
+    return a.name == b.name != UNKNOWN.name and a.is_array == b.is_array and b.enum in (None, a.enum)
 
 
 def is_implicit(source: Type, target: Type) -> bool:
-    """Return whether a value converts without a cast."""
-    if source == UNKNOWN or _is_same(source, target):
+    """Return whether a value converts without a cast. An unknown `target` stands for any type."""
+    if UNKNOWN in (source, target) or _is_same(source, target):
         return True
     if source.category == "array" and target.is_array:
         return is_implicit(source.element, target.element)
@@ -63,37 +64,47 @@ def _is_lenient(source: Type, target: Type) -> bool:
     return is_implicit(source, target) or (source.is_integer and target.is_integer)
 
 
-@lru_cache(maxsize=4096)
-def _chosen(name: str, given: tuple[Type, ...]) -> _Candidate | None:
-    found = []
-    for overload, entry in OVERLOADS[name]:
-        wanted = tuple(type_named(x) for x in overload.arguments if x not in IMPLICIT)
-        if len(wanted := entry.extended(wanted, len(given))) == len(given):
-            found.append(_Candidate(wanted, overload, entry))
+def best_matches(
+    signatures: Sequence[Signature],
+    given: Sequence[Type],
+    accepts: Callable[[Type, Type], bool] = is_implicit,
+) -> list[Signature]:
+    """Return the signatures that fit some argument types best. More than one makes the call ambiguous."""
+    found = [each for each in signatures if all(map(accepts, given, each))]
 
-    def matching(test: Callable[[Type, Type], bool], kinds: Sequence[Type] = given) -> list[_Candidate]:
-        return [each for each in found if all(map(test, kinds, each.wanted))]
-
-    def best(score: Callable[[Type, Type], bool]) -> list[_Candidate]:
-        scores = [sum(map(score, given, each.wanted)) for each in found]
+    def best(score: Callable[[Type, Type], bool]) -> list[Signature]:
+        scores = [sum(map(score, given, each)) for each in found]
         return [each for each, n in zip(found, scores, strict=True) if n == max(scores)]
 
-    known, is_operator = [each for each in given if each != UNKNOWN], not name.isidentifier()
-    if is_operator and len(known) == 1 and (exact := matching(_is_same, known * 2)):
-        return exact[0]
-    found = matching(is_implicit) or matching(_is_lenient)
     found = best(_is_same)
     found = best(lambda x, y: _is_same(x, y) or (x.category == y.category and y.name in PREFERRED))
     for n in (n for n, each in enumerate(given) if each == UNKNOWN):
-        found = [x for x in found if x.wanted[n].category == "string"] or found
-        if len({x.wanted[n].category for x in found}) == 1:
-            found = [x for x in found if x.wanted[n].name in PREFERRED] or found
+        found = [x for x in found if x[n].category == "string"] or found
+        if len({x[n].category for x in found}) == 1:
+            found = [x for x in found if x[n].name in PREFERRED] or found
+    known = [each for each in given if each != UNKNOWN]
     if found[1:] and known and all(_is_same(each, known[0]) for each in known):
-        found = matching(is_implicit, known[:1] * len(given)) or found
-    if len({each.wanted for each in found}) > 1:
+        found = [each for each in found if all(is_implicit(known[0], x) for x in each)] or found
+    return found
+
+
+@lru_cache(maxsize=4096)
+def _chosen(name: str, given: tuple[Type, ...]) -> _Candidate | None:
+    candidates: dict[Signature, _Candidate] = {}
+    for overload, entry in OVERLOADS[name]:
+        wanted = tuple(type_named(x) for x in overload.arguments if x not in IMPLICIT)
+        if len(wanted := entry.extended(wanted, len(given))) == len(given):
+            candidates.setdefault(wanted, _Candidate(overload, entry))
+    known, is_operator = [each for each in given if each != UNKNOWN], not name.isidentifier()
+    if is_operator and len(known) == 1:
+        for wanted, candidate in candidates.items():
+            if all(_is_same(known[0], each) for each in wanted):
+                return candidate
+    found = best_matches(list(candidates), given) or best_matches(list(candidates), given, _is_lenient)
+    if len(found) > 1:
         listed = (f" {name} " if is_operator else ", ").join(map(str, given))
         problem = (
             f"operator is not unique: {listed}" if is_operator else f"function {name}({listed}) is not unique"
         )
         raise PostgresError("42725", problem, hint="Add a cast.")
-    return found[0] if found else None
+    return candidates[found[0]] if found else None

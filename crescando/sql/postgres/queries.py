@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from msgspec import field
@@ -32,6 +33,7 @@ from crescando.sql.postgres.sources import Sources, has_late_sets, renamed
 from crescando.sql.postgres.stages import (
     with_determined_keys,
     with_early_values,
+    with_late_calls,
     with_late_sets,
     with_matching_keys,
 )
@@ -107,11 +109,10 @@ class Queries(Sources):
             tree = Node(tree.key, node.start, lock, **tree.args, **{x: y for x, y in clauses.items() if y})
             if node.key != "select" or not isinstance(body, _Select):
                 return tree
-            if scope.source_keyed and body.is_grouped:
-                tree = with_determined_keys(tree, scope, [each.node for each in outputs])
-            tree = with_matching_keys(tree)
-            if (scope.has_draws or body.computed or body.spellings) and not scope.has_outer_aggregate:
-                tree = with_early_values(tree, scope, body.computed, body.spellings)
+            if scope.argument_mark:
+                tree = with_late_calls(tree, scope, body.computed, partial(_with_groups, body, scope, None))
+            else:
+                tree = _with_groups(body, scope, [each.node for each in outputs], tree)
             return with_late_sets(tree) if has_late_sets(node) else tree
 
         outputs = [replace(each, is_required=False) if each.is_required else each for each in body.outputs]
@@ -202,6 +203,7 @@ class Queries(Sources):
 
     def _select(self, node: Node) -> Query:
         args, bound = node.args, dict[str, Any]()
+        self.scope.is_select = True
         if "from_" in args:
             first, joins = self.sources(args["from_"].this, args.get("joins") or ())
             bound.update(from_=Node("from", this=first), joins=joins)
@@ -230,6 +232,7 @@ class Queries(Sources):
                 is_expanded = (
                     sets or scope.marked or scope.has_draws or computed or spellings or has_late_sets(node)
                 )
+                is_expanded = is_expanded or scope.argument_mark > 0
                 return Node("select", expressions=select_list(final, () if is_expanded else stars), **clauses)
             final = [replace(each, node=regrouped(each.node, documents, others)) for each in final]
             late = {
@@ -444,6 +447,16 @@ class Queries(Sources):
         ):
             return None
         return Node(node.key, expression=value.node)
+
+
+def _with_groups(query: _Select, scope: Scope, outputs: Sequence[Node] | None, tree: Node) -> Node:
+    """Adapt the groups and the volatile calls of a SELECT to the store. `outputs` are those without stars."""
+    if scope.source_keyed and query.is_grouped:
+        tree = with_determined_keys(tree, scope, tree.expressions if outputs is None else outputs)
+    tree = with_matching_keys(tree)
+    if (scope.has_draws or query.computed or query.spellings) and not scope.has_outer_aggregate:
+        tree = with_early_values(tree, scope, query.computed, query.spellings)
+    return tree
 
 
 def _with_aliases(outputs: Sequence[Value], cte: Node) -> list[Value]:

@@ -96,6 +96,11 @@ class Scope:
     has_aggregate: bool = False
     has_outer_aggregate: bool = False
     """Whether it contains an aggregate that belongs to an enclosing query."""
+    is_select: bool = False
+    caller: Scope | None = None
+    """In the outermost scope of a function's body, the scope of the call."""
+    argument_mark: int = 0
+    """The `value` of the parentheses around the arguments that its calls have put into subqueries, if any."""
 
     def levels(self) -> list[Scope]:
         """Return this scope and those that enclose it, innermost first."""
@@ -103,6 +108,15 @@ class Scope:
         while parent := found[-1].parent:
             found.append(parent)
         return found
+
+    def without_names(self) -> Scope:
+        """Return levels in which nothing can be named, but that reserve the same labels and WITH queries."""
+        return Scope(
+            self.parent and self.parent.without_names(),
+            labels=self.labels,
+            declared=(*self.queries, *self.declared),
+            is_query=self.is_query,
+        )
 
     def add(self, alias: str, columns: Sequence[Value]) -> list[Value]:
         """Add a table, and return its columns."""

@@ -169,12 +169,7 @@ class Sources(Calls, ABC):
             self.scope, name, item = scope, f"subquery {len(scope.tables)}", Node("subquery", this=tree)
             item = item if inner is node else Node("lateral", node.start, this=item)
         elif inner.this.key == "function":
-            name = node.alias or inner.this.this
-            n_operands = len(self._operands)
-            item, columns = self._function(inner, name)
-            columns = self._with_meanings(columns, inner.this, n_operands)
-            if len(columns) == 1 and inner.this.this not in json_records.NAMES:
-                self.scope.functions.add(name)
+            name, item, columns = self._call_in_from(inner, node.alias)
         else:
             name, item, columns = self._relation(inner, has_alias=bool(node.alias))
             if sample := inner.args.get("sample"):
@@ -286,6 +281,24 @@ class Sources(Calls, ABC):
             shown = name if node.db else node.name
             raise PostgresError("42P01", f'relation "{shown}" does not exist', position=position_of(node))
         return relation.node(), [Value.of(kind, each) for each, kind in relation.types.items()]
+
+    def _call_in_from(self, node: Node, alias: str) -> tuple[str, Node, list[Value]]:
+        """Bind a call, and return its name, its item and its columns."""
+        call, n_operands = node.this, len(self._operands)
+        if found := self.source_call(call):
+            if alias and "types" in node.args["alias"].args:
+                raise json_records.misplaced()
+            name, is_row = alias or found.function.name, found.function.returns_row
+            item, columns = self.source_rows(found, name, has_ordinality=node.args["ordinality"])
+            for each in self._operands[n_operands:]:
+                meanings.require_known_use(each, call, [each])
+        else:
+            name, is_row = alias or call.this, call.this in json_records.NAMES
+            item, columns = self._function(node, name)
+            columns = self._with_meanings(columns, call, n_operands)
+        if len(columns) == 1 and not is_row:
+            self.scope.functions.add(name)
+        return name, item, columns
 
     def _function(self, node: Node, name: str) -> tuple[Node, list[Value]]:
         """Bind a function as a subquery that selects its values."""

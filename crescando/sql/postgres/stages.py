@@ -8,6 +8,7 @@ from functools import cache
 from typing import Any
 
 from crescando.datatypes.temporal.units import DAY
+from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.families import intervals
@@ -39,8 +40,10 @@ _ROW_READERS = ("from", "join", "lateral", "cte", "subquery", *SET_OPERATIONS)
 
 _CLAUSES = ("distinct", "where", "window", "order", "ordered")
 
+_GROUPING = ("from_", "joins", "where", "group")
 
-class _Stage:
+
+class Stage:
     """The select list of a subquery that computes expressions for the enclosing query."""
 
     def __init__(self, label: str = _LABEL) -> None:
@@ -82,7 +85,7 @@ def with_late_sets(select: Node) -> Node:
     def depth(node: Node) -> int:
         if node.key in QUERIES:
             return 0
-        return max(map(depth, _children(node)), default=0) + (
+        return max(map(depth, children_of(node)), default=0) + (
             node.key == "function" and node.this == "unnest"
         )
 
@@ -92,12 +95,12 @@ def with_late_sets(select: Node) -> Node:
         return select
 
     # Calls of one depth advance together. The keys keep their positions in every stage.
-    stage = _Stage()
+    stage = Stage()
     kept = [stage.add(each if n in positions else literal(True)) for n, each in enumerate(outputs)]
 
     @cache
     def lowered(node: Node) -> Node:
-        if not (depth(node) or _reads_rows(node)):
+        if not (depth(node) or reads_rows(node)):
             return node
         if depth(node) < deepest and node.key not in _FRAGMENTS:
             return stage.column(node)
@@ -135,10 +138,10 @@ def with_early_values(
             return _with_late_windows(select, scope, keys, spellings, per_group)
     per_row = aggregates if is_grouped else calls
     arguments = _own_parts(per_row)
-    early = {each: each for each in _volatile_arguments(per_row)}
+    early = {each: each for each in (*_volatile_arguments(per_row), *_draws_in_arguments(result, scope))}
     if keys:
         grouped = parts - arguments - set(aggregates)
-        operands = [x for each in grouped for x in _children(each) if not _is_set_operand(x, each)]
+        operands = [x for each in grouped for x in children_of(each) if not _is_set_operand(x, each)]
         for item, key in keys.items():
             if len(uses := [each for each in operands if is_same(each, key)]) > 1:
                 early |= dict.fromkeys([item, *uses], early.get(uses[0], key))
@@ -147,7 +150,7 @@ def with_early_values(
     spellings = {key: each for key, each in spellings.items() if key[0] not in determined}
     if not (early or spellings):
         return select
-    stage, labels = _Stage(f"{_LABEL} {len(scope.levels())}"), set(scope.labels.values())
+    stage, labels = Stage(f"{_LABEL} {len(scope.levels())}"), set(scope.labels.values())
 
     @cache
     def lowered(node: Node, is_per_group: bool) -> Node:
@@ -198,7 +201,7 @@ def with_matching_keys(select: Node) -> Node:
         if found and not _reads_only(node, keys):
             return found[0]
         copy = _mapped(node, lambda child: matched(child, node.key in ("and", "or", "having")))
-        return node if _children(copy) == _children(node) else copy  # Volatile calls keep their identity.
+        return node if children_of(copy) == children_of(node) else copy  # Volatile calls keep their identity.
 
     def extended(item: Node, parent: Node) -> list[Node]:
         if item is group or item.key in GROUPINGS:
@@ -226,7 +229,7 @@ def _group_keys(group: Node) -> list[Node]:
 def _amounts(key: Node) -> list[Node]:
     """Return the integers that each represent a computed interval as a whole, and so form the same groups."""
     found: list[Node] = []
-    if key.key == "function" and _reads_rows(key):
+    if key.key == "function" and reads_rows(key):
         for merges_days in (True, False):
             parts = list(filter(None, intervals.parts(key, merges_days=merges_days) or ()))
             if len(parts) == 1 and not any(is_same(parts[0], each) for each in found):
@@ -237,7 +240,7 @@ def _amounts(key: Node) -> list[Node]:
 def _extracted_parts(key: Node) -> dict[Node, Node]:
     """Map each of several parts of a computed interval to the same value as a function of the interval."""
     found: dict[Node, Node] = {}
-    if key.key == "function" and _reads_rows(key):
+    if key.key == "function" and reads_rows(key):
         months, days, micros = (function(name, key) for name in ("months_of", "days_of", "micros_of"))
         merged = binary(binary(days, "*", literal(DAY)), "+", micros)
         for merges_days, time in ((False, micros), (True, merged)):
@@ -251,7 +254,7 @@ def _reads_only(node: Node, keys: Sequence[Node]) -> bool:
     """Return whether all columns of an expression are inside some of the keys."""
     if any(is_same(node, key) for key in keys):
         return True
-    return node.key != "column" and all(_reads_only(each, keys) for each in _children(node))
+    return node.key != "column" and all(_reads_only(each, keys) for each in children_of(node))
 
 
 def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:
@@ -262,7 +265,7 @@ def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:
     unfiltered = [each for each in calls if not each.args.get("filter")]
     found = set(filter(is_draw, _own_parts(calls)))
     for node in _own_parts(unfiltered, _certain_children):
-        guarded = [each for each in _children(node) if each not in _certain_children(node)]
+        guarded = [each for each in children_of(node) if each not in _certain_children(node)]
         subqueries = [x for each in guarded for x in each.parts() if x.key in QUERIES]
         if changes_sequence(node) or any(changes_sequence(x) for each in subqueries for x in each.parts()):
             found.add(node)
@@ -295,7 +298,7 @@ def with_copies_marked(query: Node) -> Node:
         originals.append(node)
         return len(originals) - 1
 
-    operands = [each for parent in query.walk() for each in _children(parent) if _is_operand(each, parent)]
+    operands = [each for parent in query.walk() for each in children_of(parent) if _is_operand(each, parent)]
     numbers = {each: number_of(each) for each in operands if is_volatile(each)}
     n_uses = Counter(numbers[each] for each in operands if each in numbers)
 
@@ -315,7 +318,7 @@ def _is_operand(node: Node, parent: Node) -> bool:
     """Return whether a node is a change of a sequence, or a value that a subquery yields."""
     if node.key == "subquery":
         return parent.key not in _ROW_READERS and not _is_set_operand(node, parent)
-    is_quantified = any(each.key in ("any", "all") for each in _children(node))
+    is_quantified = any(each.key in ("any", "all") for each in children_of(node))
     return changes_sequence(node) or node.key == "exists" or "query" in node.args or is_quantified
 
 
@@ -325,7 +328,7 @@ def _certain_children(node: Node) -> list[Node]:
         return [node.this or node.args["ifs"][0].this]
     if node.key in ("and", "or") or (node.key == "function" and node.this == "coalesce"):
         return [node.expressions[0]]
-    return _children(node)
+    return children_of(node)
 
 
 def _with_late_windows(
@@ -336,25 +339,56 @@ def _with_late_windows(
     volatile: set[Node],
 ) -> Node:
     """Compute the groups in a subquery, with one value of each `volatile` argument of a window function."""
-    inner, outer = _divided(select, ("from_", "joins", "where", "group", "having"))
-    ctes, stage = outer.pop("with_", None), _Stage(f"groups {len(scope.levels())}")
 
     @cache
     def is_late(node: Node) -> bool:
         if node.key in QUERIES or any(is_same(node, key) for key in keys.values()):
             return False
-        is_set = node.key == "function" and node.this == "unnest"
-        return bool(node in volatile or is_set or node.args.get("over") or any(map(is_late, _children(node))))
+        return node in volatile or _is_set(node) or _is_window(node) or any(map(is_late, children_of(node)))
+
+    def finish(groups: Node) -> Node:
+        return with_early_values(groups, scope, keys, spellings)
+
+    return _in_two_stages(select, scope, "groups", (*_GROUPING, "having"), is_late, finish, volatile)
+
+
+def _in_two_stages(
+    select: Node,
+    scope: Scope,
+    label: str,
+    early_clauses: Container[str],
+    is_late: Callable[[Node], bool],
+    finish: Callable[[Node], Node],
+    early: Container[Node] = (),
+) -> Node:
+    """Move some clauses into a subquery, which also computes the operands of the expressions that are late.
+
+    `finish` converts that subquery. It computes the `early` nodes even if they are constant or late.
+    """
+    inner, outer = _divided(select, early_clauses)
+    ctes, stage = outer.pop("with_", None), Stage(f"{label} {len(scope.levels())}")
+    if having := outer.pop("having", None):
+        outer["where"] = Node("where", this=having.this)
+    labels = set(scope.labels.values())
 
     @cache
     def lowered(node: Node) -> Node:
-        if node in volatile:
+        if node in early:
             return stage.column(node)
         if node.key in ("frame", "limit", "offset"):
             return node
+        if node.key in QUERIES and is_late(node):
+            return correlated(node)
         if is_late(node) or node.key in (*_FRAGMENTS, *_CLAUSES):
-            return _mapped(node, lambda child: child if _is_set_operand(child, node) else lowered(child))
-        return stage.column(node) if _reads_rows(node) else node
+            return _mapped(node, lambda x: correlated(x) if _is_set_operand(x, node) else lowered(x))
+        return stage.column(node) if reads_rows(node) else node
+
+    @cache
+    def correlated(node: Node) -> Node:
+        if _is_argument(node, scope):
+            return _mapped(node, lowered)
+        is_outer = node.key == "column" and node.table in labels
+        return stage.column(node) if is_outer else _mapped(node, correlated)
 
     # GROUP BY can refer to the positions of the outputs.
     outputs = [each.unalias() for each in select.expressions]
@@ -364,9 +398,129 @@ def _with_late_windows(
         for item, output, column in zip(select.expressions, outputs, kept, strict=True)
     ]
     result = _mapped(Node("select", select.start, select.value, **outer), lowered)
-    groups = with_early_values(stage.query(inner), scope, keys, spellings)
-    result.args.update(stage.source(groups), expressions=items, with_=ctes)
+    result.args.update(stage.source(finish(stage.query(inner))), expressions=items, with_=ctes)
     return result
+
+
+def with_late_calls(
+    select: Node, scope: Scope, keys: Mapping[Node, Node], finish: Callable[[Node], Node]
+) -> Node:
+    """Compute the arguments of the calls that have become subqueries, where a subquery could not.
+
+    Those are the results of windows, and the aggregates and expressions of a grouped query. `finish` converts
+    the query that reads the rows, and `keys` are those of `with_early_values`.
+    """
+
+    def has_window(argument: Node) -> bool:
+        return any(map(_is_window, argument.walk(lambda each: each.key in QUERIES)))
+
+    def is_per_row(node: Node) -> bool:
+        return (_is_aggregate(node) and not _is_window(node)) or any(is_same(node, x) for x in keys.values())
+
+    def is_computed(argument: Node) -> bool:
+        return argument.unnest().key != "column"
+
+    def after_groups(query: Node) -> Node:
+        is_grouped = scope.has_aggregate or query.args.get("group") or query.args.get("having")
+        if not (is_grouped and _needs_stage(query, _late_test(scope, is_computed, is_per_row))):
+            return finish(query)
+        is_late = _late_test(scope, is_computed, is_per_row, lambda node: _is_set(node) or _is_window(node))
+        return _in_two_stages(query, scope, "groups", _GROUPING, is_late, finish)
+
+    if _needs_stage(select, _late_test(scope, has_window, _is_window)):
+        is_late = _late_test(scope, has_window, _is_window, _is_set)
+        clauses = (*_GROUPING, "having", "windows")
+        result = _in_two_stages(select, scope, "windows", clauses, is_late, after_groups)
+    else:
+        result = after_groups(select)
+    if _draws_in_arguments(result, scope):
+        raise volatile_argument()
+    return result
+
+
+def _late_test(
+    scope: Scope,
+    is_needed: Callable[[Node], bool],
+    is_early: Callable[[Node], bool],
+    stays_late: Callable[[Node], bool] = lambda _: False,
+) -> Callable[[Node], bool]:
+    """Return a test for the expressions with an argument that `is_needed` from an earlier stage."""
+
+    @cache
+    def has_argument(node: Node) -> bool:
+        return (_is_argument(node, scope) and is_needed(node)) or any(map(has_argument, children_of(node)))
+
+    @cache
+    def is_late(node: Node) -> bool:
+        if is_early(node):
+            return False
+        if node.key in QUERIES:
+            return has_argument(node)
+        return stays_late(node) or any(map(is_late, children_of(node)))
+
+    return is_late
+
+
+def _needs_stage(select: Node, is_late: Callable[[Node], bool]) -> bool:
+    _, later = _divided(select, (*_GROUPING, "with_"))
+    return any(map(is_late, children_of(Node("select", expressions=select.expressions, **later))))
+
+
+def _is_argument(node: Node, scope: Scope) -> bool:
+    return node.key == "paren" and node.value == scope.argument_mark
+
+
+def _draws_in_arguments(query: Node, scope: Scope) -> list[Node]:
+    """Return the random values that a query passes into the subqueries of its calls."""
+    if not scope.argument_mark:
+        return []
+    arguments = [each for each in query.parts() if _is_argument(each, scope)]
+    return [draw for each in arguments for draw in shared_draws(each, scope.argument_mark)]
+
+
+def shared_draws(node: Node, mark: int) -> list[Node]:
+    """Return the calls of `ONE_VALUE`, except in the arguments that a query with another mark computes."""
+    nodes = node.walk(lambda each: each.key == "paren" and each.value not in (None, mark))
+    return list(filter(_is_shared, nodes))
+
+
+def has_unshared_draw(node: Node) -> bool:
+    """Return whether an expression is volatile outside its calls of `ONE_VALUE`."""
+    pending, seen = [node], {node}
+    while pending:
+        if is_draw(node := pending.pop()) or changes_sequence(node):
+            return True
+        if not _is_shared(node):
+            pending += [each for each in children_of(node) if each not in seen]
+            seen.update(children_of(node))
+    return False
+
+
+def volatile_argument() -> PostgresError:
+    """Return the error for a volatile value that cannot be passed into a subquery."""
+    message = "a volatile argument of a function that has a query is not supported in this place"
+    return PostgresError("0A000", message, hint="Compute it in a subquery of FROM.")
+
+
+def is_lost(argument: Node, result: Node) -> bool:
+    """Return whether the result of a call may not evaluate an argument that affects the whole query."""
+    own = {argument, *_own_parts([argument])} if argument.key not in QUERIES else set()
+    if any(map(changes_sequence, own)):
+        return argument not in {result, *_own_parts([result], _certain_children)}
+    has_aggregate = any(_is_aggregate(each) and not _is_window(each) for each in own)
+    return has_aggregate and argument not in result.parts()
+
+
+def _is_shared(node: Node) -> bool:
+    return node.key == "function" and node.this == ONE_VALUE
+
+
+def _is_set(node: Node) -> bool:
+    return node.key == "function" and node.this == "unnest"
+
+
+def _is_window(node: Node) -> bool:
+    return bool(node.args.get("over"))
 
 
 def _determined(select: Node, scope: Scope) -> list[str]:
@@ -394,7 +548,7 @@ def with_determined_keys(select: Node, scope: Scope, outputs: Sequence[Node]) ->
     clauses += select.args.get("windows", ())
 
     def per_group(node: Node) -> list[Node]:
-        return [] if _is_aggregate(node) and not node.args.get("over") else _children(node)
+        return [] if _is_aggregate(node) and not node.args.get("over") else children_of(node)
 
     own = {*clauses, *_own_parts(clauses, per_group)}
     inner = {x for each in own for query in per_group(each) if query.key in QUERIES for x in query.parts()}
@@ -428,11 +582,13 @@ def _is_set_operand(child: Node, parent: Node) -> bool:
     return parent.key in ("any", "all") or child is parent.args.get("query")
 
 
-def _reads_rows(node: Node) -> bool:
-    return any(each.key in ("column", "select") or _is_aggregate(each) for each in node.parts())
+def reads_rows(node: Node) -> bool:
+    """Return whether an expression has a column, a subquery, an aggregate or a shared random value."""
+    return any(x.key in ("column", "select") or _is_aggregate(x) or _is_shared(x) for x in node.parts())
 
 
-def _children(node: Node) -> list[Node]:
+def children_of(node: Node) -> list[Node]:
+    """Return the operands of a node."""
     found = []
     for value in node.args.values():
         if isinstance(value, Node):
@@ -442,7 +598,7 @@ def _children(node: Node) -> list[Node]:
     return found
 
 
-def _own_parts(nodes: Sequence[Node], children: Callable[[Node], list[Node]] = _children) -> set[Node]:
+def _own_parts(nodes: Sequence[Node], children: Callable[[Node], list[Node]] = children_of) -> set[Node]:
     """Return the nodes below these, outside their subqueries."""
     seen, pending = set[Node](), list(nodes)
     while pending:

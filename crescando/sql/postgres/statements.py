@@ -9,10 +9,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA_ENTRY
+from crescando.catalog.sources import READERS_ZONE
 from crescando.datatypes.collations import doubt_about
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source
+from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres import locales
@@ -88,6 +90,8 @@ class Translated:
     """The role that OWNER TO or AUTHORIZATION names. Only the server applies it."""
     warnings: tuple[str, ...] = ()
     """Why its result can differ from that on the source of its tables."""
+    mirrors: Sequence[TableSchema] = ()
+    """The entries in which its calls were looked up. Only their `options` matter."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -103,6 +107,10 @@ class Translated:
         """Return whether the translation holds for these definitions."""
         for name, schema in self.used.items():
             if (current := schemas.get(name)) is not schema and current != schema:
+                return False
+        for mirror in self.mirrors:
+            current = schemas.get(mirror.name)
+            if current is not mirror and (current is None or current.options != mirror.options):
                 return False
         return schemas.keys().isdisjoint(self.absent)
 
@@ -125,6 +133,7 @@ class Translated:
             needs_refresh=self.needs_refresh,
             absent=self.absent,
             warnings=self.warnings,
+            mirrors=self.mirrors,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -272,10 +281,12 @@ class Statement:
             SESSION_KEY in template.keys,
             self.kind == "ddl"
             or (self.kind == "query" and names_unread_type(binder.used))
+            or bool(binder.source_calls)
             or binder.names.has_skipped_schema(),
             absent=absent,
             new_owner=self.reader.new_owner,
             warnings=tuple(filter(None, map(doubt_about, sorted(binder.collations_used - {""})))),
+            mirrors=binder.mirrors or (),
         )
         return translated, None if self.kind == "ddl" else template
 
@@ -289,6 +300,10 @@ class Statement:
                 raise PostgresError("42P02", f"there is no parameter ${self.reader.n_parameters}")
             if binder.inputs.derived:
                 raise unsupported("a function of the session in a definition")
+            # Only a follower replaces its views when their functions change.
+            if binder.source_calls and CLOCK.get().zone != READERS_ZONE:
+                hint = "Create the view on the source, or write out the function's body."
+                raise unsupported("a function of the source in a local definition", hint)
         return self._body, []
 
 

@@ -122,7 +122,8 @@ def test_what_does_not_arrive_is_listed(pair):
         f"""{TABLES} ALTER TABLE t ADD p point, ADD FOREIGN KEY (v) REFERENCES u NOT VALID;
         ALTER TABLE t ENABLE ROW LEVEL SECURITY;
         CREATE VIEW other AS TABLE u; CREATE MATERIALIZED VIEW stored AS TABLE t;
-        CREATE FUNCTION f(int) RETURNS int RETURN 1; CREATE VIEW called AS SELECT f(id) FROM t""",
+        CREATE FUNCTION f(int) RETURNS int SECURITY DEFINER RETURN 1;
+        CREATE VIEW called AS SELECT f(id) FROM t""",
         "TABLE t",
     )
     pair.check("t")
@@ -130,6 +131,7 @@ def test_what_does_not_arrive_is_listed(pair):
         ("table", "public.u"): "publication",
         ("view", "public.other"): "public.u",
         ("view", "public.called"): "function",
+        ("function", "public.f(integer)"): "SECURITY DEFINER",
         ("materialized view", "public.stored"): "does not publish",
         ("row security", "public.t"): "all its rows",
         ("constraint", "public.t.t_v_fkey"): "not followed",

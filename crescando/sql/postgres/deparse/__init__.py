@@ -39,6 +39,8 @@ def recorded(binder: Binder, node: Node, stored: Node, kind: Type | None = None,
 
 
 def record_query(binder: Binder, node: Node) -> None:
-    """Record the original of a view."""
+    """Record the original of a view, unless it calls a function of a source, which a dump would lack."""
+    if binder.source_calls:
+        return
     with suppress(RecursionError):
         binder.inputs.originals.append(("", "", query_template(node.copy(), Tracer.like(binder))))

@@ -5,9 +5,10 @@ An unknown kind of DDL is denied.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable
 
-from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace, namespace_of
+from crescando.catalog.names import GENERATED_VIEW, INVOKER, READ_AS_OWNER, Namespace, namespace_of
 from crescando.catalog.sequences import Sequence, calls_in, find_sequence, sequence_name
 from crescando.catalog.sources import is_generated_view
 from crescando.catalog.user_types import TYPE_ENTRY
@@ -106,14 +107,17 @@ class Check:
         (rights or self._rights).require(target := of_entry(entry), letters)
         if entry.view and (name, letters) not in self._opened:
             self._opened.add((name, letters))
-            owner = self._rights if INVOKER in entry.options else Rights(self._catalog, target.owner)
+            owner = Rights(self._catalog, target.owner)
+            reader = self._rights if INVOKER in entry.options else owner
+            exempt = json.loads(dict(entry.options).get(READ_AS_OWNER, "[]"))
             locked = locked_by_view(entry, self._catalog)
             for source in entry.view_sources:
-                self._relation(source.table, letters, owner)
+                is_exempt = source.table.removesuffix(GENERATED_VIEW) in exempt
+                self._relation(source.table, letters, owner if is_exempt else reader)
                 if source.table in locked:
-                    self._relation(source.table, "w", owner)
+                    self._relation(source.table, "w", reader)
             for function, sequence in calls_in(entry.view):
-                self.call(function, sequence, owner if SEQUENCE_CALLS[function] == "r" else None)
+                self.call(function, sequence, reader if SEQUENCE_CALLS[function] == "r" else None)
 
     def call(self, function: str, name: str, rights: Rights | None = None) -> None:
         """Check one of the `SEQUENCE_CALLS`."""

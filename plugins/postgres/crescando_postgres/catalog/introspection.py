@@ -7,6 +7,7 @@ from functools import partial
 
 from crescando.catalog.constraints import Check
 from crescando.catalog.sequences import owned_by
+from crescando.catalog.sources import database_named
 from crescando.engine.functions.formatting import quote_ident
 from crescando.sql.postgres import oids
 from crescando_postgres.access.privileges import of_sequence
@@ -191,7 +192,7 @@ def _relation_size(session: Session, oid: int, fork: str = "main") -> int | None
 def _database_size(session: Session, name_or_oid: str) -> int | None:
     snapshot = session.snapshot
     for name, oid in snapshot.databases.items():
-        if name_or_oid in (name, str(oid)):
+        if name == database_named(snapshot.schemas, name_or_oid) or str(oid) == name_or_oid:
             tables = (x for x in snapshot.schemas.values() if x.namespace.database == name and x.is_listed)
             sizes = list(map(session.sizes.bytes, tables))
             return None if None in sizes else sum(filter(None, sizes))

@@ -78,7 +78,7 @@ def awaiting_copy(catalog: Mapping[str, crescando.TableSchema]) -> Iterator[None
     try:
         yield
     except PgError as error:
-        if error.sqlstate in ("42P01", "3F000") and mirror.is_copying(catalog):
+        if error.sqlstate in ("42P01", "3F000", "42883") and mirror.is_copying(catalog):
             hint = "Try again later. The view crescando_followers shows the progress."
             raise PgError(
                 "57P03", "the first copy of the source database is not complete", hint=hint

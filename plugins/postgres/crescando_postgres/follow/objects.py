@@ -1,4 +1,4 @@
-"""Follow the source's views and keys, and list what does not arrive."""
+"""Follow the source's functions, views and keys, and list what does not arrive."""
 
 from __future__ import annotations
 
@@ -40,6 +40,7 @@ class Objects:
 
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
+        relations = self.views.functions.update(relations)
         for each in relations.values():
             if each.identity and each.oid in tables.current:  # A view can rely on the primary key.
                 self._record_keys(each, tables.current, frozenset())
@@ -68,7 +69,7 @@ class Objects:
                 found.append(Omission(KINDS[each.kind], str(each), "PostgreSQL does not publish its rows"))
             elif each.kind == "r" and each.oid not in published:
                 found.append(Omission("table", str(each), "the publication has no changes under this name"))
-        return found
+        return found + self.views.functions.omissions()
 
     def _describe_view(self, view: Relation) -> list[Omission]:
         description = Description(comments=view.comments)

@@ -19,6 +19,7 @@ _CATALOGS = {
     "pg_rewrite": _OWN_RELATION("ev_class"),
     "pg_description": _OWN_RELATION("objoid"),
     "pg_type": "oid >= 16384 AND typnamespace NOT IN (SELECT relnamespace FROM temporary)",
+    "pg_proc": "oid >= 16384",
     "pg_collation": "oid >= 16384",
     "pg_enum": "true",
     "pg_namespace": "nspname !~ '^pg_(toast_)?temp_'",

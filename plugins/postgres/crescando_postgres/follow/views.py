@@ -26,6 +26,7 @@ from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.tables import quoted_names
 from crescando_postgres.follow.collations import Collations
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.functions import Functions
 from crescando_postgres.follow.generated import GeneratedColumns
 from crescando_postgres.follow.problems import LockedError, is_transient
 from crescando_postgres.follow.publication import Table
@@ -82,6 +83,7 @@ class Views:
         """By OID, a version that the store has refused, and the reason."""
         self._own: dict[str, _Version] = {}
         self.generated = GeneratedColumns(link, self._obstacle)
+        self.functions = Functions(store, mirror, link)
 
     def update(self, relations: Mapping[int, Relation], tables: Followed) -> dict[Relation, str]:
         """Create, replace and drop views; return the reason for each that is missing or outdated.
@@ -145,6 +147,8 @@ class Views:
         return bool(dependent_views(self._store.schemas().values(), view.stored_name))
 
     def _obstacle(self, schema: str, query: str) -> str:
+        if self.functions.are_called_by(query):  # The source keeps its values when the function changes.
+            return "it calls a function of the source"
         try:
             self._mirror.entries.drop_view(self._create(schema, query, ""))
         except StatementError as error:
@@ -222,6 +226,7 @@ class Views:
             query, path = view.version, ""
         elif view.kind == "v":
             query, path = query_of(self._link, view)
+            path = self.functions.search_path if view.oid in self.functions.reads else path
         else:
             listed, path = quoted_names(list(columns.values())), ""
             query = " UNION ALL ".join(f"SELECT {listed} FROM {each.sql}" for each in sources)
@@ -234,6 +239,9 @@ class Views:
             if isinstance(error, StatementError):
                 self._refusals[view.oid] = version, reason
             raise _OmittedError(reason) from None
+        # A function reads with the privileges of the current role, even within a view.
+        is_invoker, of_functions = view.has_option(INVOKER[0]), self.functions.reads.get(view.oid, set())
+        of_owner = [each.stored_name for each in sources if each.oid not in of_functions]
         try:
             self._mirror.entries.adopt_view(
                 draft,
@@ -241,7 +249,8 @@ class Views:
                 version.encode(),
                 is_parent=view.kind == "p",
                 key=key,
-                is_invoker=view.has_option(INVOKER[0]),
+                is_invoker=is_invoker or bool(of_functions),
+                read_as_owner=of_owner if of_functions and not is_invoker else (),
                 collations=collations,
             )
         except RefusedError as error:

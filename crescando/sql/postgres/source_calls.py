@@ -1,0 +1,446 @@
+"""Binds the calls of a source's SQL functions, by binding their bodies in their place.
+
+A body that is one expression becomes an expression of the caller, and any other a subquery. The body is
+bound with the caller's `used`, so the privileges on its tables are checked like the caller's own.
+"""
+
+from __future__ import annotations
+
+from abc import ABC
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import cache, lru_cache
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from crescando.catalog.names import DATABASE, MIRROR_ENTRY
+from crescando.catalog.source_functions import BUILT_IN_SCHEMA, SourceFunction, functions_of
+from crescando.errors import PostgresError
+from crescando.schema import TableSchema
+from crescando.sql.aggregates import SIGNATURES
+from crescando.sql.clock import CLOCK
+from crescando.sql.postgres import arrays, functions, meanings, rules, sequences
+from crescando.sql.postgres.bound_values import Meaning, Strength
+from crescando.sql.postgres.expressions import Expressions
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.reader import Reader
+from crescando.sql.postgres.scope import Query, Scope, numbered, select_list, selected_from
+from crescando.sql.postgres.sets import unnested
+from crescando.sql.postgres.source_bodies import (
+    Body,
+    Frame,
+    OmittedFunctionError,
+    cannot_run,
+    parameter_names,
+    parse_body,
+    parse_default,
+)
+from crescando.sql.postgres.source_overloads import POLYMORPHIC, AmbiguousCallError, Match, chosen_overload
+from crescando.sql.postgres.stages import (
+    Stage,
+    children_of,
+    has_unshared_draw,
+    is_lost,
+    is_volatile,
+    reads_rows,
+    shared_draws,
+    volatile_argument,
+)
+from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN, Type
+from crescando.sql.postgres.values import NULL, Value, converted, range_checked, scalar
+from crescando.sql.tree import ONE_VALUE, QUERIES, Node, connected, function, literal
+
+NESTED_CALLS_MAX = 200
+"""The calls within one call of a statement, at any depth."""
+
+TOKENS_MAX = 100_000
+"""The total size of the bodies that one statement expands."""
+
+_COPIED_NODES_MAX = 1_000
+"""A larger argument is computed in a subquery instead of being repeated."""
+
+_FIRST_NUMBER = 1_000_000
+"""The numbers of `ONE_VALUE` for arguments begin above those that a view gives to other copies."""
+
+
+class SourceCall(NamedTuple):
+    """A call at an offset, with one argument for each parameter."""
+
+    function: SourceFunction
+    arguments: list[Value]
+    polymorphic: Mapping[str, Type]
+    start: int
+
+
+class SourceCalls(Expressions, ABC):
+    """The part of the binder for the functions of a source."""
+
+    mirrors: Sequence[TableSchema] | None = None
+    """The entries whose functions the result depends on, once a call has been bound."""
+
+    _callers: tuple[SourceFunction, ...] = ()
+    _n_tokens = _n_nested = 0
+    _last_number = _FIRST_NUMBER
+
+    # Resolution
+
+    def source_call(self, node: Node) -> SourceCall | None:
+        """Resolve a call, or return None if it is not one of a source's function."""
+        by_schema = self._overloads(node.this)
+        if all(each.schema == BUILT_IN_SCHEMA for overloads in by_schema for each in overloads):
+            return None
+        is_built_in = any(each.schema == BUILT_IN_SCHEMA for overloads in by_schema for each in overloads)
+        n_operands, size = len(self._operands), self.size
+        written = [each.this if each.key == "named" else each for each in node.expressions]
+        arguments = self.listed([each for each in written if each.key != "star"])
+        plain = Node("function", **node.args | {"expressions": node.expressions[: len(arguments)]})
+        try:
+            match = chosen_overload(plain, arguments, by_schema, self._type_named)
+        except AmbiguousCallError:
+            if not is_built_in:
+                raise
+            match = None
+        if match is None and not is_built_in:
+            raise functions.missing(node.this, arguments)
+        if match is None or match.function.schema == BUILT_IN_SCHEMA:
+            del self._operands[n_operands:]
+            self._charge(self.size - size)  # The arguments will be bound again.
+            return None
+        if match.function.problem:
+            raise OmittedFunctionError(match.function, match.function.problem)
+        if any(y for x, y in node.args.items() if x not in ("this", "expressions", "is_variadic")):
+            raise PostgresError("42809", f"{node.this} is not an aggregate function")
+        self.source_calls.add(node)
+        completed = self._completed(match, arguments, node.start)
+        return SourceCall(match.function, completed, match.polymorphic, node.start)
+
+    def _overloads(self, name: str) -> list[list[SourceFunction]]:
+        """Return the functions of a name in each schema that it can refer to."""
+        path = CLOCK.get().path
+        if self.mirrors is None:
+            names = sorted(each for each in self.schemas if each.startswith(MIRROR_ENTRY))
+            self.mirrors = [self.schemas[each] for each in names] if path.database == DATABASE else []
+        found = next(filter(None, (functions_of(each).get(name) for each in self.mirrors)), None)
+        if not found:
+            return []
+        schemas = [each.schema for each in path.listed(implicit=True)]
+        qualified = [each for each in found if each.name != name]
+        return [qualified] if qualified else [[x for x in found if x.schema == each] for each in schemas]
+
+    def _type_named(self, name: str) -> Type:
+        """Return a type of a signature. One that the store lacks counts as a row."""
+        try:
+            return self._converted(NULL, name, {}).type
+        except PostgresError:
+            return RECORD
+
+    def _converted(self, value: Value, type_name: str, polymorphic: Mapping[str, Type]) -> Value:
+        if type_name in POLYMORPHIC:
+            if type_name not in polymorphic and value.type == UNKNOWN:
+                message = "could not determine polymorphic type because input has type unknown"
+                raise PostgresError("42804", message)
+            return replace(converted(value, polymorphic.get(type_name, value.type)), meaning=value.meaning)
+        target = _parsed_type(type_name)
+        if target.args.get("is_defined"):
+            return self.cast_to_named(value, target)
+        meaning = meanings.typed(value.meaning) if meanings.has_meaning(target.value) else None
+        return replace(converted(value, target.value), meaning=meaning)
+
+    def _completed(self, match: Match, arguments: Sequence[Value], start: int) -> list[Value]:
+        """Return the arguments in the order and with the types of the parameters, including the defaults."""
+        called, found = match.function, []
+        for index, parameter in enumerate(called.parameters):
+            given = [x for x, position in zip(arguments, match.positions, strict=True) if position == index]
+            kind = match.polymorphic.get(parameter.type_name) or self._type_named(parameter.type_name)
+            if kind == RECORD and parameter.type_name not in POLYMORPHIC:
+                raise OmittedFunctionError(called, f"it takes a value of type {parameter.type_name}")
+            if not given:
+                default = parse_default(parameter.default, start)
+                with self._entered(called, (), default):
+                    value = self.expression(default.tree)
+            elif match.collects and index == len(called.parameters) - 1:
+                value = arrays.of_items(given, kind if kind.is_array else None)
+            else:
+                [value] = given
+            value = self._converted(value, parameter.type_name, match.polymorphic)
+            if value.type == RECORD:
+                raise unsupported(f"a row as an argument of {called.name}", "Pass its fields.")
+            if value.is_listed and any(reads_rows(x.node) or is_volatile(x.node) for x in value.items):
+                value = replace(scalar(value), meaning=value.meaning)
+            # Only an integer keeps its literal, which rules read as a constant.
+            written = value.literal if value.type.is_integer else None
+            found.append(replace(_computed(value, parameter.name), literal=written))
+        return found
+
+    # Bodies
+
+    def _charge(self, n_tokens: int) -> None:
+        self._n_tokens += n_tokens
+        if self._n_tokens > TOKENS_MAX:
+            message = f"the functions that the statement calls expand to more than {TOKENS_MAX:,} tokens"
+            raise PostgresError("54001", message, hint="Call fewer functions, or nest them less deeply.")
+
+    def _new_number(self) -> int:
+        self._last_number += 1
+        return self._last_number
+
+    @contextmanager
+    def _entered(self, called: SourceFunction, arguments: Sequence[Value], body: Body) -> Iterator[None]:
+        """Let names mean what they do within the body, or a default, of a function."""
+        if called in self._callers:
+            raise OmittedFunctionError(called, "it is recursive")
+        self._n_nested = self._n_nested + 1 if self._callers else 0
+        if self._n_nested > NESTED_CALLS_MAX:
+            reason = f"it makes more than {NESTED_CALLS_MAX} calls of other functions"
+            raise OmittedFunctionError(self._callers[0], reason)
+        if any(each.key == "function" and each.this in sequences.NAMES for each in body.tree.walk()):
+            raise OmittedFunctionError(called, "it uses a sequence")
+        self._charge(body.n_tokens)
+        caller, clock = self.scope, CLOCK.get()
+        saved = self.frame, self.body, self.collated, self._operands, self._callers
+        root = self.scope = Scope(caller.without_names(), caller=caller)
+        self.frame, self._operands = Frame(called, arguments, root), []
+        self.body, self.collated = body.tree, body.collated
+        self._callers += (called,)
+        if called.search_path is not None:
+            clock = clock._replace(path=clock.path.with_setting(called.search_path))
+        token = CLOCK.set(clock)
+        try:
+            yield
+        except OmittedFunctionError:
+            raise
+        except PostgresError as error:
+            if error.sqlstate.startswith(("0A", "3F", "42")):
+                raise cannot_run(called, error) from None
+            raise
+        finally:
+            CLOCK.reset(token)
+            self.frame, self.body, self.collated, self._operands, self._callers = saved
+            self.scope = caller
+        caller.has_draws |= root.has_draws
+        if root.has_aggregate:  # The store would attribute it to the caller.
+            raise OmittedFunctionError(called, "it has an aggregate of its arguments alone")
+
+    def _result(self, call: SourceCall, index: int, value: Value) -> Value:
+        """Convert an output of the body to its declared type. One that is stored as text stays so."""
+        output = call.function.outputs[index]
+        is_foreign = output.type_name not in POLYMORPHIC and self._type_named(output.type_name) == RECORD
+        if not (is_foreign and meanings.source_type(value)):
+            value = self._converted(value, output.type_name, call.polymorphic)
+        return _computed(value, output.name)
+
+    def _query(self, call: SourceCall, body: Body) -> tuple[Node, list[Value]]:
+        """Bind a body as a query with the declared columns. Only that of a set has several rows."""
+        called, tree = call.function, body.tree
+        needs_limit = not called.returns_set
+        written = tree.args.get("limit")
+        if needs_limit:
+            tree.args["limit"] = Node("limit", expression=_at_most_one(written))
+        with self._entered(called, call.arguments, body):
+            query = self.query(tree)
+            if len(query.outputs) != len(called.outputs):
+                message = f"it returns {len(query.outputs)} columns instead of {len(called.outputs)}"
+                raise PostgresError("42P13", message)
+            tree, outputs = query.converted(lambda index, value: scalar(self._result(call, index, value)))
+        is_one_group = query.scope and query.scope.has_aggregate and not query.is_grouped
+        if needs_limit and is_one_group and not written and not _calls_set(body.tree):
+            tree.args.pop("limit", None)  # A limit would make it harder to decorrelate.
+        columns = [
+            replace(each.reference(declared.name), meaning=self._meaning(each, declared.type_name))
+            for each, declared in zip(outputs, called.outputs, strict=True)
+        ]
+        return tree, columns
+
+    def _meaning(self, output: Value, type_name: str) -> Meaning | None:
+        """Return the meaning of a result, in which the collations of the body do not appear."""
+        if not self.collation or not meanings.has_meaning(output.type):
+            return None
+        kind = self._type_named(type_name)
+        declared = output if kind == RECORD else self._converted(NULL, type_name, {})
+        return Meaning(self.collation, Strength.DEFAULT, meanings.source_type(declared))
+
+    # Calls in expressions
+
+    def source_value(self, call: SourceCall) -> Value:
+        """Bind a call in an expression."""
+        called, body = call.function, parse_body(call.function, call.start)
+        if called.returns_row:
+            raise unsupported(f"{called.name}, which returns a row, in this place", "Call it in FROM.")
+        arguments = [self._drawn_once(each) for each in call.arguments]
+        is_expression = not called.returns_set and body.expression and not _combines_rows(body.expression)
+        has_subquery = not is_expression or body.has_subquery
+        staged = [
+            (has_subquery and _can_be_captured(each.node))
+            or (body.count_uses(parameter_names(called, n)) > 1 and _size(each.node) > _COPIED_NODES_MAX)
+            for n, each in enumerate(arguments)
+        ]
+        if has_subquery or any(staged):
+            arguments = [self._marked(each, called) for each in arguments]
+        stage = Stage(f"arguments {len(self.scope.levels())}")
+        inner = [_from_stage(x, stage) if y else x for x, y in zip(arguments, staged, strict=True)]
+        call = call._replace(arguments=inner)
+        if is_expression and body.expression:
+            with self._entered(called, inner, body):
+                value = self._result(call, 0, self.expression(body.expression))
+                value = scalar(value) if value.is_listed else value
+        elif called.returns_set:
+            tree, outputs = self._query(call, body)
+            columns = numbered(outputs)
+            value = arrays.of_rows(Query(columns, lambda final: selected_from(tree, columns, final)))
+        else:
+            tree, [output] = self._query(call, body)
+            value = replace(output, node=Node("subquery", this=tree))
+        has_rows = any(each.labels for each in self.scope.levels())
+        if has_rows and any(_is_query(each) and has_unshared_draw(each) for each in value.node.parts()):
+            raise OmittedFunctionError(called, "its query is volatile, so it cannot run for each row")
+        if called.is_strict and (are_present := _none_is_null(inner)):
+            value = _only_if(are_present, value)
+        if any(staged):
+            query_node = Node("select", expressions=select_list([value]), **stage.source(stage.query({})))
+            value = replace(value.reference(), node=Node("subquery", this=query_node))
+        value = _with_unused(value, arguments)
+        self.size += _size(value.node) // 10
+        meaning = self._meaning(value, called.outputs[0].type_name)
+        value = unnested(value) if called.returns_set else value
+        return replace(value, name=called.name, is_name_weak=False, meaning=meaning)
+
+    def _drawn_once(self, argument: Value) -> Value:
+        """Make all copies of a random argument share one value."""
+        if not has_unshared_draw(argument.node):
+            return argument
+        node = function(ONE_VALUE, literal(self._new_number()), argument.node)
+        return replace(argument, node=node, shown=None)
+
+    def _marked(self, argument: Value, called: SourceFunction) -> Value:
+        """Mark an argument that goes into a subquery, so that `stages` can have the caller compute it."""
+        scope = self.scope
+        while scope.caller:
+            scope = scope.caller
+        node = argument.node
+        if any(each.key == "function" and each.this == "unnest" for each in node.walk(_is_query)):
+            hint = "Call the function that returns it in FROM."
+            raise unsupported(f"a set as an argument of {called.name}, which has a query,", hint)
+        if not scope.is_select and shared_draws(node, scope.argument_mark):
+            raise volatile_argument()
+        if not reads_rows(node):
+            return argument
+        scope.argument_mark = scope.argument_mark or self._new_number()
+        return replace(argument, node=Node("paren", -1, scope.argument_mark, this=node), shown=None)
+
+    # Calls in FROM
+
+    def source_rows(self, call: SourceCall, alias: str, *, has_ordinality: bool) -> tuple[Node, list[Value]]:
+        """Bind a call as an item of FROM, and return that and its columns."""
+        called, level = call.function, len(self.scope.levels())
+        stage = Stage(f"arguments {level}")
+        staged = [_can_be_captured(each.node) or is_volatile(each.node) for each in call.arguments]
+        inner = [_from_stage(x, stage) if y else x for x, y in zip(call.arguments, staged, strict=True)]
+        tree, outputs = self._query(call._replace(arguments=inner), parse_body(called, call.start))
+        columns = numbered(outputs)
+        outputs = [replace(each, name=each.name or alias) for each in columns]
+        if has_ordinality:
+            position = function("row_number", over=Node("window", 0, order=None))
+            outputs.append(Value(position, INT8, "ordinality"))
+        result = selected_from(tree, columns, outputs)
+        are_present = _none_is_null(inner) if called.is_strict else None
+        rows = result.args["from_"].this
+        if any(reads_rows(each.node) for each in inner):
+            rows = Node("lateral", this=Node("subquery", this=tree), alias=rows.args["alias"])
+        # A function that returns no set has one row in any case, which is null if its query has none.
+        if any(staged) or not called.returns_set:
+            result.args.update(stage.source(stage.query({})))
+            side = "" if called.returns_set else "LEFT"
+            on = are_present or literal(True)
+            result.args["joins"] = [Node("join", this=rows, side=side, kind="", method="", on=on)]
+        elif are_present:
+            result.args["where"] = Node("where", this=are_present)
+        item = Node("subquery", this=result)
+        is_correlated = any(reads_rows(each.node) for each in call.arguments)
+        return Node("lateral", call.start, this=item) if is_correlated else item, outputs
+
+    def check_function(self, called: SourceFunction) -> None:
+        """Raise the error of a call whose arguments are columns. A polymorphic body can only be parsed."""
+        body = parse_body(called)
+        if any(each.type_name in POLYMORPHIC for each in called.parameters):
+            return
+        kinds = [self._type_named(each.type_name) for each in called.parameters]
+        self.scope = Scope(is_query=True)
+        columns = self.scope.add("caller", [Value.of(kind, f"column{n}") for n, kind in enumerate(kinds)])
+        match = Match(called, list(range(len(columns))), False, {})
+        self._query(SourceCall(called, self._completed(match, columns, 0), {}, 0), body)
+
+
+@lru_cache(maxsize=1024)
+def _parsed_type(name: str) -> Node:
+    return Reader(name).type_name()
+
+
+def _computed(value: Value, name: str) -> Value:
+    """Return a value that counts neither as a literal nor as the column of a table."""
+    return replace(value, name=name, literal=None, is_required=False, origin=(0, 0))
+
+
+def _is_query(node: Node) -> bool:
+    return node.key in QUERIES
+
+
+def _calls_set(tree: Node) -> bool:
+    return any(each.key == "function" and each.this in rules.SETS for each in tree.walk())
+
+
+def _combines_rows(expression: Node) -> bool:
+    """Return whether a parsed expression has an aggregate, a window function or a set of its own."""
+    names = {each.this for each in expression.walk(_is_query) if each.key == "function"}
+    return any(each in SIGNATURES or each in rules.AGGREGATES or each in rules.SETS for each in names)
+
+
+def _at_most_one(limit: Node | None) -> Node:
+    """Return a parsed limit that keeps only the first row."""
+    one = Node("number", -1, "1")
+    if limit is None or (limit.expression.key == "number" and limit.expression.value.strip("0")):
+        return one
+    return function("least", limit.expression, one)
+
+
+def _can_be_captured(argument: Node) -> bool:
+    """Return whether the names of a body could change the meaning of an argument within it."""
+    return any(_is_query(each) or (each.key == "column" and not each.table) for each in argument.parts())
+
+
+def _size(tree: Node) -> int:
+    """Return the number of nodes after each repeated one has been copied."""
+
+    @cache
+    def size(node: Node) -> int:
+        return 1 + sum(map(size, children_of(node)))
+
+    return size(tree)
+
+
+def _from_stage(argument: Value, stage: Stage) -> Value:
+    return argument.reference(argument.name, stage.add(range_checked(argument).node))
+
+
+def _none_is_null(arguments: Sequence[Value]) -> Node | None:
+    """Return the condition for calling a strict function, or None if it is known to hold."""
+    uncertain = [x for x in arguments if not x.is_listed and (x.bare or x.node).key != "slot"]
+    tests = [Node("not", this=_is_null(scalar(each).node)) for each in uncertain]
+    return connected("and", tests) if tests else None
+
+
+def _is_null(node: Node) -> Node:
+    return Node("is", this=node, expression=NULL.node)
+
+
+def _only_if(condition: Node, value: Value, default: Node | None = None) -> Value:
+    node = Node("case", ifs=[Node("if", this=condition, true=value.node)], default=default)
+    return replace(value.reference(value.name, node), is_wide=value.is_wide)
+
+
+def _with_unused(value: Value, arguments: Sequence[Value]) -> Value:
+    """Evaluate aggregates and sequence calls among the arguments, even if the body has not used them."""
+    for each in arguments:
+        if is_lost(each.node, value.node):
+            value = _only_if(_is_null(each.node), value, value.node)
+    return value

@@ -1,0 +1,40 @@
+SELECT convert_km(km, 'mi'), convert_km(km, 'km'), convert_km(km, NULL) FROM drives ORDER BY id;
+SELECT twice(2), twice('a'), twice(1.5), twice(name), tools.twice(id), public.twice(id) FROM cars ORDER BY id;
+SELECT scaled(1), scaled(1, 2), scaled(1, shift => 5), scaled(factor => 3, x => 2), tools.on_path(4);
+SELECT scaled(factor => 3);
+SELECT twice(1, 2);
+SELECT twice(1) OVER ();
+SELECT or_zero(car), or_zero(NULL), truncated(km), next_one(id) FROM drives ORDER BY id;
+SELECT ignored(sum(id)) FROM drives;
+SELECT twice(generate_series(1, 2));
+SELECT round(speed, 1), round(km, 0), round(id, 1), round(speed), lower('A'), public.lower('A') FROM drives
+    ORDER BY id;
+SELECT either(name, 'none'), either(rate, 1.0), has(id, 1, 3), has(id, VARIADIC '{2}'::int[]) FROM cars ORDER
+    BY id;
+SELECT bucket(began, 'day', 'Asia/Tokyo'), count(*) FROM drives GROUP BY 1 ORDER BY 1;
+SELECT is_high(state), is_high('high') FROM cars ORDER BY id;
+SELECT name_of(car), first_km(car), n_above(km), cost(km, car), has_driven(car) FROM drives ORDER BY id;
+WITH cars AS (SELECT 2 AS id), drives AS (SELECT 1) SELECT name_of(id), n_above(id) FROM cars;
+SELECT has_driven((SELECT max(id) FROM cars)), name_of((SELECT min(cars.id) FROM cars WHERE rate > 1));
+SELECT name_of(car), cost(sum(km), car) FROM drives GROUP BY car HAVING n_above(max(km)) < 3 ORDER BY car;
+SELECT name_of(car + 1), rank() OVER (ORDER BY n_above(min(km))) FROM drives GROUP BY car + 1 ORDER BY car +
+    1;
+SELECT name_of(car), count(*) FROM drives GROUP BY name_of(car) ORDER BY 1;
+SELECT *, name_of(lag(id) OVER (ORDER BY id)) FROM cars ORDER BY id;
+SELECT n_above(sum(sum(km)) OVER (ORDER BY car) / 20), n_above(max(km)) FROM drives GROUP BY car ORDER BY car;
+SELECT count(*) FROM drives WHERE difference(random()) = 0;
+SELECT sum(difference(random())), count(DISTINCT twice(random())), count(DISTINCT echo(random())) FROM drives;
+SELECT count(DISTINCT x), min(y) FROM (SELECT echo(random()) x, difference(echo(random())) y FROM drives) s;
+SELECT * FROM drives_of(2);
+SELECT * FROM public.drives_of(NULL);
+SELECT * FROM longest(1) WITH ORDINALITY;
+SELECT longest.km FROM longest(n => 1, of_car => 3);
+SELECT c.id, l.* FROM cars c LEFT JOIN longest(nullif(c.id, 2), c.id) l (a, b) ON true ORDER BY 1, 2;
+SELECT n, up_to FROM up_to(2) n, up_to(n) ORDER BY 1, 2;
+SELECT id, up_to(id) FROM cars ORDER BY 1, 2;
+SELECT d.id, t.*, c.* FROM drives d, totals(d.car) t, car_of(d.car) c ORDER BY 1;
+SELECT * FROM around(3), twice(4), name_of(9) AS n, totals((SELECT min(id) FROM cars));
+SELECT * FROM difference(random());
+SELECT * FROM miles ORDER BY id;
+SELECT * FROM best ORDER BY id;
+SELECT DISTINCT x FROM noise;
