@@ -361,10 +361,12 @@ def _cast(term: Apply, values: list[Value]) -> Value:
             return printed.of_integers(value)
         rows, index = factorise([value.data.astype(np.int64)])
         return _mapped(values, _wide_strings([Value(value.type, value.data[rows])]).take(index))
-    if target is DataType.STRING and value.type.is_timestamp and len(value.data) >= time_strings.ROWS_MIN:
-        rows, index = factorise([value.data])
-        suffix = "+00" if value.type is DataType.TIMESTAMP else ""
-        return _mapped(values, time_strings.of_timestamps(value.data[rows], suffix).take(index))
+    if (
+        target is DataType.STRING
+        and value.type in time_strings.PRINTED
+        and len(value.data) >= time_strings.ROWS_MIN
+    ):
+        return _mapped(values, time_strings.printed(value))
     if target is DataType.STRING:
         return _by_value(term, values, lambda x: format_value(x, value.type))
     if value.type.is_wide_decimal or target.is_wide_decimal:

@@ -7,17 +7,19 @@ in use, because `joined` copies it. Every function claims its result before it b
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.string_heap import StringArray, offsets_of, shrink_offsets
+from crescando.engine.columns.string_heap import NO_STRINGS, StringArray, offsets_of, shrink_offsets
 from crescando.engine.expressions.slices import Slices
 from crescando.engine.expressions.values import Value, distinct_codes, interned
 from crescando.engine.expressions.work import KERNEL_BYTES_PER_CALL, WORK
 from crescando.engine.guard import claim
 from crescando.engine.kernels.base import I64, U8, Mask
+from crescando.engine.kernels.digits import print_integers
 from crescando.engine.kernels.strings import gather_slices
 from crescando.schema import DataType
 
@@ -50,10 +52,16 @@ def run_starts(counts: I64) -> Mask:
     return is_first[:-1]
 
 
-@lru_cache(maxsize=256)
 def constant(string: bytes) -> Slices:
     """Return a part that is the same in all rows."""
-    return Slices(np.frombuffer(string, np.uint8), np.zeros(1, np.int64), np.full(1, len(string)))
+    return Slices(np.frombuffer(string, np.uint8), np.zeros(1, np.int64), np.array([len(string)]))
+
+
+def integers(numbers: NDArray[Any]) -> Slices:
+    """Return a part with the digits of some integers."""
+    if not len(numbers):
+        return part_of(NO_STRINGS)
+    return Slices(*kernels.selected(print_integers)(np.ascontiguousarray(numbers, np.int64)))
 
 
 def part_of(strings: StringArray) -> Slices:
@@ -121,6 +129,16 @@ class ByteSet:
         """Return the number of members in each string."""
         before = self.positions(strings.heap).searchsorted(strings.offsets)
         return before[1:] - before[:-1]
+
+
+def escape_positions(escape: ByteSet, heap: U8) -> I64:
+    """Return the offsets of the bytes that begin an escape. In a run of them, every second is an operand."""
+    at = escape.positions(heap)
+    if not len(at):
+        return at
+    is_first = np.append(True, at[1:] != at[:-1] + 1)
+    found: I64 = at[(at - np.maximum.accumulate(at * is_first)) % 2 == 0]
+    return found
 
 
 class Escapes:

@@ -17,6 +17,7 @@ from crescando.engine.expressions.joining import (
     ByteSet,
     Escapes,
     constant,
+    escape_positions,
     joined,
     part_of,
     ranges,
@@ -40,7 +41,7 @@ _PRESENT, _NULL = 1, 2
 _ESCAPES = Escapes({0: b"\1\1", 1: b"\1\2"})
 _ZERO, _ESCAPE = ByteSet(b"\0"), ByteSet(b"\1")
 
-_FROM_ONE = (1 + BIAS).to_bytes(TRAILER)
+_FROM_ONE = constant((1 + BIAS).to_bytes(TRAILER))
 
 
 class Elements(NamedTuple):
@@ -65,8 +66,11 @@ def element_type(array: DataType) -> DataType:
     return array.descriptor.element
 
 
-def packed(elements: Value, lengths: I64, kind: DataType) -> Value:
-    """Return one array for each length, from consecutive elements. One that exceeds a limit is an error."""
+def packed(elements: Value, lengths: I64, kind: DataType, lowers: I64 | None = None) -> Value:
+    """Return one array for each length, from consecutive elements. One that exceeds a limit is an error.
+
+    `lowers` has the first subscripts of existing arrays of these lengths; by default they are 1.
+    """
     element = element_type(kind)
     if not element.is_textual and elements.type is not element:
         elements = convert(Value(elements.type, elements.data, elements.valid), element)
@@ -74,7 +78,7 @@ def packed(elements: Value, lengths: I64, kind: DataType) -> Value:
     if error is not None:
         elements, lengths = elements.take((error == 0).repeat(lengths)), lengths * (error == 0)
     items = runs_of(_items(elements), lengths)
-    parts = [part_of(items), constant(_FROM_ONE)]
+    parts = [part_of(items), _FROM_ONE if lowers is None else _trailers(np.where(lengths > 0, lowers, 1))]
     canonical, differs = _canonical(elements)
     if differs.any():
         keys = runs_of(_items(canonical), lengths)
@@ -82,6 +86,11 @@ def packed(elements: Value, lengths: I64, kind: DataType) -> Value:
     arrays = value_of(joined(parts, len(lengths)), kind)
     arrays.error = error
     return arrays
+
+
+def _trailers(lowers: I64) -> Slices:
+    words = (lowers + BIAS).astype(">u8").view(np.uint8)
+    return Slices(words, np.arange(8 - TRAILER, len(words), 8), np.array([TRAILER]))
 
 
 def _errors(elements: Value, lengths: I64) -> Errors | None:
@@ -170,29 +179,28 @@ def _key_lengths(stored: Slices, element: DataType) -> I64:
 
 def _read_numbers(items: Slices, kind: DataType) -> tuple[Value, I64]:
     layout, size = _item_type(kind), PHYSICAL[kind].itemsize
-    records = np.frombuffer(joined([items], len(items.starts)).heap, layout)
+    counts = items.lengths // layout.itemsize
+    whole_items = items._replace(lengths=counts * layout.itemsize)
+    records = np.frombuffer(joined([whole_items], len(counts)).heap, layout)
     data = (records["bits"] ^ (1 << 8 * size - 1)).astype(f"u{size}").view(f"i{size}")
     valid = records["tag"] == _PRESENT
     data = (_ordered(data) if kind.is_float else data) * valid
-    return Value(kind, data.view(PHYSICAL[kind]), None if valid.all() else valid), items.lengths // (size + 1)
+    return Value(kind, data.view(PHYSICAL[kind]), None if valid.all() else valid), counts
 
 
 def _read_strings(items: Slices, kind: DataType) -> tuple[Value, I64]:
     strings = joined([items], len(items.starts))
     stops = _ZERO.positions(strings.heap)
     starts = np.append(0, stops + 1)[:-1]
-    contents = joined([Slices(strings.heap, starts + 1, stops - starts - 1)], len(stops))
+    contents = joined([Slices(strings.heap, starts + 1, np.maximum(stops - starts - 1, 0))], len(stops))
     values, valid = value_of(_unescaped(contents), kind), strings.heap[starts] == _PRESENT
     values.valid = None if valid.all() else valid
     return values, np.diff(stops.searchsorted(strings.offsets))
 
 
 def _unescaped(strings: StringArray) -> StringArray:
-    if not len(ones := _ESCAPE.positions(strings.heap)):
+    if not len(escapes := escape_positions(_ESCAPE, strings.heap)):
         return strings
-    # In a run of ones, every second one is the operand of the escape before it.
-    is_first = np.append(True, ones[1:] != ones[:-1] + 1)
-    escapes = ones[(ones - np.maximum.accumulate(ones * is_first)) % 2 == 0]
     heap = strings.heap.copy()
-    heap[escapes + 1] -= 1
+    heap[np.minimum(escapes + 1, len(heap) - 1)] -= 1
     return StringArray(np.delete(heap, escapes), strings.offsets - escapes.searchsorted(strings.offsets))

@@ -14,6 +14,8 @@ from crescando.datatypes.arrays import LAYOUTS
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.vardecimal import UNROUNDED
 from crescando.engine.expressions.values import Value
+from crescando.engine.functions import array_vectors as vectors
+from crescando.engine.functions.array_packing import element_type
 from crescando.engine.functions.registry import FUNCTIONS, Function, Signature, define, register
 from crescando.engine.functions.signatures import constant_of, screened_arrays
 from crescando.engine.functions.vectors import map_distinct
@@ -61,20 +63,15 @@ def _is_compatible(a: DataType, b: DataType) -> bool:
     return a is b or (a.is_float and b.is_float) or (a.is_integer and b.is_integer)
 
 
-def _element_of(array: DataType) -> DataType:
-    assert array.descriptor.element is not None
-    return array.descriptor.element
-
-
 def stored_elements(kind: DataType, array: _Array) -> _Array:
     """Return the elements of an unpacked array of this type in their stored form."""
-    pack = _element_of(kind).descriptor.pack
+    pack = element_type(kind).descriptor.pack
     return mapped(pack, array) if pack else array
 
 
 def _stored_keys(kind: DataType, stored: _Array) -> _Array:
     """Return values that are equal in Python exactly if the elements are not distinct."""
-    if (element := _element_of(kind)).is_float:
+    if (element := element_type(kind)).is_float:
         return [x if x == x else "NaN" for x in stored]
     return mapped(element.descriptor.canonical, stored) if element.descriptor.canonical else stored
 
@@ -100,13 +97,20 @@ def _total(*sizes: Any) -> Any:
 # Construction
 
 
-@_polymorphic("array_of", "element -> array", is_variadic=True, accepts_null=True)
+@_polymorphic("array_of", "element -> array", is_variadic=True, accepts_null=True, vector=vectors.constructed)
 def _of(_: Types, *items: Any) -> _Array:
     """`ARRAY[...]`."""
     return list(items)
 
 
-@_polymorphic("array_cat", "array array -> array", is_variadic=True, size=_total, accepts_null=True)
+@_polymorphic(
+    "array_cat",
+    "array array -> array",
+    is_variadic=True,
+    size=_total,
+    accepts_null=True,
+    vector=vectors.concatenated,
+)
 def _concatenated(_: Types, *arrays: _Array | None) -> _Array | None:
     """The elements of all arrays that are not NULL."""
     if filled := [each for each in arrays if each]:
@@ -176,13 +180,13 @@ def _decimal_series(first: Decimal, last: Decimal, step: Decimal = Decimal(1)) -
 # Bounds and subscripts
 
 
-@_polymorphic("cardinality", "array -> int4", can_fail=False)
+@_polymorphic("cardinality", "array -> int4", can_fail=False, vector=vectors.cardinalities)
 def _cardinality(_: Types, array: _Array) -> int:
     """The number of elements."""
     return len(array)
 
 
-@_polymorphic("array_length", "array int4 -> int4", can_fail=False)
+@_polymorphic("array_length", "array int4 -> int4", can_fail=False, vector=vectors.lengths)
 def _length(_: Types, array: _Array, dimension: int) -> int | None:
     """The number of elements, or NULL if there are none."""
     return len(array) if array and dimension == 1 else None
@@ -212,14 +216,7 @@ def _dimensions(types: Types, array: _Array) -> str | None:
     return f"[{lower_bound(array)}:{_upper(types, array, 1)}]" if array else None
 
 
-def _get_columns(array: Value, index: Value) -> Value:
-    """Decode each array once, however many subscripts it is read with."""
-    load, element = lru_cache(maxsize=1)(LAYOUTS[array.type].load), _element_of(array.type)
-    kind = DataType.INT64 if element.is_integer else element
-    return map_distinct(lambda n, stored: _get((), load(stored), n), [index, array], kind)
-
-
-@_polymorphic("array_get", "array int4 -> element", can_fail=False, vector=_get_columns)
+@_polymorphic("array_get", "array int4 -> element", can_fail=False, vector=vectors.element_at)
 def _get(_: Types, array: _Array, index: int) -> Any:
     """`array[index]`."""
     return array[at] if 0 <= (at := index - lower_bound(array)) < len(array) else None
@@ -375,19 +372,26 @@ def _with_other(types: Types, array: _Array | None, old: Any, new: Any) -> _Arra
     "array text text -> text",
     accepts_null=True,
     size=lambda array, separator, null: array * (3 + (separator + null) / 2),
+    vector=vectors.joined_strings,
 )
 def _joined(types: Types, array: _Array | None, separator: str | None, null: str | None) -> str | None:
     """The elements joined by a separator."""
     if array is None or separator is None:
         return None
-    written = mapped(partial(elements.to_string, _element_of(types[0])), stored_elements(types[0], array))
+    written = mapped(partial(elements.to_string, element_type(types[0])), stored_elements(types[0], array))
     # Only what the call adds is limited, since the array has its own limit.
     if len(array) * len(separator) + written.count(None) * len(null or "") > STRING_LENGTH_MAX:
         raise DataError("54000", "the result of array_to_string is too long")
     return separator.join(x for x in (null if x is None else x for x in written) if x is not None)
 
 
-@define("arrays", "string_to_array", "string_to_array: text text text? -> _text", accepts_null=True)
+@define(
+    "arrays",
+    "string_to_array",
+    "string_to_array: text text text? -> _text",
+    accepts_null=True,
+    vector=vectors.split,
+)
 def _split(string: str | None, separator: str | None, null: str | None = None) -> _Array | None:
     """Splits at a separator, or into characters if it is NULL. The third argument stands for NULL."""
     if not string:

@@ -9,14 +9,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
-from typing import Any
+from typing import Any, NamedTuple
+
+import numpy as np
 
 from crescando.datatypes import STORED_AS
 from crescando.datatypes.array_literals import lower_bound, mapped, starting_at
 from crescando.datatypes.arrays import BYTES_MAX
 from crescando.datatypes.registry import DataError
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.slices import Incomplete
+from crescando.engine.expressions.values import Value
+from crescando.engine.functions.array_packing import element_type, unpacked_arrays
+from crescando.engine.functions.array_vectors import arrays_of
 from crescando.engine.functions.arrays import stored_elements
 from crescando.engine.functions.registry import Function, register, takes
+from crescando.engine.functions.vectors import aligned, constant_of, is_small
 from crescando.engine.statement.functions import CAST, Cause, Types, result_type, type_error
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.errors import TypeMismatchError
@@ -45,16 +55,54 @@ def _term(expression: str, types: Types) -> Term:
 
 
 @lru_cache(maxsize=256)
+def _typed_term(expression: str, types: tuple[DataType, ...], result: DataType) -> Term:
+    try:
+        term = _term(expression, types)
+        return term if term.type is result else Apply(CAST, (term,), result_type(CAST, [term.type], result))
+    except (ValueError, IndexError, TypeMismatchError):
+        raise DataError("0A000", "invalid expression for the elements of an array") from None
+
+
+@lru_cache(maxsize=256)
 def _compiled(expression: str, types: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
     from crescando.engine.scalar.terms import compile_term
 
+    return compile_term(_typed_term(expression, types, result), {n: n for n in range(len(types))}, ())
+
+
+class _Columns(NamedTuple):
+    values: Sequence[Value]
+    n_rows: int
+
+    def column(self, column_id: int) -> Value:
+        return self.values[column_id]
+
+
+def _mapped_arrays(arrays: Value, expression: Value, *others: Value) -> Incomplete | None:
+    """Compute ``array_map`` on the elements of all arrays at once. An array with an error is declined."""
+    from crescando.engine.expressions.evaluate import evaluate  # It imports all functions.
+
+    if is_small(arrays) or not others or (words := constant_of(expression)) is None:
+        return None
+    kind, types = others[-1].type, (element_type(arrays.type), *(each.type for each in others))
     try:
-        term = _term(expression, types)
-        if term.type is not result:
-            term = Apply(CAST, (term,), result_type(CAST, [term.type], result))
-    except (ValueError, IndexError, TypeMismatchError):
-        raise DataError("0A000", "invalid expression for the elements of an array") from None
-    return compile_term(term, {n: n for n in range(len(types))}, ())
+        term = _typed_term(words, types, element_type(kind))
+    except DataError:
+        return None
+    arrays, *columns = aligned(arrays, *others)
+    listed = unpacked_arrays(arrays)
+    owners = np.arange(len(arrays.data)).repeat(listed.lengths)
+    if not len(owners):
+        return None
+    columns = [listed.flattened(), *(each.take(owners) for each in columns)]
+    frame = Frame(_Columns(columns, len(owners)), Constants([[()]]), None, 0, Evaluator())
+    results = evaluate(term, frame).broadcast(len(owners))
+    elements = Value(results.type, results.data, results.valid, None, results.dictionary)
+    found = arrays_of(elements, listed.lengths, kind, listed.lowers)
+    found.value.valid = arrays.valid
+    if results.error is not None:
+        found.is_declined[owners[results.error > 0]] = True
+    return found
 
 
 def _results(types: Types, values: Sequence[Any], result: DataType) -> Iterator[Any]:
@@ -101,15 +149,23 @@ def _typing(op: str, types: Types) -> DataType:
     return types[-1] if op == "array_map" else DataType.BOOL
 
 
-def _function(operator: str, description: str, result: str, body: Callable[..., Any]) -> Function:
+def _function(
+    operator: str, description: str, result: str, body: Callable[..., Any], **options: Any
+) -> Function:
     signatures = takes(STORED_AS["_text"], DataType.STRING, returns=STORED_AS[result])
-    flags: dict[str, Any] = dict.fromkeys(("is_generic", "is_variadic", "accepts_null"), True)
-    return Function(operator, "", description, signatures, body, typing=_typing, constant_types=(), **flags)
+    options.update(is_generic=True, is_variadic=True, accepts_null=True)
+    return Function(operator, "", description, signatures, body, typing=_typing, constant_types=(), **options)
 
 
 register(
     "arrays",
-    _function("array_map", "The results, as an array of the type of the last argument.", "_text", _map),
+    _function(
+        "array_map",
+        "The results, as an array of the type of the last argument.",
+        "_text",
+        _map,
+        vector=_mapped_arrays,
+    ),
     _function("array_any", "Whether some element passes a test.", "bool", partial(_quantified, True)),
     _function("array_all", "Whether all elements pass a test.", "bool", partial(_quantified, False)),
 )

@@ -16,13 +16,16 @@ import numpy as np
 from crescando.datatypes.elements import from_string
 from crescando.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.engine.expressions.arithmetic import Checked
-from crescando.engine.expressions.slices import read_numbers
+from crescando.engine.expressions.joining import joined, value_of
+from crescando.engine.expressions.slices import Incomplete, Slices, read_numbers
 from crescando.engine.expressions.values import Value, errors_where, merge_errors
 from crescando.engine.functions.registry import define
-from crescando.engine.functions.vectors import Computed
+from crescando.engine.functions.vectors import Computed, is_small
+from crescando.engine.guard import claim
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
+_PRINTED_BYTES = 24
 _INT64_END = float(1 << 63)
 DUCKDB_FAILURE = f"error('{Cause.FLOAT_RANGE.message}')"
 
@@ -128,10 +131,34 @@ def _real(x: float) -> float | Cause:
     return float(result) if error is None else Cause.FLOAT_RANGE
 
 
-define("mathematics", "float8out", "cast: float8 -> text", can_fail=False)(float8_text)
-define("mathematics", "float4out", "cast: float4 -> text", can_fail=False)(
-    lambda x: float4_text(float(_reals(np.float64(x))[0]))
-)
+def _positional(dtype: type[np.floating], end: float, x: Value) -> Computed | None:
+    """Print the floats that need no exponent. NumPy finds the same shortest digits as PostgreSQL."""
+    if is_small(x):
+        return None
+    with np.errstate(all="ignore"):
+        floats = x.data.astype(dtype)
+    is_positional = (np.abs(floats) > 1e-4) & (np.abs(floats) < end)
+    claim(_PRINTED_BYTES * len(floats))
+    strings = np.where(is_positional, floats, dtype(1)).astype(f"S{_PRINTED_BYTES}")
+    lengths = np.strings.str_len(strings) - 2 * np.strings.endswith(strings, b".0")
+    digits = Slices(strings.view(np.uint8), np.arange(len(floats)) * _PRINTED_BYTES, lengths)
+    return Incomplete(value_of(joined([digits], len(floats)), DataType.STRING), ~is_positional)
+
+
+define(
+    "mathematics",
+    "float8out",
+    "cast: float8 -> text",
+    can_fail=False,
+    vector=partial(_positional, np.float64, 1e15),
+)(float8_text)
+define(
+    "mathematics",
+    "float4out",
+    "cast: float4 -> text",
+    can_fail=False,
+    vector=partial(_positional, np.float32, 1e6),
+)(lambda x: float4_text(float(_reals(np.float64(x))[0])))
 define("mathematics", "float8in", "cast: text -> float8", vector=partial(read_numbers, DataType.FLOAT64))(
     lambda s: parse_float(s, is_real=False)
 )

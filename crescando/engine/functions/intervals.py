@@ -26,10 +26,13 @@ from crescando.datatypes.temporal.units import (
     out_of_range,
     rounded,
 )
-from crescando.engine.expressions.values import Value
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.joining import run_sums
+from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.functions import time_vectors as vectors
+from crescando.engine.functions.array_packing import unpacked_arrays
 from crescando.engine.functions.registry import define
-from crescando.engine.functions.vectors import Computed
+from crescando.engine.functions.vectors import Computed, aligned
 from crescando.engine.statement.functions import Cause
 
 _define = partial(define, "times")
@@ -104,7 +107,19 @@ def _negated(span: Span) -> Span:
     return -span[0], -span[1], -span[2]
 
 
-@_define("sum_intervals", "_: _interval -> interval")
+def _sums(arrays: Value) -> Computed | None:
+    listed = unpacked_arrays(*aligned(arrays))
+    elements, counts = listed.flattened(), listed.lengths
+    parts = [each * elements.known() for each in vectors.spans(elements)]
+    if not vectors.are_moderate(*(each * float(counts.max(initial=0)) for each in parts)):
+        return None
+    found = vectors.intervals(*(run_sums(each, counts) for each in parts))
+    if found is not None:
+        found.valid = run_sums(elements.known(), counts) > 0
+    return found
+
+
+@_define("sum_intervals", "_: _interval -> interval", vector=_sums)
 def _sum(spans: list[Span | None]) -> Span | None:
     """The sum of the elements that are not NULL."""
     return reduce(_add, known) if (known := list(filter(None, spans))) else None
@@ -127,7 +142,7 @@ def _scaled(operate: Callable[..., Any], span: Span, factor: float) -> Span:
     return int(parts[0]), int(parts[1]), int(parts[2])
 
 
-def _scaled_column(operate: Callable[..., Any], value: Value, factor: Value) -> Computed | None:
+def _scaled_column(operate: Callable[..., Any], value: Value, factor: Value) -> Value | None:
     return vectors.intervals(*_scaled_parts(operate, vectors.spans(value), factor.data))
 
 
@@ -148,7 +163,28 @@ def _divide(span: Span, divisor: float) -> Span:
     return _scaled(operator.truediv, span, divisor)
 
 
-@_define("interpolate_intervals", "_: interval interval float8 int8 -> interval", accepts_null=True)
+def _interpolated(low: Value, high: Value, fraction: Value, count: Value) -> Computed | None:
+    if (
+        fraction.valid is not None
+        or count.valid is not None
+        or not ((fraction.data >= 0) & (fraction.data <= 1)).all()
+    ):
+        return None
+    share = Value(fraction.type, fraction.data * (count.data - 1) % 1)
+    distance = vectors.combined(operator.sub, high, low)
+    step = None if distance is None else _scaled_column(operator.mul, distance, share)
+    found = None if step is None else vectors.combined(operator.add, low, step)
+    if found is not None:
+        found.valid = both_valid(low.valid, high.valid)
+    return found
+
+
+@_define(
+    "interpolate_intervals",
+    "_: interval interval float8 int8 -> interval",
+    accepts_null=True,
+    vector=_interpolated,
+)
 def _interpolate(
     low: Span | None, high: Span | None, fraction: float | None, count: int | None
 ) -> Span | None:
@@ -169,19 +205,45 @@ def _frame_offset(span: Span | None) -> Span | Cause:
     return Cause.NEGATIVE_OFFSET if (months * MONTH_DAYS + days) * DAY + micros < 0 else span
 
 
-@_define("justify_hours", "justify_hours: interval -> interval")
+def _justified(value: Value, *, hours: bool, days: bool) -> Value | None:
+    n_months, n_days, micros = vectors.spans(value)
+    if not vectors.are_moderate(n_months, n_days, micros):
+        return None
+    if days:
+        n_months, n_days = np.zeros_like(n_months), n_months * MONTH_DAYS + n_days
+    if hours:
+        n_days, micros = _divided(n_days * DAY + micros, DAY)
+    if days:
+        n_months, n_days = _divided(n_days, MONTH_DAYS)
+    return vectors.intervals(n_months, n_days, micros)
+
+
+def _divided(numbers: I64, size: int) -> tuple[I64, I64]:
+    rest = np.fmod(numbers, size)
+    return (numbers - rest) // size, rest
+
+
+@_define(
+    "justify_hours", "justify_hours: interval -> interval", vector=partial(_justified, hours=True, days=False)
+)
 def _justify_hours(span: Span) -> Span:
     """Converts each 24 hours to a day."""
     return span[0], *divided(span[1] * DAY + span[2], DAY)
 
 
-@_define("justify_days", "justify_days: interval -> interval")
+@_define(
+    "justify_days", "justify_days: interval -> interval", vector=partial(_justified, hours=False, days=True)
+)
 def _justify_days(span: Span) -> Span:
     """Converts each 30 days to a month."""
     return *divided(span[0] * MONTH_DAYS + span[1], MONTH_DAYS), span[2]
 
 
-@_define("justify_interval", "justify_interval: interval -> interval")
+@_define(
+    "justify_interval",
+    "justify_interval: interval -> interval",
+    vector=partial(_justified, hours=True, days=True),
+)
 def _justify(span: Span) -> Span:
     """Converts hours to days and days to months, and gives all one sign."""
     return _justify_days(_justify_hours((0, span[0] * MONTH_DAYS + span[1], span[2])))

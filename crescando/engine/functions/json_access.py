@@ -7,7 +7,18 @@ from functools import partial
 from typing import Any
 
 from crescando.datatypes import json, uuids
-from crescando.engine.functions.json_vectors import TYPES, array_lengths, extracted, numbers, type_names
+from crescando.engine.expressions.joining import strings_of
+from crescando.engine.expressions.slices import Incomplete
+from crescando.engine.expressions.values import Value
+from crescando.engine.functions.json_normalizing import normalized
+from crescando.engine.functions.json_vectors import (
+    TYPES,
+    array_lengths,
+    checked,
+    extracted,
+    numbers,
+    type_names,
+)
 from crescando.engine.functions.json_vectors import index_of as index_of
 from crescando.engine.functions.registry import define
 
@@ -22,19 +33,27 @@ def for_both(line: str) -> tuple[str, str]:
     return line, line.replace("json", "jsonb")
 
 
-@define("json", "json_input", "cast: text -> json")
+@define("json", "json_input", "cast: text -> json", vector=checked)
 def _json_input(string: str) -> str:
     """The string, if it is valid JSON."""
     return json.checked(string)
 
 
-@define("json", "jsonb_input", "cast: text -> jsonb", "cast: json -> jsonb")
+@define("json", "jsonb_input", "cast: text -> jsonb", "cast: json -> jsonb", vector=normalized)
 def _jsonb_input(string: str) -> str:
     """The normalized document."""
     return json.normalized(string)
 
 
-@define("json", "uuid_input", "cast: text -> uuid")
+def _standard_uuids(strings: Value) -> Incomplete:
+    distinct, index = strings_of(strings)
+    is_standard = distinct.lengths == uuids.LENGTH
+    candidates = distinct.take(is_standard.nonzero()[0])
+    is_standard[is_standard] = uuids.are_standard(candidates.heap.tobytes())
+    return Incomplete(Value(strings.type, strings.data, dictionary=strings.dictionary), ~is_standard[index])
+
+
+@define("json", "uuid_input", "cast: text -> uuid", vector=_standard_uuids)
 def _uuid_input(string: str) -> str:
     """The standard form of a UUID."""
     return uuids.normalized(string)

@@ -7,6 +7,7 @@ from typing import Any
 
 from crescando.datatypes import json
 from crescando.datatypes.registry import DataError
+from crescando.engine.functions import json_building as vectors
 from crescando.engine.functions.registry import define
 
 Strings = Sequence[str | None]
@@ -21,7 +22,7 @@ def _joined(opener: str, parts: Sequence[str], comma: str, closer: str) -> str:
     return json.limited(opener + comma.join(parts) + closer)
 
 
-@define("json", "json_of", "_: text text -> json", size=_escaped_size)
+@define("json", "json_of", "_: text text -> json", size=_escaped_size, vector=vectors.values)
 def _value(string: str, kind: str) -> str:
     """A `string`, `number`, `timestamp`, `timestamptz` or `json` as JSON, for `to_json[b]`."""
     if kind == "json" or (kind == "number" and not string.endswith(("NaN", "Infinity"))):
@@ -32,20 +33,22 @@ def _value(string: str, kind: str) -> str:
     return quoted
 
 
-@define("json", "json_of_array", "_: _text text text -> json", size=_escaped_size)
+@define("json", "json_of_array", "_: _text text text -> json", size=_escaped_size, vector=vectors.arrays)
 def _array(elements: Strings, kind: str, comma: str) -> str:
     """An array with a separator, for `array_to_json`, `json[b]_build_array` and `json[b]_agg`."""
     return _joined("[", ["null" if each is None else _value(each, kind) for each in elements], comma, "]")
 
 
-@define("json", "json_of_lines", "_: _text -> json")
+@define("json", "json_of_lines", "_: _text -> json", vector=vectors.lines)
 def _lines(values: Strings) -> str:
     """An array with one line per value, as `json_agg` writes rows and arrays."""
     lines = ["null" if each is None else "\n " * (n > 0) + each for n, each in enumerate(values)]
     return _joined("[", lines, ", ", "]")
 
 
-@define("json", "json_of_fields", "_: _text _text text text -> json", size=_escaped_size)
+@define(
+    "json", "json_of_fields", "_: _text _text text text -> json", size=_escaped_size, vector=vectors.objects
+)
 def _object(keys: Strings, values: Strings, colon: str, comma: str) -> str:
     """An object with separators, for `row_to_json` and `json[b]_build_object`."""
     if len(keys) != len(values):
@@ -61,13 +64,15 @@ def _present(keys: Strings) -> list[str]:
     return list(map(str, keys))
 
 
-@define("json", "json_pair", "_: text json -> text", accepts_null=True, size=_escaped_size)
+@define(
+    "json", "json_pair", "_: text json -> text", accepts_null=True, size=_escaped_size, vector=vectors.pair
+)
 def _pair(key: str | None, value: str | None) -> str | None:
     """One field of an object, or NULL if its key is."""
     return None if key is None else _joined("", [json.quoted(key), value or "null"], " : ", "")
 
 
-@define("json", "json_of_pairs", "_: _text -> json")
+@define("json", "json_of_pairs", "_: _text -> json", vector=vectors.pairs)
 def _pairs(fields: Strings) -> str:
     """An object from the results of `json_pair`, for `json[b]_object_agg`."""
     return _joined("{ ", _present(fields), ", ", " }")

@@ -6,16 +6,19 @@ They need the compiled kernels, and return None without them.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.string_heap import StringArray, offsets_of
+from crescando.engine.expressions.joining import ByteSet, escape_positions, run_sums
 from crescando.engine.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.engine.expressions.values import Value, interned
+from crescando.engine.functions.json_normalizing import are_valid, normal_forms
 from crescando.engine.functions.vectors import constant_of
+from crescando.engine.guard import claim
 from crescando.engine.kernels.base import I64, Mask
 from crescando.engine.kernels.documents import DECLINED
 from crescando.engine.kernels.strings import gather_slices
@@ -30,6 +33,10 @@ _NO_KEY = b"\xff"
 """UTF-8 never has this byte."""
 
 _NO_INDEX = 1 << 62
+
+_BACKSLASH = ByteSet(b"\\")
+_ESCAPED = np.frombuffer(bytes.maketrans(b"bfnrt", b"\b\f\n\r\t"), np.uint8)
+"""The byte that each one stands for after a backslash."""
 
 
 def index_of(step: str) -> int | None:
@@ -83,18 +90,61 @@ class _Documents:
         self.slices.lengths[where] = DECLINED
 
     def unquote(self, *, is_jsonb: bool) -> None:
-        self.slices = Slices(self.slices.heap, *self._kernels.as_strings(*self.slices, is_jsonb))
+        """Convert the parts to ``text``. The kernel leaves those that are not slices of their documents."""
+        parts = self.slices
+        self.slices = Slices(parts.heap, *self._kernels.as_strings(*parts, is_jsonb))
+        if (is_left := (self.slices.lengths == DECLINED) & (parts.lengths > 0)).any():
+            firsts = parts.bytes_at(0)
+            contents = Slices(parts.heap, parts.starts + 1, parts.lengths - 2)
+            self._rewrite(contents, is_left & (firsts == ord('"')), _unescaped)
+            self._rewrite(parts, is_left & ((firsts == ord("{")) | (firsts == ord("["))), normal_forms)
+
+    def _rewrite(
+        self, parts: Slices, where: Mask, convert: Callable[[StringArray], tuple[StringArray, Mask]]
+    ) -> None:
+        if not len(rows := where.nonzero()[0]):
+            return
+        new, is_declined = convert(_copied(parts.take(rows)))
+        kept, lengths = _copied(self.slices), self.slices.lengths
+        starts = kept.starts
+        starts[rows], lengths[rows] = (
+            new.starts + len(kept.heap),
+            np.where(is_declined, DECLINED, new.lengths),
+        )
+        self.slices = Slices(np.concatenate([kept.heap, new.heap]), starts, lengths)
 
     def result(self, value: Value) -> Incomplete:
         """Return a value per document as a value per row."""
         return Incomplete(value.take(self._index), (self.slices.lengths == DECLINED)[self._index])
 
     def strings(self) -> Incomplete:
-        heap, starts, lengths = self.slices
-        valid = lengths >= 0
-        packed = kernels.selected(gather_slices)(heap, starts * valid, lengths * valid)
-        dictionary, codes = interned(StringArray(packed, offsets_of(lengths * valid)), DataType.STRING)
-        return self.result(Value(DataType.STRING, codes, valid, None, dictionary))
+        dictionary, codes = interned(_copied(self.slices), DataType.STRING)
+        return self.result(Value(DataType.STRING, codes, self.slices.lengths >= 0, None, dictionary))
+
+
+def _copied(parts: Slices) -> StringArray:
+    """Return the parts, with empty strings for the special lengths."""
+    is_present = parts.lengths >= 0
+    offsets = offsets_of(lengths := parts.lengths * is_present)
+    claim(offsets.item(-1))
+    return StringArray(
+        kernels.selected(gather_slices)(parts.heap, parts.starts * is_present, lengths), offsets
+    )
+
+
+def _unescaped(strings: StringArray) -> tuple[StringArray, Mask]:
+    """Decode the contents of valid strings, and decline those with the escape of a code point."""
+    heap, escapes = strings.heap.copy(), escape_positions(_BACKSLASH, strings.heap)
+    before, operands = escapes.searchsorted(strings.offsets), heap[escapes + 1]
+    heap[escapes + 1] = _ESCAPED[operands]
+    is_declined = run_sums(operands == ord("u"), np.diff(before)) > 0
+    return StringArray(np.delete(heap, escapes), strings.offsets - before), is_declined
+
+
+def checked(value: Value) -> Incomplete:
+    """Compute ``json_input``."""
+    slices, index = distinct_slices(value)
+    return Incomplete(Value(value.type, value.data, dictionary=value.dictionary), ~are_valid(slices)[index])
 
 
 def _steps(selector: Any) -> list[_Step]:

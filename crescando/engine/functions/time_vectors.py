@@ -20,7 +20,7 @@ from crescando.datatypes.temporal.zones import UTC, Zone, zone_of
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions import datetimes, time_strings
 from crescando.engine.expressions.arithmetic import Checked
-from crescando.engine.expressions.intervals import are_moderate
+from crescando.engine.expressions.intervals import are_moderate as are_moderate
 from crescando.engine.expressions.intervals import canonical_intervals as canonical_intervals
 from crescando.engine.expressions.intervals import elapsed as elapsed
 from crescando.engine.expressions.intervals import intervals as intervals
@@ -78,7 +78,7 @@ def age(a: Value, b: Value) -> Computed | None:
     return intervals(sign * (months - borrows), sign * days, sign * (rest - days * DAY))
 
 
-def combined(operate: Callable[..., I64], *values: Value) -> Computed | None:
+def combined(operate: Callable[..., I64], *values: Value) -> Value | None:
     """Add, subtract or negate intervals."""
     operands = list(map(spans, values))
     return intervals(*map(operate, *operands)) if all(are_moderate(*x) for x in operands) else None
@@ -166,6 +166,15 @@ def to_char(value: Value, written: Value, definition: Value | None = None) -> Co
             lambda x: timestamp_to_char(x, pattern), [Value(_TIMESTAMP, local)], DataType.STRING
         )
     return found.take(index)
+
+
+def local_strings(instants: Value, definition: Value) -> Computed | None:
+    """Print instants as local times with their offsets."""
+    if (zone := _zone(definition)) is None or len(instants.data) < time_strings.ROWS_MIN:
+        return None
+    local = instants.data + (east := offsets(zone, instants.data))
+    strings = time_strings.of_instants(local.clip(TIMESTAMP_MIN, TIMESTAMP_MAX), east)
+    return Incomplete(strings, _is_outside(local))
 
 
 def dates(*fields: Value) -> Checked:

@@ -28,6 +28,7 @@ from crescando.datatypes.temporal.units import (
     rounded_timestamp,
 )
 from crescando.datatypes.temporal.zones import offset_string, zone_of
+from crescando.engine.functions import iso_times
 from crescando.engine.functions import time_vectors as vectors
 from crescando.engine.functions.intervals import make_time
 from crescando.engine.functions.registry import define
@@ -206,9 +207,14 @@ def _parse(name: str, string: str, zone: str = "UTC") -> int:
     return parse_datetime(string, name, zone_of(zone))
 
 
-for _name in ("date", "time", "timestamp"):
-    _define(f"parse_{_name}", f"cast: text -> {_name}")(partial(_parse, _name))
-_define("parse_instant", "cast: text zone -> timestamptz")(partial(_parse, "timestamptz"))
+_define("parse_date", "cast: text -> date", vector=iso_times.dates)(partial(_parse, "date"))
+_define("parse_time", "cast: text -> time")(partial(_parse, "time"))
+_define("parse_timestamp", "cast: text -> timestamp", vector=iso_times.timestamps)(
+    partial(_parse, "timestamp")
+)
+_define("parse_instant", "cast: text zone -> timestamptz", vector=iso_times.instants)(
+    partial(_parse, "timestamptz")
+)
 
 
 def _parse_in_order(name: str, string: str, zone: str, order: str) -> int:
@@ -219,7 +225,7 @@ for _name in ("date", "timestamp", "timestamptz"):
     _define(f"ordered_{_name}", f"_: text text text -> {_name}")(partial(_parse_in_order, _name))
 
 
-@_define("local_string", "_: timestamptz zone -> text")
+@_define("local_string", "_: timestamptz zone -> text", vector=vectors.local_strings)
 def _local_string(instant: int, zone: str) -> str:
     """An instant as a local time with its offset."""
     return format_instant(instant, zone_of(zone))

@@ -22,6 +22,7 @@ from crescando.engine.expressions.values import (
     Errors,
     Value,
     as_integers,
+    broadcast_array,
     concatenate,
     distinct_codes,
     new_dictionary,
@@ -44,6 +45,8 @@ Computed = (
 
 _IN_KERNELS = frozenset({"like", "ilike", "length", "octet_length", "fit_length"})
 """The functions of strings that are too cheap to cache."""
+
+_SMALL_ROWS, _SMALL_BYTES = 16, 2_048
 
 
 def interpreted(term: Apply) -> bool:
@@ -123,15 +126,33 @@ def completed(
     """Apply `map_distinct` to the rows that a vectorised function has declined, or else to all."""
     if found is None or found.is_declined.all():
         return map_distinct(function, values, kind, accepts_null=accepts_null)
-    n_rows = len(found.is_declined)
-    rows = (found.is_declined & (accepts_null | values[0].known())).nonzero()[0]
-    if not len(rows):
+    is_needed = found.is_declined & (accepts_null | values[0].known())
+    if not is_needed.any():
         return found.value
+    n_rows = _row_count(values)
+    rows = broadcast_array(is_needed, (n_rows,)).nonzero()[0]
     arguments = [each.broadcast(n_rows).take(rows) for each in values]
     others = map_distinct(function, arguments, kind, accepts_null=accepts_null)
     index = np.arange(n_rows)
     index[rows] = n_rows + np.arange(len(rows))
     return concatenate([found.value, others], [n_rows, len(rows)]).take(index)
+
+
+def _row_count(values: Sequence[Value]) -> int:
+    return max(len(x) for each in values for x in (each.data, each.valid, each.error) if x is not None)
+
+
+def aligned(*values: Value) -> list[Value]:
+    """Return arguments at one length, without their errors, which the evaluator adds to the result."""
+    n_rows = _row_count(values)
+    return [Value(x.type, x.data, x.valid, None, x.dictionary).broadcast(n_rows) for x in values]
+
+
+def is_small(*values: Value) -> bool:
+    """Return whether a scalar function of strings or arrays ends before its vectorised form has started."""
+    if max(len(each.data) for each in values) > _SMALL_ROWS:
+        return False
+    return all(x.dictionary is None or x.dictionary.bytes_of(x.data) <= _SMALL_BYTES for x in values)
 
 
 def constant_of(value: Value) -> Any:

@@ -9,7 +9,7 @@ from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.temporal.to_char import timestamp_to_char
 from crescando.engine.expressions import time_strings
 from crescando.engine.expressions.strings import format_value
-from crescando.engine.expressions.values import to_column
+from crescando.engine.expressions.values import Value, to_column
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.functions.vectors import from_results, on_columns
 from crescando.engine.statement.functions import Cause, result_type
@@ -71,9 +71,9 @@ def instants():
     )
 
 
-@pytest.mark.parametrize(("kind", "suffix"), [(DataType.TIMESTAMP, "+00"), (TIMESTAMP, "")])
-def test_casts_to_strings(kind, suffix):
-    found = to_column(time_strings.of_timestamps(instants(), suffix)).to_list()
+@pytest.mark.parametrize("kind", [DataType.TIMESTAMP, TIMESTAMP])
+def test_casts_to_strings(kind):
+    found = to_column(time_strings.printed(Value(kind, instants()))).to_list()
 
     assert found == [format_value(each, kind) for each in instants().tolist()]
 

@@ -15,7 +15,7 @@ from crescando.engine.statement.shape import Apply, ColumnRef
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.memory.guard import ClientGuard
 from crescando.query.execute.analytic import lists, short_batches
-from crescando.query.execute.analytic.exchange import array_of, column_of, passed_as, value_of
+from crescando.query.execute.analytic.exchange import array_of, value_of
 from crescando.query.execute.analytic.terms import Callback
 
 _callers: dict[int, Caller] = {}
@@ -71,10 +71,8 @@ class Caller:
 def _converted_lists(callback: Callback, array: Any) -> Any:
     op, (kind,), result = callback
     if op == lists.TO_LIST:
-        return lists.to_lists(array, kind, passed_as(result))
-    return lists.from_lists(
-        array, result, lambda x: column_of(x, kind).to_list(), is_distinct=op != lists.FROM_LIST
-    )
+        return lists.to_lists(array, kind)
+    return lists.from_lists(array, result, is_distinct=op != lists.FROM_LIST)
 
 
 def evaluate_callback(callback: Callback, arrays: Sequence[Any]) -> Any:

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import islice
 from typing import Any
 
-from crescando.datatypes.array_literals import ELEMENTS_MAX, mapped, too_many
-from crescando.datatypes.arrays import LAYOUTS
+import numpy as np
+
+from crescando.engine.expressions.distinct import equality_keys, factorise
+from crescando.engine.expressions.values import empty
+from crescando.engine.functions.array_packing import element_type, packed, unpacked_arrays
+from crescando.engine.functions.equality import canonical_values
 from crescando.engine.guard import BATCH_BYTES, claim_whole
 from crescando.engine.statement.functions import Cause
-from crescando.errors import PostgresError, ReadFailedError
+from crescando.errors import ReadFailedError
+from crescando.query.execute.analytic.exchange import array_of, combined, value_of
 from crescando.schema import DataType
 
 TO_LIST, FROM_LIST, FROM_DISTINCT = OPERATORS = "unnest", "array_agg", "array_agg_distinct"
@@ -18,8 +22,8 @@ TO_LIST, FROM_LIST, FROM_DISTINCT = OPERATORS = "unnest", "array_agg", "array_ag
 
 LIST_INPUTS = FROM_LIST, FROM_DISTINCT
 
-_OBJECT_FACTOR = 16
-"""As Python objects, short elements take up to this many times their stored size."""
+_WORK_FACTOR = 16
+"""While they are converted, short elements take up to this many times their stored size."""
 
 
 def in_batches(convert: Callable[[Any], Any], array: Any) -> Any:
@@ -27,7 +31,7 @@ def in_batches(convert: Callable[[Any], Any], array: Any) -> Any:
     import pyarrow as pa
 
     def parts(rows: Any) -> Iterator[Any]:
-        n_bytes = _OBJECT_FACTOR * rows.nbytes
+        n_bytes = _WORK_FACTOR * rows.nbytes
         if n_bytes > BATCH_BYTES and len(rows) > 1:
             yield from parts(rows[: len(rows) // 2])
             yield from parts(rows[len(rows) // 2 :])
@@ -39,34 +43,33 @@ def in_batches(convert: Callable[[Any], Any], array: Any) -> Any:
     return converted[0] if len(converted) == 1 else pa.chunked_array(converted)
 
 
-def to_lists(arrays: Any, kind: DataType, passed: DataType) -> Any:
-    """Convert an Arrow array of stored arrays. DuckDB sees their elements as the type `passed`."""
+def to_lists(arrays: Any, kind: DataType) -> Any:
+    """Convert an Arrow array of stored arrays."""
     import pyarrow as pa
 
-    return pa.array(mapped(LAYOUTS[kind].load, arrays.to_pylist()), pa.list_(passed.descriptor.arrow(pa)))
+    value = value_of(arrays, kind)
+    listed = unpacked_arrays(value)
+    offsets = pa.array(np.append(0, listed.lengths.cumsum()), pa.int32())
+    is_null = None if value.valid is None else pa.array(~value.valid)
+    return pa.ListArray.from_arrays(offsets, array_of(listed.flattened()), mask=is_null)
 
 
-def from_lists(lists: Any, kind: DataType, read: Callable[[Any], list[Any]], *, is_distinct: bool) -> Any:
-    """Convert an Arrow array of lists, given a function that converts elements to stored values."""
+def from_lists(lists: Any, kind: DataType, *, is_distinct: bool) -> Any:
+    """Convert an Arrow array of lists to stored arrays of the type `kind`."""
     import pyarrow as pa
-    import pyarrow.compute as pc
 
-    layout, lengths = LAYOUTS[kind], pc.list_value_length(lists).to_pylist()
-
-    def distinct(array: list[Any]) -> list[Any]:
-        keys = mapped(layout.canonical_element, array) if layout.canonical_element else array
-        first: dict[Any, Any] = {}
-        for key, each in zip(keys, array, strict=True):
-            first.setdefault(key if key == key else "NaN", each)
-        return list(first.values())
-
-    try:
-        if not is_distinct and any(each > ELEMENTS_MAX for each in lengths if each):
-            raise too_many()
-        elements = iter(read(pc.list_flatten(lists)) if any(lengths) else ())
-        arrays = mapped(lambda length: list(islice(elements, length)), lengths)
-        return pa.array(
-            mapped(layout.store, mapped(distinct, arrays) if is_distinct else arrays), pa.binary()
+    listed, element = combined(lists), element_type(kind)
+    lengths = listed.value_lengths().fill_null(0).to_numpy().astype(np.int64)
+    elements = value_of(pa.chunked_array([listed.flatten()]), element) if lengths.any() else empty(element)
+    if is_distinct:
+        owners = np.arange(len(lengths)).repeat(lengths)
+        firsts, _ = factorise([owners, *equality_keys(canonical_values(elements))])
+        elements, lengths = (
+            elements.take(np.sort(firsts)),
+            np.bincount(owners[firsts], minlength=len(lengths)),
         )
-    except PostgresError as error:
-        raise ReadFailedError(f"{Cause.of(error).message} in array_agg") from None
+    arrays = packed(elements, lengths, kind)
+    if arrays.error is not None:
+        raise ReadFailedError(f"{Cause(int(arrays.error[arrays.error > 0].min())).message} in array_agg")
+    arrays.valid = listed.is_valid().to_numpy(zero_copy_only=False)
+    return array_of(arrays)

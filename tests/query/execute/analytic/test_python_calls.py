@@ -41,6 +41,13 @@ EXPRESSIONS = [
     "date_part('epoch', at - '2020-01-01')",
     "to_char(at, 'YYYY-MM'), to_timestamp(id), at + id * interval '1 day'",
     "('x' || md5(id::text))::bit(64)::bigint::numeric(65,0) * 18446744073709551616",
+    "json_build_object('id', id, 'n', n, 'f', f, 'at', at, 'day', '2020-01-01'::date + id)",
+    "jsonb_build_object('name', doc ->> 'name', 'p', p, 'list', jsonb_build_array(id, n, at)), to_jsonb(r)",
+    "row_to_json(r), to_json(at - '2020-01-01'), to_json(ARRAY[id, 2]), doc ->> 'tags', (doc::text)::json",
+    "at::text::timestamptz, at::text::timestamp, at::text::date, at::time::text, f::float4::text",
+    "(ARRAY[n])[1], cardinality(ARRAY[id] || '{1}'), array_to_string(string_to_array(at::text, ':'), '')",
+    "age(at, '2020-01-01') > '4 years', justify_interval(at - '2020-01-01'), extract(day FROM age(at))",
+    "unnest(ARRAY[n, p]), unnest(ARRAY[id::text])",
 ]
 AGGREGATES = [
     "sum(f), avg(f)",
@@ -48,6 +55,11 @@ AGGREGATES = [
     "stddev(n), variance(p), stddev_pop(id)",
     "sum(DISTINCT n), avg(DISTINCT n)",
     "sum(p) / sum(sum(p)) OVER (), sum(sum(n)) OVER (ORDER BY id / 3)",
+    "json_agg(r ORDER BY at), json_agg(n), json_agg(at), jsonb_agg(json_build_object('id', id, 'f', f))",
+    "json_object_agg(id, n), jsonb_object_agg(doc ->> 'name', doc)",
+    "array_agg(n ORDER BY f), array_agg(DISTINCT f), array_agg(at - '2020-01-01'), string_agg(id::text, ',')",
+    "mode() WITHIN GROUP (ORDER BY n), percentile_cont(0.5) WITHIN GROUP (ORDER BY age(at, '2020-01-01'))",
+    "sum(age(at, '2020-01-01')), avg(DISTINCT age(at, '2020-01-01')), max(age(at, '2020-01-01'))",
 ]
 
 
@@ -128,11 +140,11 @@ def as_planned(store, query):
 class TestCalls:
     @pytest.mark.parametrize("outputs", EXPRESSIONS)
     def test_rows(self, calls_per_row, path, outputs):
-        assert calls_per_row(path, f"SELECT {outputs} FROM $t") < 0.25
+        assert calls_per_row(path, f"SELECT {outputs} FROM $t r") < 0.25
 
     @pytest.mark.parametrize("outputs", AGGREGATES)
     def test_groups(self, calls_per_row, path, outputs):
-        assert calls_per_row(path, f"SELECT {outputs} FROM $t GROUP BY id / 3") < 0.25
+        assert calls_per_row(path, f"SELECT {outputs} FROM $t r GROUP BY id / 3") < 0.25
 
     def test_a_function_without_a_vectorised_form_is_detected(self, calls_per_row, path):
         assert calls_per_row(path, "SELECT to_hex(id) FROM $t") > 0.9
