@@ -22,6 +22,7 @@ from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import COLLECTING, listed
 from crescando.query.execute.interpreter.members import MODES, PERCENTILES, Members
+from crescando.query.execute.interpreter.members import Level as Level
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     Rows,
@@ -82,14 +83,6 @@ class Ranges(NamedTuple):
         bounded(int(sizes.sum()))
         rows = self.order[joining.ranges(self.starts, sizes)]
         return Members(rows, np.arange(len(sizes)).repeat(sizes), len(sizes))
-
-
-class Level(NamedTuple):
-    """The groups of one grouping set. `ids` assigns the rows to them, or the groups of a `finer` level."""
-
-    firsts: I64
-    ids: I64
-    finer: int | None
 
 
 class Groups(NamedTuple):

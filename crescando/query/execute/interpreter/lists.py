@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
@@ -13,13 +11,10 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.functions.array_packing import packed, unpacked_arrays
 from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
-from crescando.query.execute.interpreter.members import Members
+from crescando.query.execute.interpreter.members import Level, Members
 from crescando.query.execute.interpreter.vectors import DeclinedError, Rows, bounded, keys_of
 from crescando.query.logical import plan
 from crescando.schema import DataType
-
-if TYPE_CHECKING:
-    from crescando.query.execute.interpreter.aggregates import Level
 
 COLLECTING = "array_agg", "string_agg", "group_concat"
 

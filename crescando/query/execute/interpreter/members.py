@@ -13,6 +13,14 @@ from crescando.engine.expressions.values import Value
 from crescando.query.execute.interpreter.vectors import identities, numbered, ordered, padded
 
 
+class Level(NamedTuple):
+    """The groups of one grouping set. `ids` assigns the rows to them, or the groups of a `finer` level."""
+
+    firsts: I64
+    ids: I64
+    finer: int | None
+
+
 class Members(NamedTuple):
     """Pairs of a row and its group. A row is in several groups of a window, or of grouping sets.
 
