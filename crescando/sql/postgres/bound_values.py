@@ -50,6 +50,10 @@ class Inputs:
     inspections: dict[int, list[Inspection]] = field(default_factory=dict)
     compared: set[int] = field(default_factory=set)
     """The offsets of the literals that `is_same` has compared. Those with one spelling must remain equal."""
+    conversions: list[Node] = field(default_factory=list)
+    """The expressions that read a constant string as another type."""
+    guarded: list[tuple[int, Node, int]] = field(default_factory=list)
+    """For each parameter that `branches` has derived: its source, when it is NULL, and its index."""
 
     def derive(self, derivation: Derivation) -> int:
         """Add a parameter that is computed from the others or from the session, and return its index."""

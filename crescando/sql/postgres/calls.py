@@ -13,6 +13,7 @@ from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import (
     arrays,
+    branches,
     functions,
     locales,
     meanings,
@@ -149,7 +150,10 @@ class Calls(SourceCalls, ABC):
         args = node.args
         is_star = name == "count" and [each.key for each in node.expressions] == ["star"]
         nodes = node.expressions
-        arguments = [Value(nodes[0], INT8)] if is_star else self.listed(nodes)
+        if name == "coalesce":
+            arguments = branches.coalesced(list(map(self.branch, nodes)), self.inputs)
+        else:
+            arguments = [Value(nodes[0], INT8)] if is_star else self.listed(nodes)
         meanings.refuse_records(name, arguments)
         clauses: dict[str, Any] = {}
         if "filter" in args:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -12,8 +12,17 @@ from crescando.datatypes.collations import ASCII
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import arrays, locales, long_lists, meanings, operators, overloads, rules, values
+from crescando.sql.postgres import (
+    arrays,
+    branches,
+    locales,
+    long_lists,
+    meanings,
+    operators,
+    overloads,
+    rules,
+    values,
+)
 from crescando.sql.postgres.bound_values import Meaning, Strength, is_draw
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
@@ -21,7 +30,7 @@ from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of, selected_from
 from crescando.sql.postgres.source_bodies import Frame
-from crescando.sql.postgres.stages import changes_sequence, is_volatile
+from crescando.sql.postgres.stages import changes_sequence, is_volatile, reads_rows
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
@@ -114,6 +123,9 @@ class Expressions(ABC):
             raise
         finally:
             operands, self._operands = self._operands, siblings
+        is_built_in = node.key in ("cast", "function") and node not in self.source_calls
+        if is_built_in and _converts_constant(node, operands, value):
+            self.inputs.conversions.append(value.node)
         if self.collation:
             value = self._with_meaning(value, node, operands)
         siblings.append(value)
@@ -150,6 +162,21 @@ class Expressions(ABC):
         """Bind several expressions."""
         return [self.expression(each) for each in nodes]
 
+    def branch(self, node: Node, convert: Callable[[Value], Value] | None = None) -> branches.Branch:
+        """Bind an operand that other operands can make unreachable."""
+        inputs, scope, n_cases = self.inputs, self.scope, self.n_cases
+        n_derived, n_checks, n_conversions = len(inputs.derived), len(inputs.checks), len(inputs.conversions)
+        value, failure = NULL, None
+        try:
+            value = convert(self.expression(node)) if convert else self.expression(node)
+        except PostgresError as error:
+            # A definition is also recorded as it is written, which needs the types of all its parts.
+            if (inputs.is_stored and not self.frame) or not branches.can_wait(error, node):
+                raise
+            self.scope, self.n_cases, failure = scope, n_cases, error.with_traceback(None)
+        derived, checks = range(n_derived, len(inputs.derived)), range(n_checks, len(inputs.checks))
+        return branches.Branch(node, value, failure, derived, checks, inputs.conversions[n_conversions:])
+
     def _bound(self, node: Node) -> Value:
         match key := node.key:
             case "column" | "star":
@@ -185,8 +212,9 @@ class Expressions(ABC):
             case "case":
                 return self._case(node)
             case "and" | "or":
-                tests = [required(each, BOOL, key.upper()).node for each in self.listed(node.expressions)]
-                return predicate(Node(key, expressions=tests))
+                as_test = partial(required, kind=BOOL, place=key.upper())
+                tests = [self.branch(each, as_test) for each in node.expressions]
+                return predicate(Node(key, expressions=branches.connected_tests(key, tests, self.inputs)))
             case "not" if node.start < 0 and node.this.key == "is":  # It is IS NOT, not NOT ... IS.
                 return predicate(self._is(node.this, is_negated=True))
             case "not":
@@ -386,8 +414,8 @@ class Expressions(ABC):
 
     def cast_to_named(self, value: Value, target: Node) -> Value:
         """Bind a cast to a type that is not built in."""
-        if target.this == "tid" and target.db in ("", *SYSTEM_SCHEMAS):
-            raise unsupported('the type "tid"', position=position_of(target))
+        if target.args.get("is_unsupported"):
+            raise unsupported(f'the type "{target.this}"', position=position_of(target))
         if self.collation and self._is_source_type(target):
             formats = locales.source_formats(self.schemas)
             result = locales.cast_to_source_type(value, target.this, self.collation, formats)
@@ -408,15 +436,16 @@ class Expressions(ABC):
     def _case(self, node: Node) -> Value:
         self.n_cases += 1
         subject = scalar(self.expression(node.this)) if node.this else None
-        tests, results = [], []
-        for branch in node.args["ifs"]:
-            tests.append(
-                operators.compared(subject, "=", self.expression(branch.this)).node
-                if subject
-                else self.condition(branch.this, "CASE")
-            )
-            results.append(self.expression(branch.args["true"]))
-        other = self.expression(node.args["default"]) if node.args["default"] else NULL
+
+        def as_test(value: Value) -> Value:
+            return operators.compared(subject, "=", value) if subject else required(value, BOOL, "CASE")
+
+        conditions, outcomes = [], []
+        for each in node.args["ifs"]:
+            conditions.append(self.branch(each.this, as_test))
+            outcomes.append(self.branch(each.args["true"]))
+        outcomes.append(self.branch(node.args["default"] or NULL.node))
+        tests, (*results, other) = branches.case_parts(conditions, outcomes, self.inputs)
         self.n_cases -= 1
 
         # A random subject must be evaluated once, so the CASE keeps its simple form.
@@ -440,6 +469,15 @@ class Expressions(ABC):
         is_weak = other.is_name_weak or not other.name
         value = operators.chosen([other, *results], "CASE", build)
         return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak)
+
+
+def _converts_constant(node: Node, operands: Sequence[Value], result: Value) -> bool:
+    """Return whether a cast or a call reads strings that are known before any row is."""
+    # The cast of a literal only gives it a type, which PostgreSQL does in any branch.
+    strings = {"string"} if node.key == "cast" else {"string", "unknown"}
+    if result.type.category == "string" or not operands:
+        return False
+    return strings.issuperset(each.type.category for each in operands) and not reads_rows(result.node)
 
 
 def _has_effect(node: Node) -> bool:

@@ -52,7 +52,8 @@ class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser
 
     def type_name(self) -> Node:
         """Read the name of a type, and resolve it."""
-        is_cast = self.at > 0 and self.key(-1) in ("::", "as")
+        before = self.key(-1) if self.at else ""
+        is_cast = before in ("::", "as")
         qualifiers: list[str] = []
         while self.key(1) == "." and len(qualifiers) < 2:
             qualifiers.append(self.label())
@@ -65,9 +66,12 @@ class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser
             return node
         name = word if node.quoted and word == "char" else SPELLINGS.get(word)
         if name is None or (node.quoted and name != word) or schema not in ("", SCHEMA, *SYSTEM_SCHEMAS):
-            is_address = word == "tid" and is_cast  # The binder accepts it in a range of ctid.
-            if word in _UNSUPPORTED and schema in ("", *SYSTEM_SCHEMAS) and not is_address:
-                raise unsupported(f'the type "{word}"', position=node.start + 1)
+            if word in _UNSUPPORTED and schema in ("", *SYSTEM_SCHEMAS):
+                # The binder accepts such a cast in an unreachable branch, and in a range of ctid.
+                is_expression = before == "::" or (before == "as" and self.key() == ")")
+                if not is_expression or self.key() == "varying":
+                    raise unsupported(f'the type "{word}"', position=node.start + 1)
+                node.args["is_unsupported"] = True
             node.args.update(is_defined=True, db=schema, catalog=database)  # Only the binder has the catalog.
             return node
         node.value = _sized(word, name, node.value)._replace(is_array=node.args["is_array"])

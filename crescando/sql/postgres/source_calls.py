@@ -18,10 +18,10 @@ from crescando.catalog.names import DATABASE, MIRROR_ENTRY
 from crescando.catalog.source_functions import BUILT_IN_SCHEMA, SourceFunction, functions_of
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import arrays, functions, meanings, rules, sequences
 from crescando.sql.postgres.bound_values import Meaning, Strength
+from crescando.sql.postgres.branches import combines_rows
 from crescando.sql.postgres.expressions import Expressions
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import Reader
@@ -268,7 +268,7 @@ class SourceCalls(Expressions, ABC):
         if called.returns_row:
             raise unsupported(f"{called.name}, which returns a row, in this place", "Call it in FROM.")
         arguments = [self._drawn_once(each) for each in call.arguments]
-        is_expression = not called.returns_set and body.expression and not _combines_rows(body.expression)
+        is_expression = not called.returns_set and body.expression and not combines_rows(body.expression)
         has_subquery = not is_expression or body.has_subquery
         staged = [
             (has_subquery and _can_be_captured(each.node))
@@ -387,12 +387,6 @@ def _is_query(node: Node) -> bool:
 
 def _calls_set(tree: Node) -> bool:
     return any(each.key == "function" and each.this in rules.SETS for each in tree.walk())
-
-
-def _combines_rows(expression: Node) -> bool:
-    """Return whether a parsed expression has an aggregate, a window function or a set of its own."""
-    names = {each.this for each in expression.walk(_is_query) if each.key == "function"}
-    return any(each in SIGNATURES or each in rules.AGGREGATES or each in rules.SETS for each in names)
 
 
 def _at_most_one(limit: Node | None) -> Node:

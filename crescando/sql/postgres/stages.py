@@ -104,7 +104,7 @@ def with_late_sets(select: Node) -> Node:
             return node
         if depth(node) < deepest and node.key not in _FRAGMENTS:
             return stage.column(node)
-        return _mapped(node, lambda child: child if _is_set_operand(child, node) else lowered(child))
+        return mapped(node, lambda child: child if _is_set_operand(child, node) else lowered(child))
 
     items = [
         _named(kept[n] if n in positions else lowered(outputs[n]), each.alias or each.name)
@@ -157,7 +157,7 @@ def with_early_values(
         if node in early:
             return stage.column(early[node])
         if node.key != "column":
-            return _mapped(node, lambda child: lowered(child, is_per_group and node not in aggregates))
+            return mapped(node, lambda child: lowered(child, is_per_group and node not in aggregates))
         if is_per_group and (node.table, node.name) in spellings:
             return stage.column(spellings[node.table, node.name])
         if node.table in determined:
@@ -200,7 +200,7 @@ def with_matching_keys(select: Node) -> Node:
         found = [value for part, value in extracted.items() if is_same(node, part)]
         if found and not _reads_only(node, keys):
             return found[0]
-        copy = _mapped(node, lambda child: matched(child, node.key in ("and", "or", "having")))
+        copy = mapped(node, lambda child: matched(child, node.key in ("and", "or", "having")))
         return node if children_of(copy) == children_of(node) else copy  # Volatile calls keep their identity.
 
     def extended(item: Node, parent: Node) -> list[Node]:
@@ -214,7 +214,7 @@ def with_matching_keys(select: Node) -> Node:
 
     above = [*select.expressions, *map(select.args.get, ("having", "distinct", "order"))]
     above += select.args.get("windows", ())
-    result = _mapped(select, lambda child: matched(child, False) if child in above else child)
+    result = mapped(select, lambda child: matched(child, False) if child in above else child)
     [result.args["group"]] = extended(group, select)
     return result
 
@@ -303,7 +303,7 @@ def with_copies_marked(query: Node) -> Node:
     n_uses = Counter(numbers[each] for each in operands if each in numbers)
 
     def marked(node: Node) -> Node:
-        copy = _mapped(node, marked)
+        copy = mapped(node, marked)
         is_repeated = node in numbers and n_uses[numbers[node]] > 1
         return function(ONE_VALUE, literal(numbers[node]), copy) if is_repeated else copy
 
@@ -380,15 +380,15 @@ def _in_two_stages(
         if node.key in QUERIES and is_late(node):
             return correlated(node)
         if is_late(node) or node.key in (*_FRAGMENTS, *_CLAUSES):
-            return _mapped(node, lambda x: correlated(x) if _is_set_operand(x, node) else lowered(x))
+            return mapped(node, lambda x: correlated(x) if _is_set_operand(x, node) else lowered(x))
         return stage.column(node) if reads_rows(node) else node
 
     @cache
     def correlated(node: Node) -> Node:
         if _is_argument(node, scope):
-            return _mapped(node, lowered)
+            return mapped(node, lowered)
         is_outer = node.key == "column" and node.table in labels
-        return stage.column(node) if is_outer else _mapped(node, correlated)
+        return stage.column(node) if is_outer else mapped(node, correlated)
 
     # GROUP BY can refer to the positions of the outputs.
     outputs = [each.unalias() for each in select.expressions]
@@ -397,7 +397,7 @@ def _in_two_stages(
         _named(lowered(output) if is_late(output) else column, item.alias or item.name)
         for item, output, column in zip(select.expressions, outputs, kept, strict=True)
     ]
-    result = _mapped(Node("select", select.start, select.value, **outer), lowered)
+    result = mapped(Node("select", select.start, select.value, **outer), lowered)
     result.args.update(stage.source(finish(stage.query(inner))), expressions=items, with_=ctes)
     return result
 
@@ -609,7 +609,7 @@ def _own_parts(nodes: Sequence[Node], children: Callable[[Node], list[Node]] = c
     return seen
 
 
-def _mapped(node: Node, change: Callable[[Node], Node]) -> Node:
+def mapped(node: Node, change: Callable[[Node], Node]) -> Node:
     """Return a node with each child changed."""
     args = dict(node.args)
     for name, value in args.items():
