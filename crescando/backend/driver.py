@@ -95,6 +95,7 @@ class ClientDriver:
         """Returns why the embedded store cannot work, or an empty string."""
         self.read_directly: Callable[[Shape, Any], tuple[int, list[tuple[Any, ...]]] | None] | None = None
         """The `SoleReplica.read` of an embedded store."""
+        self.watch_directly: Callable[[Sequence[int]], Callable[[], bool] | None] | None = None
         self.scan_directly: Callable[[Reads], DirectScan | None] | None = None
         """Its `SoleReplica.scan`."""
         self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
@@ -217,6 +218,10 @@ class ClientDriver:
         if is_ordered and (self._futures or not self._operations.are_concurrent()):
             return None
         return self.scan_directly(reads)
+
+    def watch(self, tables: Sequence[int]) -> Callable[[], bool] | None:
+        """Watch tables for changes, if that is possible."""
+        return None if self.watch_directly is None else self.watch_directly(tables)
 
     def throttle(self) -> None:
         """Block a thread that is far ahead of the loop."""

@@ -169,6 +169,7 @@ class Cluster(Administration):
         backend.store_failure = self._failure
         if (replica := self._processes.sole_replica) is not None:
             backend.read_directly, backend.scan_directly = replica.read, replica.scan
+            backend.watch_directly = replica.watch
         self._backends[core.me] = backend
         return backend
 

@@ -12,7 +12,7 @@ later cycle that has left nothing queued. Any other read that finds the replica 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from time import perf_counter
 from typing import Any, cast
 
@@ -38,7 +38,7 @@ SKIPPED_SEARCHES, _SHAPES_MAX = 16, 1_024
 
 
 class SoleReplica:
-    """Any thread may call `read` and `scan`; the other methods belong to the store's loop."""
+    """Any thread may call `read`, `scan` and `watch`; the other methods belong to the store's loop."""
 
     def __init__(self, readers: Readers) -> None:
         self._readers = readers
@@ -51,6 +51,8 @@ class SoleReplica:
         self.lock = threading.Lock()
         """Held to use the engine while the replica is open."""
         self._engine: ScanEngine | None = None
+        self._sole_engine: ScanEngine | None = None
+        """Like `_engine`, but also during a cycle."""
         self._position = 0
         self._n_skipped: dict[int, int] = {}
         self._cycle_s = 0.0
@@ -80,6 +82,13 @@ class SoleReplica:
         if not scan._is_done:
             self._readers.run(scan)
         return scan
+
+    def watch(self, tables: Sequence[int]) -> Callable[[], bool] | None:
+        """See `Backend.watch`."""
+        if (engine := self._sole_engine) is None:
+            return None
+        is_unchanged = engine.watch(tables)
+        return lambda: is_unchanged() and self._sole_engine is engine
 
     def _begin(self, scan: Scan, engine: ScanEngine) -> None:
         """Take the snapshot of a scan or set its result, without notifying the waiter."""
@@ -167,7 +176,9 @@ class SoleReplica:
                 and config.owned_arcs(storage.me) == (FULL_RING,)
                 and type(engine) is ScanEngine
             )
-        return self._is_sole and not self._has_failed
+        may_serve = self._is_sole and not self._has_failed
+        self._sole_engine = cast(ScanEngine, engine) if may_serve else None
+        return may_serve
 
     def _reopen(self, position: int, engine: ScanEngine) -> None:
         """Open after a cycle, and start the scans that have waited for it."""

@@ -59,6 +59,14 @@ class TableVersions(Generic[V]):
         version.n_pins += 1
         return version
 
+    def watch(self, tables: Iterable[int]) -> Callable[[], bool]:
+        """Return a test of whether no batch that begins from now on has changed some tables.
+
+        Any thread may call both.
+        """
+        stamps = {table: self.stamps.setdefault(table, []) for table in tables}
+        return lambda: all(self.stamps.get(table) is stamp for table, stamp in stamps.items())
+
     def release(self, table: int, version: V) -> None:
         """Record that a pin has been closed."""
         version.n_pins -= 1

@@ -50,6 +50,13 @@ class Unbound:
 
 UNBOUND = Unbound()
 
+
+class StoredList(tuple[Any, ...]):
+    """An IN list of physical values that have the type of the tested operand, and so need no conversion."""
+
+    __slots__ = ()
+
+
 Value = Constant | Unbound
 """The value of a placeholder. A tuple is the list of an IN, or an array."""
 
@@ -158,6 +165,8 @@ def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[An
 
     A value that cannot be compared with `peer_type` raises `TypeMismatchError`.
     """
+    if type(values) is StoredList:
+        return tuple(values), False
     kind = literal_type(peer_type)
     listed: list[Any] = []
     dropped = False
@@ -257,7 +266,7 @@ def _fill_slot(slot: Slot, values: Mapping[int | str, Value]) -> Any:
     if slot.many:
         assert slot.peer_type is not None
         listed: Any = list_values(slot.source, values)
-        if slot.convert is not None:
+        if slot.convert is not None and type(listed) is not StoredList:
             listed = slot.convert(listed)
         stored, dropped = type_list(listed, slot.peer_type)
         if dropped and not stored:
@@ -336,7 +345,7 @@ def _bound_value(value: object) -> Value:
     return value if isinstance(value, SystemSession) else normalise(value)  # type: ignore[return-value]
 
 
-_PLAIN = frozenset({str, float, bool, type(None)})
+_PLAIN = frozenset({str, float, bool, type(None), StoredList})
 
 
 def with_values(expression: Expr, values: Mapping[int | str, Value]) -> Expr:

@@ -21,11 +21,11 @@ def is_alone(store):
         ("SELECT rank() OVER (ORDER BY sum(price)) FROM sales GROUP BY shop", [WINDOW, WINDOW]),
         (
             "SELECT * FROM sales FULL JOIN shops s ON s.id = shop",
-            ["it has a join", "it has a full or right join", UNREDUCED],
+            ["it has a join", "it has a full or right join", f"{UNREDUCED}, and it has a full or right join"],
         ),
         (
             "SELECT count(*) FROM sales JOIN shops s ON s.id < shop",
-            ["it has a join", UNCONNECTED, UNREDUCED],
+            ["it has a join", UNCONNECTED],
         ),
         (
             "SELECT count(*) FROM sales JOIN shops s ON s.id = weight",
@@ -59,7 +59,7 @@ def test_no_path_is_declined_if_the_session_requires_duckdb(store):
 
 @pytest.mark.parametrize(
     ("window", "is_interpreted"),
-    [("rank() OVER (ORDER BY count(*))", True), ("sum(sum(weight)) OVER ()", False)],
+    [("rank() OVER (ORDER BY count(*))", True), ("ntile(2) OVER (ORDER BY shop)", False)],
 )
 def test_a_line_names_the_interpreter_if_it_computes_the_remainder(store, window, is_interpreted):
     for explain in ("EXPLAIN", "EXPLAIN ANALYZE"):

@@ -31,6 +31,7 @@ import msgspec
 
 import crescando
 from crescando.backend.driver import ClientDriver
+from crescando.query.execute.interpreter import Interpreter
 from tests.sql import generator, joins, sqllogic
 from tests.sql.sqllogic_format import Query, read_file
 
@@ -113,7 +114,7 @@ class _Recorder:
 
     def __init__(self, stack, file):
         self.section, self._file = "", file
-        self._shapes, self._used_duckdb = [], False
+        self._shapes, self._executor = [], None
         submit_batch = ClientDriver.submit_batch
 
         def submit(driver, requests, *args, **kwargs):
@@ -121,9 +122,9 @@ class _Recorder:
                 self._shapes += [request.shape, *(step.shape for step in request.steps)]
             return submit_batch(driver, requests, *args, **kwargs)
 
-        def noting(method):
+        def noting(method, executor="duckdb"):
             def call(*args, **kwargs):
-                self._used_duckdb = True
+                self._executor = executor
                 return method(*args, **kwargs)
 
             return call
@@ -137,6 +138,7 @@ class _Recorder:
         # A kept program runs without new SQL.
         fetch = noting(duckdb.DuckDBPyRelation.to_arrow_reader)
         stack.enter_context(patch.object(duckdb.DuckDBPyRelation, "to_arrow_reader", fetch))
+        stack.enter_context(patch.object(Interpreter, "run", noting(Interpreter.run, "interpreter")))
         is_served = self.dialect == "postgres"
         self.store = stack.enter_context(crescando.open(timeout_s=TIMEOUT_S, atomic_statements=is_served))
         self.store.sql("WITH started AS (SELECT 1) SELECT * FROM started")
@@ -146,7 +148,7 @@ class _Recorder:
     def step(self, action, sql="", parameters=()):
         """Run and record one step; return whether it succeeded. A parameter is a type name and a string."""
         schemas = self.store.schemas()
-        self._shapes, self._used_duckdb = [], False
+        self._shapes, self._executor = [], None
         try:
             outcome = getattr(self, f"_{action}")(sql, parameters)
         except Exception as error:  # noqa: BLE001  # An internal error is an outcome too.
@@ -163,10 +165,10 @@ class _Recorder:
 
     def _requests(self, schemas):
         sent = [each for each in self._shapes if each is not None]
-        if not self._used_duckdb and any(getattr(each, "relation", None) for each in sent):
+        if not self._executor and any(getattr(each, "relation", None) for each in sent):
             return {"path": "shared join", "shapes": []}  # Its tree depends on the age of the statistics.
         shapes = sorted(x for x in {_shape(each, schemas) for each in sent} if not x.endswith(_SIZE_READ))
-        path = "duckdb" if self._used_duckdb else "scan" if shapes else "none"
+        path = self._executor or ("scan" if shapes else "none")
         return {"path": path, "shapes": shapes}
 
     def _setup(self, sql, parameters):

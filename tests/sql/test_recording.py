@@ -54,5 +54,5 @@ def test_changes_are_grouped(recorded, key, value, change):
 
 def test_paths_and_shapes_are_recorded(recorded):
     lines = [line for line in recording.read(recorded) if "rows" in line]
-    assert {line["path"] for line in lines} == {"scan", "shared join", "duckdb"}
+    assert {line["path"] for line in lines} == {"scan", "shared join", "interpreter"}
     assert "read t where=" in json.dumps([line["shapes"] for line in lines])

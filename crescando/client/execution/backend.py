@@ -117,6 +117,13 @@ class Backend(Protocol):
         """
         ...
 
+    def watch(self, tables: Sequence[int]) -> Callable[[], bool] | None:
+        """Return a test of whether all reads that start from now on have found some tables unchanged.
+
+        Return None unless this process has the only replica.
+        """
+        ...
+
     def throttle(self) -> None:
         """Apply backpressure between batches: block a thread that is far ahead of the store's loop.
 

@@ -9,7 +9,7 @@ one fails alone, or with its transaction.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from math import inf
@@ -349,6 +349,10 @@ class ScanEngine(OldEngineMethods):
         if kernels.compiled("programs") is None:
             return None
         return self._programs.begin_whole(reads, self._plan_of_read)
+
+    def watch(self, tables: Iterable[int]) -> Callable[[], bool]:
+        """See `TableVersions.watch`."""
+        return self._versions.watch(tables)
 
     def _plan_of_read(self, shape: Shape) -> ShapePlan | JoinPlan | None:
         if shape.kind is not Kind.READ or shape.table not in self._tables:

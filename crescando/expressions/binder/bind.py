@@ -73,6 +73,7 @@ from crescando.expressions.parameters import (
     Convert,
     Rebind,
     Slot,
+    StoredList,
     Unbound,
     Value,
     exact_float,
@@ -470,7 +471,7 @@ class Binder:
         listed, convert = list_values(source, self._values), None
         if rules := self._spelling_rules(expression.term):
             convert = partial(all_spellings, rules)
-            listed = convert(listed)
+            listed = listed if type(listed) is StoredList else convert(listed)
         with self._decimal_context(expression):
             bound = self._bind(expression.term)
         try:

@@ -14,12 +14,12 @@ from crescando.expressions.expression import Literal, Ordering
 from crescando.query.bind.correlation import rank_correlated_limit
 from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
 from crescando.query.bind.expressions import ExpressionBinder, NodeLocation, Use, session_key
-from crescando.query.bind.grouping import determined_fields
 from crescando.query.bind.scope import Names, NameScope, find_field
 from crescando.query.bind.translate import check_args, label_of, name_of, named_table
 from crescando.query.extras import has_duckdb
 from crescando.query.logical import walk
 from crescando.query.logical.errors import check_width, too_deep
+from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.locks import place_clauses
 from crescando.query.logical.plan import (
     COMMA,

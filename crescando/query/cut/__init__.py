@@ -1,7 +1,9 @@
 """Cuts a plan between storage and the client.
 
-`cutter` finds the largest parts that reduce rows and that storage can run: the `fragments`. `reading` reads
-them from one state, and `plan` has DuckDB compute the *remainder* from their results.
+`cutter` finds the largest parts that storage can run: the `fragments`. The client computes the `remainder`
+from their results. `key_filters` finds how one result can restrict the read of another, and `restrictions`
+turns it into parameters. `schedule` orders the reads, `reading` performs them on one state, and `plan` is the
+entry point.
 """
 
 from crescando.query.cut.plan import CutPlan, plan_select

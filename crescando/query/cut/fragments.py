@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.column_rows import ColumnRows
@@ -26,29 +25,34 @@ from crescando.schema import DataType, TableSchema
 Read = TableQuery | JoinTemplate
 
 
-class KeyList(NamedTuple):
-    """A parameter whose value is the list of values in a column of an earlier fragment."""
-
-    parameter: str
-    query: plan.Query
-    column: int
-
-
 @dataclass(frozen=True, eq=False)
 class Fragment:
-    """A read, and the columns that the remainder expects of it."""
+    """A query with its read, and the columns that the remainder expects of it."""
 
+    query: plan.Query
     read: Read
     columns: Sequence[TypedColumn]
-    key_lists: Sequence[KeyList] = ()
+    wanted: RowsWanted | None
+    reduces: bool
+    """Whether its read is better than copies of its tables, which a session can keep."""
+    reason: str
+    """Why storage does not run the query that reads it."""
 
     @property
     def schemas(self) -> list[TableSchema]:
         """The tables that it reads."""
         return [self.read.schema] if isinstance(self.read, TableQuery) else list(self.read.schemas.values())
 
+    @property
+    def is_grouped(self) -> bool:
+        """Whether it combines the rows of its tables."""
+        return self.query.pipeline.combines_rows
+
     def conformed(self, answer: Answer) -> Answer:
         """Return its result with the expected types, or raise `UnshareableError`."""
+        pairs = zip(answer._columns, self.columns, strict=True)
+        if all(column.type is expected.type for column, expected in pairs):
+            return answer
         pairs = zip(answer._columns, self.columns, strict=True)
         return Answer.of(answer.position, answer.names, [_with_type(x, each.type) for x, each in pairs])
 
@@ -66,19 +70,28 @@ def _with_type(column: Column, kind: DataType) -> Column:
 
 
 def read_of(
-    context: PlanContext, query: plan.Query, typing: Typing, wanted: RowsWanted | None = None
+    context: PlanContext,
+    query: plan.Query,
+    typing: Typing,
+    wanted: RowsWanted | None = None,
+    *,
+    may_join: bool = True,
 ) -> tuple[Read, Select]:
     """Return the read of a query with its merged clauses, or raise one of the errors of `JoinQuery`."""
-    if wanted:
+    if wanted and may_join:
         with suppress(UnmergeableError, UnshareableError, StatementError):
             return _joined(JoinQuery(query, typing=typing, wanted=wanted), typing)
-    with suppress(UnmergeableError):
+    try:
         select = Select(query, typing=typing)
-        if select.names:
-            single = TableQuery(replace(context, is_exact=True), select, is_lazy=True)
-            single.bind(ParamValues(typing.values))
-            return single, select
-    return _joined(JoinQuery(query, typing=typing), typing)
+    except UnmergeableError:
+        if not may_join:
+            raise
+        return _joined(JoinQuery(query, typing=typing), typing)
+    if not select.names:
+        raise UnshareableError
+    single = TableQuery(replace(context, is_exact=True), select, is_lazy=True)
+    single.bind(ParamValues(typing.values))
+    return single, select
 
 
 def _joined(query: JoinQuery, typing: Typing) -> tuple[Read, Select]:
@@ -89,7 +102,7 @@ def _joined(query: JoinQuery, typing: Typing) -> tuple[Read, Select]:
 
 
 def reduces(read: Read, clauses: Select) -> bool:
-    """Return whether a read is better than copies of its tables, which a session can keep."""
+    """See `Fragment.reduces`."""
     if clauses.is_grouped or clauses.is_distinct or clauses.has_limit:
         return True
     if isinstance(read, JoinTemplate):

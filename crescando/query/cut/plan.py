@@ -7,38 +7,36 @@ from collections.abc import Hashable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from decimal import Decimal
-from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
-from crescando.errors import QueryMemoryError, ReadFailedError, StatementError, counted
+from crescando.errors import QueryMemoryError, ReadFailedError, StatementError
 from crescando.expressions.binder.template import PLANS_MAX, Params
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import CLOCKS
 from crescando.expressions.parameters import NOW
 from crescando.protocol.requests import ReadOutcome
-from crescando.query.cut.cutter import Cutter
-from crescando.query.cut.forecast import is_interpreted
-from crescando.query.cut.fragments import Fragment
-from crescando.query.cut.reading import Part, Reading
-from crescando.query.cut.remainder import Remainder
-from crescando.query.execute.analytic.compiler import Program
-from crescando.query.execute.analytic.extracts import TableExtract
+from crescando.query.cut.batches import BoundRead, direct_form
+from crescando.query.cut.description import described
+from crescando.query.cut.parts import Parts
+from crescando.query.cut.reading import Reading
+from crescando.query.cut.remainder import Answers
+from crescando.query.cut.schedule import Schedule
+from crescando.query.execute.analytic.extracts import copy_warnings
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb, join_lines
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
 from crescando.query.execute.joins.rounds import Statistics
 from crescando.query.execute.merging import UnmergeableError
-from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, indented, measured
+from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, measured
 from crescando.query.execute.query_handle import n_rows_of
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, plan_query
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import relation_names
-from crescando.query.logical.copying import copied
-from crescando.query.typer import Typing
 from crescando.sql.clock import CLOCK, Clock, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table
@@ -52,6 +50,8 @@ INLINE_ROWS_MAX = 1_024
 _REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
 """The invocations that have no effect, so that a query can start again after its cut has failed."""
 
+_DECLINED = (*FALLBACK_ERRORS, UnmergeableError, RecursionError)
+
 
 def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) -> SqlPlan:
     """Plan a statement, or a bound part of it, as one read, as a shared join, or else with a remainder."""
@@ -61,20 +61,26 @@ def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) 
     require_one_state(each.schema for each in walk.scans(whole.logical))
     if context.dispatcher.execution != "auto":
         return whole
+    whole.reason = obstacle_to_cut(whole.logical)
+    cut = None if whole.reason else CutPlan(context, whole)
     with suppress(UnshareableError, UnmergeableError, StatementError):
         template = JoinTemplate(JoinQuery(whole.logical))
         if template.is_connected() or not has_duckdb():
-            return SharedJoin(context, template, whole)
-    return CutPlan(context, whole) if obstacle_to_cut(whole.logical) is None else whole
+            return SharedJoin(context, template, whole, cut.run_without_joins if cut else None)
+    return cut or whole
 
 
 def obstacle_to_cut(root: plan.Query) -> str | None:
     """Return why a query cannot be cut, whatever its parameters."""
     if not (tables := walk.scans(root)):
         return "it reads no stored table"
-    if any(each.is_served or is_system_table(each.schema) for each in tables):
+    if any(each.is_served or each.rows or is_system_table(each.schema) for each in tables):
         return "it reads a system table"
-    return next((f"it calls {x.name}()" for x in walk.invocations(root) if x.name not in _REPEATABLE), None)
+    for call in walk.invocations(root):
+        is_stable_routine = call.name == "routine" and call.routine and not call.routine.is_volatile
+        if call.name not in _REPEATABLE and not is_stable_routine:
+            return f"it calls {call.routine.name if call.routine else call.name}()"
+    return None
 
 
 def _type_key(value: object) -> tuple[type, object]:
@@ -83,23 +89,46 @@ def _type_key(value: object) -> tuple[type, object]:
     return type(value), number.as_tuple().exponent if isinstance(number, Decimal) else None
 
 
-class _Cut:
-    """The fragments and the remainder of a query."""
+def _reveals_ddl(query: plan.Query, parts: Parts) -> bool:
+    """Return whether storage refuses a fragment if a relation of a query has changed.
 
-    def __init__(self, context: PlanContext, query: plan.Query, values: ParamValues) -> None:
-        root, cutter = copied(query), Cutter(context, values)
-        cutter.cut(root)
-        self.root, self.fragments = root, cutter.fragments
-        self.remainder = Remainder(root, cutter)
-        read = {schema.name for each in self.fragments.values() for schema in each.schemas}
-        self.reveals_ddl = read >= relation_names(query) and not self.remainder.has_extracts
-        """Whether storage refuses a fragment if any relation of the query has changed."""
-        self.is_direct = (
-            self.reveals_ddl
-            and bool(self.fragments)
-            and not any(x.key_lists for x in self.fragments.values())
-        )
+    Replacing or dropping a view gives its tables a new version.
+    """
+    read = {schema.name for each in parts.fragments.values() for schema in each.schemas}
+    leaves = [leaf for each in walk.queries(query) for leaf in walk.leaves(each.root)]
+    views = [each.query for each in leaves if isinstance(each, plan.SubqueryScan) and each.view]
+    below_views = {scan for each in views for scan in walk.scans(each)}
+    if any(scan.schema.name not in read for scan in walk.scans(query) if scan not in below_views):
+        return False
+    return all(any(scan.schema.name in read for scan in walk.scans(each)) for each in views)
+
+
+class _Cut:
+    """The parts of a query, with what its recent executions have learned."""
+
+    def __init__(
+        self, context: PlanContext, query: plan.Query, values: ParamValues, *, may_join: bool
+    ) -> None:
+        self.parts = Parts(context, query, values, may_join=may_join)
+        self.reveals_ddl = _reveals_ddl(query, self.parts)
+        self.schedule: Schedule | None = None
+
+    @property
+    def is_direct(self) -> bool:
         """Whether its reads can all start at once, and nothing else needs the log."""
+        schedule = self.schedule
+        is_one_round = not self.parts.filters or bool(
+            schedule and schedule.is_current and not schedule.filters
+        )
+        return self.reveals_ddl and is_one_round
+
+    def read(self, run: StatementRun, values: ParamValues) -> Reading:
+        """Return the inputs of the remainder."""
+        if self.parts.filters and not (self.schedule and self.schedule.is_current):
+            self.schedule = Schedule(self.parts, run, values)
+        reading = Reading(run, self.parts, self.schedule, values)
+        reading.read()
+        return reading
 
 
 class _DirectCut(DirectReads):
@@ -112,39 +141,27 @@ class _DirectCut(DirectReads):
 
     def answer(self, outcomes: Sequence[ReadOutcome], run: StatementRun | None) -> Answer | None:
         """See `DirectReads.answer`."""
-        is_quick = self.cut.remainder.may_interpret and sum(map(n_rows_of, outcomes)) <= INLINE_ROWS_MAX
+        is_quick = self.cut.parts.remainder.may_interpret and sum(map(n_rows_of, outcomes)) <= INLINE_ROWS_MAX
         return self.clock.run(self._answer, outcomes, run) if is_quick or run is not None else None
 
     def _answer(self, outcomes: Sequence[ReadOutcome], run: StatementRun | None) -> Answer | None:
-        remainder, parts = (
-            self.cut.remainder,
-            zip(self.cut.fragments.values(), self.finishers, outcomes, strict=True),
-        )
-        answers: dict[Part, Answer] = {x: x.conformed(finish(outcome)) for x, finish, outcome in parts}
-        prepared = remainder.prepare(self.values)
+        parts, values = self.cut.parts, self.values
+        results = zip(parts.fragments.values(), self.finishers, outcomes, strict=True)
+        answers = {
+            fragment.query: fragment.conformed(finish(outcome)) for fragment, finish, outcome in results
+        }
+        if self.cut.schedule:
+            self.cut.schedule.note_results(answers)
         if run is not None:
-            return _remainder(run, _Execution(self.cut, prepared, self.values), answers)[0]
-        if not isinstance(prepared, Typing):
-            return None
-        return remainder.interpreted(
-            StatementRun(self.dispatcher, TIMEOUT_S_MAX), prepared, [*answers.values()]
-        )
-
-
-class _Execution(NamedTuple):
-    cut: _Cut
-    prepared: Program | Typing
-    values: ParamValues
-
-    @property
-    def extracts(self) -> list[TableExtract]:
-        """The rows that the remainder reads from tables."""
-        return self.prepared.extracts if isinstance(self.prepared, Program) else []
-
-    @property
-    def parts(self) -> list[Part]:
-        """The inputs of the remainder, in its order."""
-        return [*self.cut.fragments.values(), *self.extracts]
+            for query, stage in parts.stages.items():
+                answers[query], _ = stage.run(run, values, answers)
+            return _remainder(run, parts, values, answers)[0]
+        run = StatementRun(self.dispatcher, TIMEOUT_S_MAX)
+        for query, stage in parts.stages.items():
+            if (answer := stage.interpreted(run, values, answers, is_inline=True)) is None:
+                return None
+            answers[query] = answer
+        return parts.remainder.interpreted(run, values, answers, is_inline=True)
 
 
 class CutPlan(SqlPlan):
@@ -161,49 +178,73 @@ class CutPlan(SqlPlan):
     def __init__(self, context: PlanContext, uncut: AnalyticPlan) -> None:
         super().__init__(context)
         self._context, self.uncut = context, uncut
-        self._cuts: dict[Hashable, _Cut] = {}
+        self._cuts: dict[Hashable, _Cut | str] = {}
+        """Each cut, or why there is none."""
         self._statistics = Statistics.of(context.dispatcher)
+        limits = [each.pipeline.limit for each in walk.queries(uncut.logical)[1:]]
+        self._limits = walk.parameters([term for each in limits if each for term in each.terms()])
+
+    def _key(self, values: ParamValues, may_join: bool) -> Hashable:
+        """A cut depends on the types of the parameters, and on which subqueries have at most one row."""
+        return may_join, *map(_type_key, values.values()), *[values[each] in (0, 1) for each in self._limits]
+
+    def _values(self, params: Params) -> ParamValues:
+        return ParamValues({**self.values(params), NOW.key: current_time()})
 
     def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads | None:
         """See `SqlPlan.direct_reads`. An earlier execution must have made the cut."""
         clock = CLOCK.get()
         if not clock.start_s:
             return clock.started().run(self.direct_reads, dispatcher, params)
-        values = ParamValues({**self.values(params), NOW.key: current_time()})
-        cut = self._cuts.get(tuple(map(_type_key, values.values())))
-        if cut is None or not cut.is_direct:
+        values = self._values(params)
+        cut = self._cuts.get(self._key(values, True))
+        if not (isinstance(cut, _Cut) and cut.is_direct):
             return None
-        reads, finishers = [], []
-        for fragment in cut.fragments.values():
-            if not isinstance(read := fragment.read, JoinTemplate):
-                request, finish = read.bind(ParamValues(values))
-                reads.append((request.shape, request.parameters, read.first_groups(values)))
-            elif (sizes := self._statistics.known_sizes(read.schemas)) is not None:
-                bound, parameters, finish = read.bind(ParamValues(values), sizes)
-                reads.append((bound.shape, parameters, read.first_groups(values)))
-            else:
-                return None
-            finishers.append(finish)
-        return _DirectCut(reads, finishers, cut, values, dispatcher, clock)
+        bound = direct_form(
+            [BoundRead(each.read, values) for each in cut.parts.fragments.values()], self._statistics
+        )
+        return None if bound is None else _DirectCut(*bound, cut, values, dispatcher, clock)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""
         clock = CLOCK.get()
         if not clock.start_s:  # All parts must read the same time.
             return clock.started().run(self.run, run, params)
+        outcome = self._attempt(run, params, may_join=True)
+        return outcome if isinstance(outcome, Answer) else self.uncut.run(run, params, outcome)
+
+    def run_without_joins(self, run: StatementRun, params: Params) -> Answer | None:
+        """Run a query whose join storage has declined, or return None if it must run `uncut`."""
+        clock = CLOCK.get()
+        if not clock.start_s:
+            return clock.started().run(self.run_without_joins, run, params)
+        outcome = self._attempt(run, params, may_join=False)
+        return outcome if isinstance(outcome, Answer) else None
+
+    def _attempt(self, run: StatementRun, params: Params, *, may_join: bool) -> Answer | str:
+        """Return the result, or why the cut has failed."""
         reading = None
         try:
-            execution = self._prepare(params)
-            is_checked = execution.cut.reveals_ddl and run.dispatcher.home is run.dispatcher
-            with nullcontext() if is_checked else self._on_current_catalog(run):
-                reading = _read(run, execution, is_timed=False)
-            return _remainder(run, execution, reading.answers)[0]
+            values = self._values(params)
+            cut, reading = self._read(run, values, may_join=may_join)
+            return _remainder(run, cut.parts, values, reading.answers)[0]
         except QueryMemoryError:
             raise
-        except (*FALLBACK_ERRORS, RecursionError) as error:
+        except _DECLINED as error:
             if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
                 raise  # Whole tables would need more.
-        return self.uncut.run(run, params)
+            return _reason(error)
+
+    def _read(self, run: StatementRun, values: ParamValues, *, may_join: bool) -> tuple[_Cut, Reading]:
+        cut = self._cut(values, may_join=may_join)
+        is_checked = cut.reveals_ddl and run.dispatcher.home is run.dispatcher
+        try:
+            with nullcontext() if is_checked else self._on_current_catalog(run):
+                return cut, cut.read(run, values)
+        except UnshareableError:
+            if not cut.parts.has_joins:
+                raise
+        return self._read(run, values, may_join=False)
 
     @contextmanager
     def _on_current_catalog(self, run: StatementRun) -> Iterator[None]:
@@ -223,45 +264,56 @@ class CutPlan(SqlPlan):
 
     def _require_catalog(self, run: StatementRun, refreshed: Future[Catalog]) -> None:
         if self.catalog not in (run.wait(refreshed), run.dispatcher.catalog()):
-            raise UnshareableError
+            raise UnshareableError("a table has changed")
 
-    def _prepare(self, params: Params) -> _Execution:
-        values = ParamValues({**self.values(params), NOW.key: current_time()})
-        key = tuple(map(_type_key, values.values()))
+    def _cut(self, values: ParamValues, *, may_join: bool) -> _Cut:
+        """Return the cut for some parameters, or raise one of `_DECLINED`."""
+        key = self._key(values, may_join)
         if (cut := self._cuts.get(key)) is None:
-            cut = _Cut(self._context, self.uncut.logical, values)
+            try:
+                cut = _Cut(self._context, self.uncut.logical, values, may_join=may_join)
+            except (UnshareableError, UnmergeableError) as error:
+                cut = _reason(error)
+            if isinstance(cut, _Cut) and not (cut.parts.fragments and cut.parts.reduces):
+                reasons = [each.reason for each in cut.parts.fragments.values() if each.reason]
+                cut = ", and ".join(["storage can run no part that reduces the rows", *reasons[:1]])
             self._cuts = {**self._cuts, key: cut} if len(self._cuts) < PLANS_MAX else {key: cut}
-        if not cut.fragments:
-            raise UnshareableError("storage can run no part that reduces the rows")
-        self.has_only_fragments = not cut.remainder.has_extracts
-        return _Execution(cut, cut.remainder.prepare(values), values)
+        if isinstance(cut, str):
+            raise UnshareableError(cut)
+        self.has_only_fragments = all(each.reduces for each in cut.parts.fragments.values()) or bool(
+            cut.parts.filters
+        )
+        return cut
 
     def obstacle(self, params: Params) -> str | None:
         """Return why the query runs `uncut` with these parameters, if that is known before any read."""
         try:
-            self._prepare(params)
-        except (*FALLBACK_ERRORS, RecursionError) as error:
-            return str(error).partition("\n")[0]
+            values = self._values(params)
+            self._cut(values, may_join=True).parts.remainder.programs.get(values)
+        except _DECLINED as error:
+            return _reason(error)
         return None
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
-        """Describe the fragments, the extracts and the remainder."""
-        with suppress(*FALLBACK_ERRORS, RecursionError), self._on_current_catalog(run):
-            cut, prepared, _ = execution = self._prepare(params)
-            interprets = isinstance(prepared, Typing) and is_interpreted(cut.root, prepared, cut.fragments)
-            return _described(run, execution, {}, interprets=interprets)
+        """Describe the fragments, the stages and the remainder."""
+        with suppress(*_DECLINED), self._on_current_catalog(run):
+            values = self._values(params)
+            parts = self._cut(values, may_join=True).parts
+            return described(run, parts, values, None, interprets=parts.remainder.is_interpreted(values))
         return self.uncut.explain(run, params)
 
     def analyze(self, run: StatementRun, params: Params) -> list[str]:
         """Like `explain`, with the rows and time of each part."""
         began = time.perf_counter()
-        with suppress(*FALLBACK_ERRORS, RecursionError), self._on_current_catalog(run):
-            execution = self._prepare(params)
-            reading, read_at = _read(run, execution, is_timed=True), time.perf_counter()
-            (answer, executor), ended = _remainder(run, execution, reading.answers), time.perf_counter()
-            notes = {x: measured(reading.answers[x], reading.seconds[x]) for x in execution.parts}
+        with suppress(*_DECLINED), self._on_current_catalog(run):
+            values = self._values(params)
+            (cut, reading), read_at = self._read(run, values, may_join=True), time.perf_counter()
+            (answer, executor), ended = (
+                _remainder(run, cut.parts, values, reading.answers),
+                time.perf_counter(),
+            )
             return [
-                *_described(run, execution, notes, interprets=executor != "DuckDB"),
+                *described(run, cut.parts, values, reading, interprets=executor != "DuckDB"),
                 f"Remainder: {measured(answer, ended - read_at)}, by {executor}",
                 f"Total: {measured(answer, ended - began)}",
             ]
@@ -270,39 +322,15 @@ class CutPlan(SqlPlan):
         return [*self.uncut.explain(run, params), "Ran: DuckDB", f"Total: {total}"]
 
 
-def _read(run: StatementRun, execution: _Execution, *, is_timed: bool) -> Reading:
-    reading = Reading(run, execution.cut.fragments, execution.extracts, execution.values)
-    reading.read(is_timed=is_timed)
-    for fragment in execution.cut.fragments.values():
-        reading.answers[fragment] = fragment.conformed(reading.answers[fragment])
-    return reading
+def _reason(error: Exception) -> str:
+    return str(error).partition("\n")[0] or "storage cannot run its parts"
 
 
-def _remainder(run: StatementRun, execution: _Execution, answers: dict[Part, Answer]) -> tuple[Answer, str]:
-    inputs = [answers[each] for each in execution.parts]
-    return execution.cut.remainder.run(run, execution.prepared, execution.values, inputs)
-
-
-def _described(
-    run: StatementRun, execution: _Execution, notes: dict[Part, str], *, interprets: bool
-) -> list[str]:
-    lines = []
-    for number, part in enumerate(execution.parts):
-        first, *details = (
-            _fragment_lines(run, part, execution.values) if isinstance(part, Fragment) else [str(part)]
-        )
-        note = f": {notes[part]}" if notes else ""
-        lines += [f"t{number}: {first}{note}", *details]
-    program = execution.cut.remainder.programs.get(execution.values)
-    inputs = f"over {counted(len(execution.cut.fragments), 'fragment')} at one log position"
-    if interprets:
-        lines.append("executor: the interpreter, with DuckDB as its fallback")
-    # Released programs compare the heading, so it names DuckDB in either case.
-    return [f"DuckDB {inputs}", *indented([*lines, f"query: {program.sql}"])]
-
-
-def _fragment_lines(run: StatementRun, fragment: Fragment, values: ParamValues) -> list[str]:
-    values = ParamValues(values | {each.parameter: () for each in fragment.key_lists})
-    if isinstance(fragment.read, JoinTemplate):
-        return join_lines(run, fragment.read, values)
-    return fragment.read.explain(run, values)
+def _remainder(run: StatementRun, parts: Parts, values: ParamValues, answers: Answers) -> tuple[Answer, str]:
+    """Return the result with its warnings, and the name of what has computed it."""
+    answer, executor = parts.remainder.run(run, values, answers)
+    warnings = [warning for each in parts.fragments for warning in answers[each].warnings]
+    for query, fragment in parts.fragments.items():
+        if not (fragment.is_grouped or query is parts.root):
+            warnings += copy_warnings(fragment.schemas, len(answers[query]), fragment.reason)
+    return replace(answer, warnings=tuple(dict.fromkeys(warnings))) if warnings else answer, executor

@@ -1,37 +1,38 @@
-"""Reads the fragments and extracts of one execution, all from one state.
+"""Reads the fragments of one execution and computes its stages, all from one state.
 
-Reads that are sent together get consecutive log positions, and share scans with other statements. A snapshot
-is needed if one read depends on another, or if a join needs copies of tables from other storage processes.
+Fragments that wait for no keys are read together. The others follow in further *rounds*, which may find later
+states. Unless the only replica shows that no table of an earlier round has changed, all are read once more,
+together and with the same keys. That is exact if those still cover the new results. A snapshot, whose reads
+cost more, is the last resort. Joins need one if they copy tables between storage processes.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.handles import read_together
-from crescando.client.execution.merge import Finish, rows_answer
 from crescando.client.futures.waiting import wait
-from crescando.protocol.requests import Request
-from crescando.query.cut.fragments import Fragment
-from crescando.query.execute.analytic.extracts import KEYS_MAX, Pages, TableExtract
-from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.cut.batches import BoundRead, read_batch, reads_replica
+from crescando.query.cut.parts import Parts
+from crescando.query.cut.restrictions import Restriction
+from crescando.query.cut.schedule import Schedule
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
-from crescando.query.execute.joins.rounds import JoinStatement
-from crescando.query.execute.joins.scheduler import JoinScheduler
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
 from crescando.transactions.dispatcher import TransactionDispatcher
 
-Part = Fragment | TableExtract
+ATTEMPTS = 2
+"""How often an execution reads in rounds, if writes keep adding keys."""
+
+_LISTS_PER_REQUEST = 4
+"""One list of keys can take this fraction of the size of a request."""
 
 _WHAT = "the statement"
 
@@ -42,55 +43,58 @@ class Reading:
     Attributes
     ----------
     answers : dict
-        The result of each part.
+        The result of each fragment and stage.
+    restrictions : dict
+        What the read of each fragment was restricted by.
     seconds : dict
-        The time of each part, or of the batch that it was in.
+        The time of each stage, and of the round of each fragment.
     """
 
     def __init__(
-        self,
-        run: StatementRun,
-        fragments: Mapping[plan.Query, Fragment],
-        extracts: Sequence[TableExtract],
-        values: ParamValues,
+        self, run: StatementRun, parts: Parts, schedule: Schedule | None, values: ParamValues
     ) -> None:
-        self._run, self._fragments, self._values = run, fragments, values
-        self._extracts = sorted(extracts, key=lambda each: each.where is None)
-        self._parts: list[Part] = [*fragments.values(), *self._extracts]
-        self._joins = JoinScheduler.of(run.dispatcher)
-        self.answers: dict[Part, Answer] = {}
-        self.seconds: dict[Part, float] = {}
+        self._run, self._parts, self._schedule, self._values = run, parts, schedule, values
+        self._reads: dict[plan.Query, BoundRead] = {}
+        self.answers: dict[plan.Query, Answer] = {}
+        self.restrictions: dict[plan.Query, list[Restriction]] = {}
+        self.seconds: dict[plan.Query, float] = {}
 
-    def read(self, *, is_timed: bool) -> None:
-        """Fill `answers`. If it `is_timed`, the parts run one after another where that is possible."""
-        dispatcher, fragments = self._run.dispatcher, self._fragments.values()
-        has_joins = any(isinstance(each.read, JoinTemplate) for each in fragments)
-        has_keys = any(each.key_lists for each in fragments)
-        if len(self._parts) == 1:
-            return self._in_turn(dispatcher)
+    def read(self) -> None:
+        """Fill `answers`."""
+        dispatcher, parts = self._run.dispatcher, self._parts
         if isinstance(dispatcher, TransactionDispatcher):
-            if not (has_joins or has_keys):
-                return self._together(dispatcher, self._parts)
-            dispatcher = self._outside(dispatcher)
+            dispatcher = self._for_transaction(dispatcher)
         if isinstance(dispatcher, PinnedDispatcher):
-            return self._in_turn(dispatcher)
-        if not (is_timed or has_keys or any(each.partners for each in self._extracts)):
-            if not has_joins:
-                return self._together(dispatcher, self._parts)
+            self._in_rounds(dispatcher, is_one_state=True)
+        elif isinstance(dispatcher, TransactionDispatcher):
+            if not self._optimistically(dispatcher):
+                raise UnshareableError("its tables keep changing")
+        elif parts.has_joins and len(parts.fragments) > 1:
+            is_read = False
             with suppress(*FALLBACK_ERRORS):
-                return self._together(dispatcher, self._parts)
-        return self._on_snapshot(dispatcher)
+                is_read = self._optimistically(dispatcher)
+            if not is_read:
+                self._on_snapshot(dispatcher)
+        elif not self._optimistically(dispatcher):
+            self._on_snapshot(dispatcher)
+        if self._schedule:
+            self._schedule.note_results(self.answers)
+            self._schedule.note_restrictions(self._run, self._values, self.restrictions)
 
-    def _outside(self, transaction: TransactionDispatcher) -> Dispatcher:
-        """Return a dispatcher that sees the transaction's state, if it need not record the reads."""
-        tables = [schema.name for each in self._fragments.values() for schema in each.schemas]
-        tables += (each.schema.name for each in self._extracts)
+    def _for_transaction(self, transaction: TransactionDispatcher) -> Dispatcher:
+        """Return a dispatcher for the transaction's state: itself if it must see or record the reads."""
+        parts = self._parts
+        if not (parts.has_joins or (self._schedule and self._schedule.filters)):
+            return transaction
+        tables = [schema.name for each in parts.fragments.values() for schema in each.schemas]
         basis = wait(transaction.begin_join(tables), self._run.left_s, what=_WHAT)
-        if basis is None:
-            raise UnshareableError
+        if basis is None or (basis[1] and len(parts.fragments) > 1):
+            if parts.has_joins:
+                raise UnshareableError("a transaction cannot see or record the reads of several joins")
+            return transaction
         snapshot, is_validated = basis
         if is_validated:
-            raise UnshareableError
+            return transaction
         return PinnedDispatcher(transaction.home, snapshot) if snapshot else transaction.home.unordered
 
     def _on_snapshot(self, dispatcher: Dispatcher) -> None:
@@ -98,46 +102,79 @@ class Reading:
         if snapshot is None:
             raise UnshareableError
         try:
-            self._in_turn(PinnedDispatcher(dispatcher.home, snapshot))
+            self._in_rounds(PinnedDispatcher(dispatcher.home, snapshot), is_one_state=True)
         finally:
             snapshot.release()
 
-    def _in_turn(self, dispatcher: Dispatcher) -> None:
+    def _optimistically(self, dispatcher: Dispatcher) -> bool:
+        """Read without a snapshot, and return whether the answers are those of one state."""
+        return any(
+            self._in_rounds(dispatcher, is_one_state=False) or self._again(dispatcher)
+            for _ in range(ATTEMPTS)
+        )
+
+    def _in_rounds(self, dispatcher: Dispatcher, *, is_one_state: bool) -> bool:
+        """Restrict and read each fragment; return False if they must be read `_again`."""
+        watches: list[Callable[[], bool] | None] = []
         self.answers.clear()
-        for part in self._parts:
-            if isinstance(part, Fragment) and isinstance(part.read, JoinTemplate):
-                began, statement = time.perf_counter(), JoinStatement(part.read, self._values_of(part))
-                answer = self._joins.answer(dispatcher, self._run, statement)
-                if answer is None:
-                    raise UnshareableError
-                self.answers[part], self.seconds[part] = answer, time.perf_counter() - began
-            else:
-                self._together(dispatcher, [part])
+        self._compute_stages()
+        while unread := [each for each in self._parts.fragments if each not in self.answers]:
+            queries = self._schedule.next_reads(self.answers) if self._schedule else unread
+            for each in queries:
+                self._restrict(each)
+            if len(queries) < len(unread) and not is_one_state:
+                watches.append(self._watch(dispatcher, queries))
+            elif not _are_unchanged(watches):
+                return False  # The result of the last round would be discarded.
+            self._read(dispatcher, queries)
+        return _are_unchanged(watches)
 
-    def _together(self, dispatcher: Dispatcher, parts: Sequence[Part]) -> None:
+    def _watch(self, dispatcher: Dispatcher, queries: Sequence[plan.Query]) -> Callable[[], bool] | None:
+        tables = [schema.id for each in queries for schema in self._parts.fragments[each].schemas]
+        return dispatcher.backend.watch(tables) if reads_replica(dispatcher) else None
+
+    def _again(self, dispatcher: Dispatcher) -> bool:
+        """Read all fragments together, and return whether their restrictions still hold."""
+        self.answers.clear()
+        self._read(dispatcher, list(self._parts.fragments))
+        applied = (each for own in self.restrictions.values() for each in own)
+        return all(each.covers(each.filter.keys(self._run, self._values, self.answers)) for each in applied)
+
+    def _read(self, dispatcher: Dispatcher, queries: Sequence[plan.Query]) -> None:
         began = time.perf_counter()
-        requests, finishers = zip(*map(self._request, parts), strict=True)
-        outcomes = self._run.track(read_together(dispatcher, requests)).only_result(self._run.left_s)
-        for part, finish, outcome in zip(parts, finishers, outcomes, strict=True):
-            self.answers[part], self.seconds[part] = finish(outcome), time.perf_counter() - began
+        answers = read_batch(self._run, dispatcher, [self._reads[each] for each in queries])
+        for query, answer in zip(queries, answers, strict=True):
+            self.answers[query] = self._parts.fragments[query].conformed(answer)
+            self.seconds[query] = time.perf_counter() - began
+        self._compute_stages()
 
-    def _request(self, part: Part) -> tuple[Request, Finish[Answer]]:
-        if isinstance(part, TableExtract):
-            known: dict[str, Pages] = {
-                x.schema.name: [self.answers[x]] for x in self._extracts if x in self.answers
-            }
-            return replace(part, where=part.restricted(known)).request(
-                self._run.dispatcher.home
-            ), rows_answer()
-        if isinstance(part.read, JoinTemplate):
-            return self._joins.request(self._run, JoinStatement(part.read, self._values_of(part)))
-        return part.read.bind(self._values_of(part))
+    def _compute_stages(self) -> None:
+        for query, stage in self._parts.stages.items():
+            if query not in self.answers and all(each in self.answers for each in stage.inputs):
+                began = time.perf_counter()
+                self.answers[query], _ = stage.run(self._run, self._values, self.answers)
+                self.seconds[query] = time.perf_counter() - began
 
-    def _values_of(self, fragment: Fragment) -> ParamValues:
+    def _restrict(self, query: plan.Query) -> None:
+        """Choose the read of a fragment, given the keys that are known."""
+        fragment, schedule, found = self._parts.fragments[query], self._schedule, []
+        bytes_max = self._run.dispatcher.home.backend.request_bytes_max // _LISTS_PER_REQUEST
+        for each in schedule.filters if schedule else ():
+            if schedule and each.target is query and each.source in self.answers:
+                keys = each.keys(self._run, self._values, self.answers)
+                if keys is not None and (
+                    restriction := each.restriction(keys, schedule.keys_max(query), bytes_max)
+                ):
+                    found.append(restriction)
         values = ParamValues(self._values)
-        for parameter, query, column in fragment.key_lists:
-            keys = self.answers[self._fragments[query]]._columns[column].to_list()
-            if len(keys) > KEYS_MAX:
-                raise UnshareableError
-            values[parameter] = tuple(key for key in keys if key is not None)
-        return values
+        for restriction in found:
+            values.update(restriction.parameters)
+        read = self._parts.restricted(fragment, found, values) if found else None
+        self._reads[query] = (
+            BoundRead(fragment.read, self._values) if read is None else BoundRead(read, values)
+        )
+        self.restrictions[query] = [] if read is None else found
+
+
+def _are_unchanged(watches: Sequence[Callable[[], bool] | None]) -> bool:
+    return all(is_unchanged is not None and is_unchanged() for is_unchanged in watches)

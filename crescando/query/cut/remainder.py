@@ -1,15 +1,15 @@
-"""Runs the remainder of a cut: in the interpreter if that accepts it, and otherwise in DuckDB."""
+"""Computes a query in the client: in the interpreter if that accepts it, and otherwise in DuckDB."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from functools import partial
 
 from crescando.client.data.answer import Answer
 from crescando.engine.expressions.aggregate import column_bytes
+from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
-from crescando.query.cut.cutter import Cutter
 from crescando.query.execute.analytic import Cancellation
 from crescando.query.execute.analytic.compiler import Program
 from crescando.query.execute.analytic.database import installed_database
@@ -19,7 +19,8 @@ from crescando.query.execute.interpreter import DeclinedError, Interpreter, Step
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
-from crescando.query.typer import Typing
+from crescando.query.typer import KeptTypes, TypedColumn, Typing
+from crescando.types import Position
 
 _RESERVING_ROWS_MIN = 1 << 12
 """An event loop may interpret fewer rows, and must not wait for memory."""
@@ -27,56 +28,66 @@ _RESERVING_ROWS_MIN = 1 << 12
 _INPUT_FACTOR = 4
 """The interpreter reserves this many times the size of its inputs."""
 
+Answers = Mapping[plan.Query, Answer]
+
 
 class Remainder:
-    """What a cutter has left of `root`, with its recent programs. It is thread-safe."""
+    """The part of `root` above the queries whose results are `given`, with its programs. It is thread-safe.
 
-    def __init__(self, root: plan.Query, cutter: Cutter) -> None:
-        self._root, self._kept_types = root, cutter.typing.kept
-        self._inputs = {query: fragment.columns for query, fragment in cutter.fragments.items()}
-        self.programs = Programs(root, cutter.remainder, self._inputs, self._kept_types)
-        leaves = (leaf for query in cutter.remainder for leaf in walk.leaves(query.root))
-        self.has_extracts = any(isinstance(each, plan.Scan) for each in leaves)
-        self.may_interpret = not self.has_extracts
+    Attributes
+    ----------
+    inputs : dict
+        The columns of the given queries that it reads, in the order of its program's inputs.
+    """
+
+    def __init__(
+        self, root: plan.Query, given: Mapping[plan.Query, Sequence[TypedColumn]], types: KeptTypes
+    ) -> None:
+        self._root, self._kept_types = root, types
+        reached = [root]
+        for query in reached:
+            if query not in given:
+                below = walk.children(query) + [each.query for each in walk.common_tables(query)]
+                reached += (each for each in dict.fromkeys(below) if each not in reached)
+        self.inputs = {query: columns for query, columns in given.items() if query in reached}
+        self.programs = Programs(root, [each for each in reached if each not in given], self.inputs, types)
+        self.may_interpret = True
         self._steps = Steps()
         self._typed: tuple[Hashable, Typing] | None = None
 
-    def prepare(self, values: ParamValues) -> Program | Typing:
-        """Return what `run` needs, or raise `StatementError`. The interpreter needs no program."""
-        if not self.may_interpret:
-            return self.programs.get(values)
+    def typing(self, values: ParamValues) -> Typing:
+        """Return its types for some parameters, or raise `StatementError`."""
         key, typed = self.programs.key(values), self._typed
         if key is None or typed is None or typed[0] != key:
-            typing = Typing(values, self._inputs, self._kept_types)
+            typing = Typing(values, self.inputs, self._kept_types)
             typing.statement(self._root)
             self._typed = typed = key, typing
             self._kept_types = typing.kept
         return typed[1]
 
-    def run(
-        self, run: StatementRun, prepared: Program | Typing, values: ParamValues, inputs: Sequence[Answer]
-    ) -> tuple[Answer, str]:
+    def run(self, run: StatementRun, values: ParamValues, answers: Answers) -> tuple[Answer, str]:
         """Return the result, and the name of what has computed it."""
         # A faulty installation must not go unnoticed until the tables have grown.
         duck = installed_database()
-        if isinstance(prepared, Typing) and (answer := self.interpreted(run, prepared, inputs)) is not None:
+        if (answer := self.interpreted(run, values, answers)) is not None:
             return answer, "the interpreter"
-        fields = prepared.columns(self._root) if isinstance(prepared, Typing) else prepared.fields
-        answer_of = partial(Answer.of, inputs[0].position, tuple(each.name for each in fields))
-        program = self.programs.get(values) if isinstance(prepared, Typing) else prepared
+        program: Program = self.programs.get(values)
+        answer_of = partial(Answer.of, _position(answers), tuple(self._root.names))
 
         def compute(worker: Cancellation) -> Answer:
-            return answer_of(duck.run(program, [[each] for each in inputs], worker))
+            return answer_of(duck.run(program, [[answers[each]] for each in self.inputs], worker))
 
         return run_interruptibly(compute, run.left_s, run.track(Cancellation()), run.duckdb_workers), "DuckDB"
 
-    def interpreted(self, run: StatementRun, typing: Typing, inputs: Sequence[Answer]) -> Answer | None:
-        """Like `run`, but return None instead of using DuckDB."""
-        given = {query: each._columns for query, each in zip(self._inputs, inputs, strict=True)}
-        interpreter, n_rows = (
-            Interpreter(self._steps, typing, given, run.check_query),
-            sum(map(len, inputs)),
-        )
+    def interpreted(
+        self, run: StatementRun, values: ParamValues, answers: Answers, *, is_inline: bool = False
+    ) -> Answer | None:
+        """Like `run`, but return None instead of using DuckDB or, if it `is_inline`, of taking long."""
+        if not self.may_interpret:
+            return None
+        given = {query: answers[query]._columns for query in self.inputs}
+        typing, n_rows = self.typing(values), sum([len(answers[each]) for each in given])
+        interpreter = Interpreter(self._steps, typing, given, run.check_query, is_inline=is_inline)
         try:
             if n_rows < _RESERVING_ROWS_MIN:
                 columns = interpreter.run(self._root)
@@ -88,4 +99,20 @@ class Remainder:
             self.may_interpret = not isinstance(error, UnimplementedError)
             return None
         names = tuple([each.name for each in typing.columns(self._root)])
-        return Answer.of(inputs[0].position, names, columns) if columns else None
+        return Answer.of(_position(answers), names, columns) if columns else None
+
+    def is_interpreted(self, values: ParamValues) -> bool:
+        """Return whether the interpreter implements it, which that finds out only by running.
+
+        An execution still falls back on DuckDB if it has too many rows, or one that fails.
+        """
+        given = {query: [to_column(empty(x.type)) for x in columns] for query, columns in self.inputs.items()}
+        try:
+            Interpreter(Steps(), self.typing(values), given, lambda: None).run(self._root)
+        except DeclinedError as error:
+            return not isinstance(error, UnimplementedError)
+        return True
+
+
+def _position(answers: Answers) -> Position:
+    return max([each.position for each in answers.values()], default=Position(0))

@@ -105,6 +105,8 @@ class AnalyticPlan(SqlPlan):
     """A query that DuckDB executes. A whole statement is bound again after DDL."""
 
     needs_duckdb = True
+    reason: str | None = None
+    """Why it cannot be cut, for the warning about a large copy."""
 
     def __init__(self, context: PlanContext, logical: Query, *, is_statement: bool) -> None:
         super().__init__(context)
@@ -120,10 +122,10 @@ class AnalyticPlan(SqlPlan):
         self.logical = logical
         self._query = analytic.AnalyticQuery(logical, context.catalog, self.keys, rebind)
 
-    def run(self, run: StatementRun, params: Params) -> Answer:
-        cancellation = run.track(analytic.Cancellation())
+    def run(self, run: StatementRun, params: Params, reason: str | None = None) -> Answer:
+        cancellation, reason = run.track(analytic.Cancellation()), reason or self.reason
         return self._query.run(
-            run.dispatcher, params, run.left_s, cancellation, run.planned_for, run.duckdb_workers
+            run.dispatcher, params, run.left_s, cancellation, run.planned_for, run.duckdb_workers, reason
         )
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:

@@ -22,7 +22,6 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import InList, Literal, Placeholder
 from crescando.expressions.values.columns import take
-from crescando.query.execute.analytic.row_order import is_ordered
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
@@ -30,6 +29,7 @@ from crescando.query.logical import walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.locks import Lock, LockedTable
 from crescando.query.logical.plan import OneRow, Query
+from crescando.query.logical.row_order import is_ordered
 from crescando.query.subplans import plan_unlocked
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableMapping
 from typing import cast
 
 from msgspec.structs import replace
@@ -24,8 +24,8 @@ class PlanCopier:
 
     def __init__(self, replacements: Mapping[plan.Query, plan.Query] | None = None) -> None:
         self._replacements = replacements or {}
-        self._queries: dict[plan.Query, plan.Query] = {}
-        self._tables: dict[plan.CommonTable, plan.CommonTable] = {}
+        self._queries: MutableMapping[plan.Query, plan.Query] = {}
+        self._tables: MutableMapping[plan.CommonTable, plan.CommonTable] = {}
         self._outputs: dict[plan.Output, plan.Output] = {}
         self._references: dict[plan.Reference, Expr] = {}
 

@@ -6,12 +6,14 @@ from collections.abc import Sequence
 
 from crescando.catalog.constraints import Unique
 from crescando.engine.functions import FUNCTIONS
-from crescando.expressions.expression import Call, Expr, references
+from crescando.expressions.expression import Call, Expr, InList, references
 from crescando.query.logical import plan, walk
 from crescando.schema import TableSchema
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 _INFALLIBLE = {*COMPARISON_SYMBOLS, "and", "or", "not", "is_null", "is_true", "is_false", "case", "coalesce"}
+
+_STRICT = {*COMPARISON_SYMBOLS, "cast", "widen", "float8up", "+", "-", "*", "not"}
 
 
 def has_subquery(term: Expr) -> bool:
@@ -41,6 +43,17 @@ def may_fail(term: Expr) -> bool:
         if term.op not in _INFALLIBLE and (function is None or function.can_fail):
             return True
     return any(map(may_fail, term.children()))
+
+
+def is_strict(term: Expr) -> bool:
+    """Return whether an expression is known to be NULL if all its columns and subqueries are."""
+    if isinstance(term, InList):
+        return isinstance(term.values, tuple) and bool(term.values) and is_strict(term.term)
+    if not isinstance(term, Call):
+        return isinstance(term, plan.Reference) and isinstance(term.target, plan.Field | plan.Subquery)
+    function = FUNCTIONS.get(term.op)
+    passes_null = term.op in _STRICT or (function is not None and not function.accepts_null)
+    return passes_null and any(map(is_strict, term.args))
 
 
 def is_sorted_by_index(query: plan.Query) -> bool:

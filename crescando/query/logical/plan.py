@@ -544,6 +544,10 @@ class Query(Struct, eq=False):
         if root is not self.root:
             self.root, self._pipeline, self._operands = root, None, None
 
+    def forget_operands(self) -> None:
+        """Derive the `operands` again, because a subquery now uses other outer columns."""
+        self._operands = None
+
     def with_root(self, root: Operator) -> Query:
         """Return a copy with other operators."""
         return replace(self, root=root, _pipeline=None, _operands=None)

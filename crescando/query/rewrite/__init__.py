@@ -1,7 +1,8 @@
 """Rewrites a logical plan into an equivalent one of which storage can run more.
 
 `normalize` has the rules that apply to every query. `query.cut` applies the others where storage cannot run
-a query whole: `pushdown` moves filters and columns, and `splits` divides one query into two.
+a query whole: first those of `simplification` to the whole plan, and then `pages` and `splits`, which divide
+one query into two.
 
 A rule's example shows a query before and after it.
 """

@@ -1,7 +1,8 @@
-"""Finds the queries that need only the first rows of each partition: DISTINCT ON, and a filtered rank.
+"""Finds the queries that need only the first rows of each partition.
 
-Such a query has the same result on any part of its input that includes those rows and their ties. A further
-row may get too low a rank there, but never one that passes the filter.
+Those have DISTINCT ON, a filtered rank, or a limit for each outer row. Such a query has the same result on
+any part of its input that includes those rows and their ties. A further row may get too low a rank there,
+but never one that passes the filter.
 """
 
 from __future__ import annotations
@@ -9,10 +10,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from crescando.expressions.expression import Call, Expr, Literal, Ordering, identity_of
+from crescando.expressions.expression import Call, Expr, Literal, Ordering, call, identity_of
 from crescando.query.logical import plan, walk
+from crescando.query.logical.regularity import returns_sets
+from crescando.query.rewrite.divisions import Division
 
 _RANKS = "row_number", "rank"
+
+_ALL_ROWS = 1 << 62
+"""Stands for LIMIT NULL."""
 
 
 class RowsWanted(NamedTuple):
@@ -23,8 +29,8 @@ class RowsWanted(NamedTuple):
     n_rows: Expr
 
 
-def rows_wanted(query: plan.Query, root: plan.Query) -> RowsWanted | None:
-    """Return which of its filtered rows a query within `root` needs, unless it needs all.
+def rows_wanted(query: plan.Query, division: Division, root: plan.Query) -> RowsWanted | None:
+    """Return which rows of its lower part a query within `root` needs, unless it needs all.
 
     Storage applies the bound on the rank, and may return further rows.
 
@@ -34,20 +40,52 @@ def rows_wanted(query: plan.Query, root: plan.Query) -> RowsWanted | None:
             WHERE place <= 1 ORDER BY shop, id DESC
     """
     pipeline = query.pipeline
-    if pipeline.aggregate:
+    if pipeline.aggregate or division.upper_joins or returns_sets(query):
+        return None
+    if (keys := correlated_keys(query, division)) is None:
         return None
     if pipeline.distinct and pipeline.distinct.keys and pipeline.sort and not pipeline.window:
-        return _wanted(pipeline.distinct.keys, pipeline.sort.keys, Literal(1))
-    if len(pipeline.calls) != 1 or (call := pipeline.calls[0]).name not in _RANKS:
+        return _wanted(division, [*keys, *pipeline.distinct.keys], pipeline.sort.keys, Literal(1))
+    if keys and pipeline.sort and pipeline.limit and not pipeline.combines_rows:
+        n_rows = rows_through(pipeline.limit)
+        return None if n_rows is None else _wanted(division, keys, pipeline.sort.keys, n_rows)
+    if len(set(map(repr, pipeline.calls))) != 1 or (rank := pipeline.calls[0]).name not in _RANKS:
         return None
-    assert call.window is not None
+    assert rank.window is not None
     for term, bound in _upper_bounds(query, root):
         if (n_rows := _rank_bound(walk.without_aliases(term), bound)) is not None:
-            return _wanted(call.window.partition, call.window.order, n_rows)
+            return _wanted(division, [*keys, *rank.window.partition], rank.window.order, n_rows)
     return None
 
 
-def _wanted(partition: Sequence[Expr], order: Sequence[Ordering], n_rows: Expr) -> RowsWanted | None:
+def rows_through(limit: plan.Limit) -> Expr | None:
+    """Return the number of rows up to the last one that a limit keeps, if that is a constant."""
+    if limit.count is None or plan.operands(limit.terms()):
+        return None
+    count = call("coalesce", limit.count, _ALL_ROWS)
+    return count if limit.offset is None else count + call("coalesce", limit.offset, 0)
+
+
+def correlated_keys(query: plan.Query, division: Division) -> list[Expr] | None:
+    """Return the lower expressions that must equal outer ones, unless an upper condition tests more."""
+    outer, keys = walk.fields(query.outer), []
+    for condition in division.upper_conditions:
+        if not walk.is_scalar(condition):
+            return None
+        if walk.fields([condition]) <= outer:
+            continue
+        if not (isinstance(condition, Call) and condition.op == "="):
+            return None
+        own = [each for each in condition.args if not walk.fields([each]) <= outer]
+        if len(own) != 1 or not walk.fields(own) <= division.fields:
+            return None
+        keys += own
+    return keys
+
+
+def _wanted(
+    division: Division, partition: Sequence[Expr], order: Sequence[Ordering], n_rows: Expr
+) -> RowsWanted | None:
     keys = list(map(walk.without_aliases, partition))
     names = set(map(identity_of, keys))
     first = next(
@@ -55,7 +93,7 @@ def _wanted(partition: Sequence[Expr], order: Sequence[Ordering], n_rows: Expr) 
     )
     if first is None or not all(map(walk.is_scalar, [*keys, first.term])):
         return None
-    return RowsWanted(keys, first, n_rows)
+    return RowsWanted(keys, first, n_rows) if walk.fields([*keys, first.term]) <= division.fields else None
 
 
 def _rank_bound(term: Expr, bound: Expr) -> Expr | None:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from crescando.expressions.expression import Call, Expr, Literal, call, connect, references
 from crescando.query.logical import plan, walk
+from crescando.query.logical.building import with_outputs
 from crescando.query.rewrite.join_conditions import copy_constants_across_joins, make_joins_inner
 from crescando.sql.aggregates import AGGREGATES
 
@@ -31,6 +32,15 @@ def normalize(root: plan.Query) -> None:
 def _rewritten(operator: plan.Operator) -> plan.Operator:
     for rule in RULES.get(type(operator), ()):
         operator = rule(operator)
+    return _with_simpler_joins(operator)
+
+
+def normalize_joins(query: plan.Query) -> None:
+    """Apply the rules for the conditions of joins again, after a query has gained tables or conditions."""
+    query.rewrite(walk.transformed(query.root, _with_simpler_joins))
+
+
+def _with_simpler_joins(operator: plan.Operator) -> plan.Operator:
     if isinstance(operator, plan.Unary) and isinstance(operator.input, plan.Join):
         return copy_constants_across_joins(make_joins_inner(operator))
     return operator
@@ -105,6 +115,25 @@ def drop_clauses_of_tests(subquery: plan.Subquery) -> None:
             if subquery.form == "EXISTS" and type(count) is int and count > 0:
                 inner.rewrite(walk.replaced(inner.root, limit, limit.input))
     inner.rewrite(_unsorted(inner))
+
+
+def drop_constants_of_exists(subquery: plan.Subquery) -> None:
+    """EXISTS ignores a select list of constants, including the one that stands for an empty list.
+
+    Before: SELECT id FROM shops s WHERE EXISTS (SELECT FROM sales WHERE shop = s.id)
+    After:  SELECT id FROM shops s WHERE EXISTS (SELECT true FROM sales WHERE shop = s.id)
+    """
+    inner = subquery.query
+    if subquery.form != "EXISTS" or not inner.pipeline.only_filters:
+        return
+    outputs = inner.pipeline.outputs
+    if all(_is_cast_literal(each.term) and each not in inner.operands for each in outputs):
+        inner.rewrite(with_outputs(inner, [replace(outputs[0], term=Literal(True))]).root)
+
+
+def _is_cast_literal(term: Expr) -> bool:
+    """A parameter must stay, since it has to be bound."""
+    return isinstance(term, Call) and term.op == "cast" and isinstance(term.args[0], Literal)
 
 
 def drop_order_below_groups(groups: plan.Aggregate) -> plan.Operator:
@@ -191,7 +220,7 @@ def lower_boolean_aggregates(aggregate: plan.Aggregation) -> None:
 
 
 RULES: dict[type, list[Callable[[Any], Any]]] = {
-    plan.Subquery: [remove_parentheses, drop_clauses_of_tests],
+    plan.Subquery: [remove_parentheses, drop_clauses_of_tests, drop_constants_of_exists],
     plan.Aggregation: [lower_boolean_aggregates],
     plan.SubqueryScan: [skip_nested_scans],
     plan.Join: [flip_joins, drop_null_matches],

@@ -1,146 +1,194 @@
-"""Rules that let a subquery produce fewer rows and columns. Each rewrites one query.
+"""Moves conditions into the subqueries whose columns they test.
 
-The uses of a view share its plan, so a rule gives its own use a copy. Queries that are `fixed` stay.
+The plan must come from `unsharing`, since its queries are changed in place.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.expressions.expression import Call, Expr, InList, Literal
+from crescando.errors import StatementError
+from crescando.expressions.expression import Call, Expr, InList, Literal, identity_of
 from crescando.query.logical import plan, walk
+from crescando.query.logical.regularity import is_regular, returns_sets
+from crescando.query.logical.substitution import Substitution, used_fields
+from crescando.query.logical.volatility import is_volatile
+from crescando.query.rewrite.flattening import definition, definitions_of
+from crescando.query.typer import Typing
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 
-def _changeable_scans(query: plan.Query, fixed: Container[plan.Query] = ()) -> Iterator[plan.SubqueryScan]:
-    """Yield the scans of views and subqueries that a rule may change."""
-    for scan in walk.leaves(query.root):
-        if isinstance(scan, plan.SubqueryScan) and not scan.common:
-            inner = scan.query
-            if inner.pipeline.project and not (inner.outer or inner in fixed or walk.has_invocation(inner)):
-                yield scan
+class OnRows(NamedTuple):
+    """An expression over the FROM clause of a SELECT."""
+
+    query: plan.Query
+    term: Expr
 
 
-def _definitions(scan: plan.SubqueryScan) -> dict[plan.Field, Expr]:
-    outputs = [scan.query.pipeline.outputs[at] for at in scan.positions]
-    return {field: walk.without_aliases(x.term) for field, x in zip(scan.fields, outputs, strict=True)}
+def on_input_rows(scan: plan.SubqueryScan, term: Expr, typing: Typing) -> list[OnRows] | None:
+    """Return an expression over a scan's columns as one over the input of each SELECT that yields its rows.
 
-
-def _inlined(term: Expr, definitions: dict[plan.Field, Expr]) -> Expr:
-    if isinstance(term, plan.Reference) and isinstance(term.target, plan.Field):
-        return definitions.get(term.target, term)
-    return walk.with_arguments(term, lambda each: _inlined(each, definitions))
-
-
-def merge_subquery(query: plan.Query) -> bool:
-    """Replace a lone subquery that only joins, filters and computes with its tables, if there is one.
-
-    Before: SELECT kind, sum(price)
-            FROM (SELECT kind, price FROM sales JOIN (VALUES (1), (2)) v (n) ON n = shop) s GROUP BY kind
-    After:  SELECT kind, sum(price) FROM sales JOIN (VALUES (1), (2)) v (n) ON n = shop GROUP BY kind
+    Removing the input rows with one value of the latter removes just the rows with that value of the former.
+    Return None if that does not hold.
     """
-    scan = next(_changeable_scans(query), None)
-    if scan is None or scan is not query.pipeline.source or query.subqueries or walk.has_invocation(query):
+    used = walk.fields([term])
+    positions = {field: at for field, at in zip(scan.fields, scan.positions, strict=True) if field in used}
+    if scan.common or is_volatile(scan.query):
+        return None
+    with suppress(StatementError):  # The expression has become too large.
+        return _below(scan.query, term, positions, typing)
+    return None
+
+
+def _below(
+    query: plan.Query, term: Expr, positions: dict[plan.Field, int], typing: Typing
+) -> list[OnRows] | None:
+    pipeline = query.pipeline
+    if pipeline.limit or not is_regular(query):
+        return None
+    if not pipeline.only_filters and _may_see_spellings(term, typing):
+        return None
+    if isinstance(pipeline.source, plan.SetOperation):
+        for columns in map(typing.columns, pipeline.source.operands):
+            if any(columns[at].type is not typing.of(field).type for field, at in positions.items()):
+                return None  # The set operation converts it.
+        parts = [_below(each, term, positions, typing) for each in pipeline.source.operands]
+        return None if None in parts else [each for part in parts for each in part or ()]
+    if not pipeline.project:
+        return None
+    definitions = {}
+    for field, at in positions.items():
+        output = definition(pipeline.outputs[at].term, typing.of(field))
+        if output is None or not _can_filter_by(query, output):
+            return None
+        definitions[field] = output
+    return [OnRows(query, Substitution(definitions).term(term))]
+
+
+def _may_see_spellings(term: Expr, typing: Typing) -> bool:
+    """Return whether an expression could distinguish equal values, such as 1.0 and 1.00, in one group."""
+    is_test = isinstance(term, InList) or (isinstance(term, Call) and term.op in COMPARISON_SYMBOLS)
+    computed = [each for each in (term.children() if is_test else [term]) if walk.as_field(each) is None]
+    kinds = [typing.of(each).type for each in walk.fields(computed)]
+    return any(kind.is_float or kind.descriptor.canonical for kind in kinds)
+
+
+def _can_filter_by(query: plan.Query, output: Expr) -> bool:
+    """Return whether removing the input rows with one value of a column removes just those output rows."""
+    pipeline, groups = query.pipeline, query.pipeline.aggregate
+    if not walk.is_scalar(output) or (groups and (groups.sets or not groups.keys)):
         return False
-    inner, groups = scan.query.pipeline, query.pipeline.aggregate
-    if not inner.only_filters or walk.has_variable_bounds(query):
-        return False
-    definitions = _definitions(scan)
-    if not all(
-        walk.is_scalar(x) and walk.fields([x]) and walk.is_self_typed(x) for x in definitions.values()
-    ):
-        return False
-    if walk.has_constant_in_sets(query):
-        return False
-    if groups and groups.sets and _keys_share_a_column(groups, definitions):
-        return False  # Two keys could become one expression, although a set makes only one of them NULL.
-
-    def merged(term: Expr) -> Expr:
-        return _inlined(walk.without_aliases(term), definitions)
-
-    filters = [
-        *map(walk.without_aliases, walk.tests_of(inner.row_filter)),
-        *map(merged, walk.tests_of(query.pipeline.row_filter)),
-    ]
-    source = walk.with_groups(query, walk.filtered(inner.source, filters, query.location), merged)
-    query.rewrite(walk.with_calls(walk.with_results(query, source, merged)))
-    return True
+    partitions = [each.window.partition for each in pipeline.calls if each.window]
+    if pipeline.distinct and pipeline.distinct.keys:
+        partitions.append(pipeline.distinct.keys)
+    name = identity_of(output)
+    return all(name in map(identity_of, map(walk.without_aliases, keys)) for keys in partitions)
 
 
-def _keys_share_a_column(groups: plan.Aggregate, definitions: dict[plan.Field, Expr]) -> bool:
-    keys = walk.fields(groups.terms())
-    columns = [column for key in keys & definitions.keys() for column in walk.fields([definitions[key]])]
-    return len(set(columns)) < len(columns)
+def _is_local(test: Expr, leaf: plan.Leaf) -> bool:
+    fields = walk.fields([test])
+    return bool(fields) and fields.issubset(leaf.fields) and walk.is_scalar(test)
 
 
-def push_filters(query: plan.Query, fixed: Container[plan.Query]) -> None:
-    """Repeat the comparison of a subquery's column with constants inside that subquery.
+def local_tests(query: plan.Query, leaf: plan.Leaf) -> list[Expr]:
+    """Return the conditions of a query that only select among the rows of one leaf."""
+    tests: list[Expr] = []
+    for operator in reversed(plan.operators(query.pipeline.row_filter or query.pipeline.source)):
+        if isinstance(operator, plan.Filter):
+            tests += walk.tests_of(operator)
+        elif isinstance(operator, plan.Join) and leaf in walk.leaves(operator):
+            side = "RIGHT" if leaf in walk.leaves(operator.right) else "LEFT"
+            if operator.side in ("LEFT", "RIGHT", "FULL") and operator.side != side:
+                tests = []  # A row without a match would take the place of a removed one.
+            if operator.side not in (side, "FULL"):
+                tests += walk.tests_of(operator)
+    return [each for each in tests if _is_local(each, leaf)]
 
-    A comparison rejects NULL, so the rows that an outer join adds instead do not pass the original.
+
+def without_tests(root: plan.Operator, tests: Sequence[Expr]) -> plan.Operator:
+    """Remove some conjuncts from the conditions of a query's rows."""
+    removed = set(map(id, tests))
+
+    def converted(operator: plan.Operator) -> plan.Operator:
+        if not isinstance(operator, plan.Filter | plan.Join):
+            return operator
+        kept = [each for each in walk.tests_of(operator) if id(each) not in removed]
+        if len(kept) == len(walk.tests_of(operator)):
+            return operator
+        if isinstance(operator, plan.Join):
+            return replace(operator, on=walk.conjunction(kept))
+        return walk.filtered(operator.input, kept, operator.location)
+
+    return walk.transformed(root, converted)
+
+
+def _with_rows(query: plan.Query, moved: Sequence[Expr]) -> plan.Operator:
+    rows = query.pipeline.row_filter or query.pipeline.source
+    return walk.replaced(query.root, rows, without_tests(rows, moved))
+
+
+def push_filters(query: plan.Query, typing: Typing) -> None:
+    """Move the conditions on the columns of one subquery into that subquery.
 
     Before: SELECT * FROM (SELECT shop, rank() OVER (PARTITION BY shop ORDER BY price) FROM sales) s
             WHERE shop = 1
     After:  SELECT * FROM (SELECT shop, rank() OVER (PARTITION BY shop ORDER BY price) FROM sales
                 WHERE shop = 1) s
-            WHERE shop = 1
     """
-    for scan in _changeable_scans(query, fixed):
-        inner, definitions, pushed = scan.query, _definitions(scan), []
-        for condition in walk.tests_of(query.pipeline.row_filter):
-            field = _compared_field(condition)
-            if field is not None and field in definitions and _can_filter_by(inner, definitions[field]):
-                pushed.append(_inlined(condition, definitions))
-        if pushed:
-            filtered = inner.with_root(walk.with_row_filter(inner, pushed))
-            query.rewrite(walk.replaced(query.root, scan, replace(scan, query=filtered)))
+    for scan in walk.leaves(query.root):
+        if isinstance(scan, plan.SubqueryScan):
+            moved = [
+                each for each in local_tests(query, scan) if _push(scan, walk.without_aliases(each), typing)
+            ]
+            query.rewrite(_with_rows(query, moved))
 
 
-def _compared_field(condition: Expr) -> plan.Field | None:
-    if isinstance(condition, InList) or (isinstance(condition, Call) and condition.op in COMPARISON_SYMBOLS):
-        match [side for side in condition.children() if not all(map(walk.is_clock, plan.operands([side])))]:
-            case [plan.Reference(target=plan.Field() as field)]:
-                return field
-    return None
-
-
-def _can_filter_by(query: plan.Query, output: Expr) -> bool:
-    """Return whether removing the input rows with one value of a column removes just those output rows."""
-    field, pipeline = walk.as_field(output), query.pipeline
-    if field is None or pipeline.limit or (pipeline.aggregate and pipeline.aggregate.sets):
+def _push(scan: plan.SubqueryScan, test: Expr, typing: Typing) -> bool:
+    """Add a condition to a subquery, as early as possible; return whether it could be added."""
+    if (places := on_input_rows(scan, test, typing)) is not None:
+        for inner, term in places:
+            inner.rewrite(walk.with_row_filter(inner, [term]))
+        return True
+    inner, pipeline = scan.query, scan.query.pipeline
+    if scan.common or not pipeline.calls or pipeline.limit or pipeline.distinct or inner.subqueries:
         return False
-    partitions = [each.window.partition for each in pipeline.calls if each.window]
-    if pipeline.distinct and pipeline.distinct.keys:
-        partitions.append(pipeline.distinct.keys)
-    return all(field in map(walk.as_field, map(walk.without_aliases, keys)) for keys in partitions)
+    if returns_sets(inner) or is_volatile(inner) or not is_regular(inner) or not pipeline.project:
+        return False
+    definitions = definitions_of(scan, test, typing)
+    if definitions is None:
+        return False
+    results = pipeline.project.input  # The groups or the windows, which may have a filter already.
+    filtered = walk.filtered(results, [Substitution(definitions).term(test)], inner.location)
+    inner.rewrite(walk.with_calls(walk.replaced(inner.root, results, filtered)))
+    return True
 
 
-def prune_columns(query: plan.Query, fixed: Container[plan.Query]) -> None:
-    """Replace the outputs of a subquery that nothing reads with a constant.
+def enclose(query: plan.Query, leaf: plan.Leaf) -> plan.Query:
+    """Replace a leaf with a subquery that has its conditions and the columns in use, and return that.
 
-    Before: SELECT count(*)
-            FROM (SELECT shop, kind FROM sales WHERE price > 9) a FULL JOIN shops s ON s.id = a.shop
-    After:  SELECT count(*)
-            FROM (SELECT shop, true FROM sales WHERE price > 9) a FULL JOIN shops s ON s.id = a.shop
+    Before: SELECT region, price FROM shops s LEFT JOIN sales ON shop < s.id AND kind = 'a'
+    After:  SELECT region, price FROM shops s
+            LEFT JOIN (SELECT shop, price FROM sales WHERE kind = 'a') x ON shop < s.id
     """
-    used = set(query.operands)
-    for other in walk.leaves(query.root):
-        if isinstance(other, plan.SubqueryScan):
-            used |= walk.fields(other.query.outer)
-    for scan in _changeable_scans(query, fixed):
-        inner, project = scan.query, scan.query.pipeline.project
-        if inner.pipeline.distinct or (inner.pipeline.limit and not used.isdisjoint(scan.fields)):
-            continue  # All outputs take part in choosing the rows.
-        if project is None or inner.pipeline.aggregate or scan.view:
-            continue
-        fields, outputs = list(scan.fields), list(project.outputs)
-        for at, output in enumerate(project.outputs):
-            if fields[at] not in used and output not in inner.operands and walk.is_scalar(output.term):
-                # The constant has another type, so it must be another column.
-                fields[at], outputs[at] = replace(fields[at]), replace(output, term=Literal(True))
-        pruned = inner.with_root(walk.replaced(inner.root, project, plan.Project(project.input, outputs)))
-        query.rewrite(walk.replaced(query.root, scan, replace(scan, fields=fields, query=pruned)))
+    tests, location = local_tests(query, leaf), query.location
+    query.rewrite(_with_rows(query, tests))
+    # The subquery's scan takes over the columns, so that no expression above it changes.
+    used = set(used_fields(query))
+    inner = {each: replace(each) for each in leaf.fields}
+    references = {outer: plan.Reference(own, location) for outer, own in inner.items()}
+    substitution = Substitution(references)
+    conditions = [substitution.term(walk.without_aliases(each)) for each in tests]
+    rows = walk.filtered(replace(leaf, fields=list(inner.values())), conditions, location)
+    fields = [each for each in leaf.fields if each in used]
+    outputs = [plan.Output(each.name, references[each], location) for each in fields]
+    project = plan.Project(rows, outputs or [plan.Output("present", Literal(True), location)])
+    enclosed = plan.Query(project, location, is_nested=True)
+    query.rewrite(walk.replaced(query.root, leaf, plan.SubqueryScan.of(enclosed, fields)))
+    return enclosed
 
 
 def reduce_tested_rows(query: plan.Query) -> None:

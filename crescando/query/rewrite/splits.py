@@ -1,7 +1,8 @@
 """Rules that divide one query into a lower one, which reduces the rows, and an upper one that reads it.
 
 They leave the original unchanged, because `query.cut` keeps a split only if storage can run its lower query.
-The query must not be volatile, and only the lower part may have correlated subqueries.
+The query must not be volatile. Its lower part is never correlated, so storage can run that once for all outer
+rows.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from crescando.expressions.expression import (
     with_columns,
 )
 from crescando.query.logical import plan, walk
+from crescando.query.logical.laziness import is_strict
+from crescando.query.logical.substitution import Substitution, refresh
 from crescando.query.rewrite.divisions import Division
 from crescando.query.rewrite.normalize import unwrapped
 from crescando.schema import DataType
@@ -34,13 +37,13 @@ class UnsplittableError(Exception):  # A signal, not an error.
     """The rule does not apply."""
 
 
-def _signature(term: Expr) -> str:
+def signature_of(term: Expr) -> str:
     """Return a string that only equal expressions share."""
 
     def spelled(column: ColumnName) -> Expr:
         if not (isinstance(column, plan.Reference) and isinstance(column.target, plan.Aggregation)):
             return column
-        return ColumnName(f"{column!r} {list(map(_signature, plan.arguments(column.target)))}")
+        return ColumnName(f"{column!r} {list(map(signature_of, plan.arguments(column.target)))}")
 
     return identity_of(with_columns(term, spelled))
 
@@ -52,6 +55,8 @@ class Split:
     ----------
     lower, upper : plan.Query
         The two queries.
+    input : plan.Query
+        The lower query, or the equivalent that the upper one reads.
     """
 
     def __init__(self, query: plan.Query, division: Division, type_of: Callable[[Expr], DataType]) -> None:
@@ -65,17 +70,21 @@ class Split:
             raise UnsplittableError
         self._outputs: list[plan.Output] = []
         self._exported: dict[str, plan.Field] = {}
+        self._moved: dict[plan.Query, plan.Query] = {}
+        """The correlated subqueries of the upper query, by their originals."""
         rows = walk.filtered(division.source, division.lower_conditions, query.location)
         pending = plan.OneRow(())  # The lower query's columns are known only after the upper one is built.
         lower, upper = self._divide(rows, pending)
         if not self._outputs:
             self._export(Literal(True))
-        self.lower = query.with_root(walk.with_calls(plan.Project(lower, self._outputs)))
+        self.lower = refresh(query.with_root(walk.with_calls(plan.Project(lower, self._outputs))))
+        self.input = self.lower
         self._scan = plan.SubqueryScan.of(self.lower, list(self._exported.values()))
-        self.upper = query.with_root(walk.with_calls(walk.replaced(upper, pending, self._scan)))
+        self.upper = refresh(query.with_root(walk.with_calls(walk.replaced(upper, pending, self._scan))))
 
     def read_from(self, query: plan.Query) -> None:
         """Make the upper query read an equivalent of the lower one."""
+        self.input = query
         self.upper.rewrite(walk.replaced(self.upper.root, self._scan, replace(self._scan, query=query)))
 
     def _divide(self, rows: plan.Operator, scan: plan.Operator) -> _Halves:
@@ -87,11 +96,13 @@ class Split:
 
     def _can_export(self, term: Expr) -> bool:
         operands = plan.operands([term])
+        if self._division.is_left_joined and not is_strict(term):
+            return False  # It would be NULL in a row without a match.
         return all(map(self._is_lower, operands)) and not all(map(walk.is_clock, operands))
 
     def _export(self, term: Expr) -> Expr:
         """Make an expression an output of the lower query, and return its column."""
-        signature = _signature(term)
+        signature = signature_of(term)
         if signature not in self._exported:
             field = walk.as_field(term)
             name = field.name if field else f"column{len(self._outputs) + 1}"
@@ -102,7 +113,7 @@ class Split:
     def _above(self, term: Expr, *, is_operand: bool = False) -> Expr:
         """Return an expression over the lower query, which computes its largest possible parts."""
         match term:
-            case Call(op="is_null", args=(tested,)) if _signature(tested) in self._exported:
+            case Call(op="is_null", args=(tested,)) if signature_of(tested) in self._exported:
                 # DuckDB can hash a null-safe equality only if it sees the whole of it.
                 return self._export(tested).is_null()
         is_sum_form = isinstance(term, Call) and term.op in _SUM_FORMS
@@ -111,12 +122,22 @@ class Split:
         is_call = not isinstance(term, plan.Reference)
         return self._with_arguments(term, lambda each: self._above(each, is_operand=is_call))
 
-    @staticmethod
-    def _with_arguments(term: Expr, convert: walk.Convert) -> Expr:
-        match term:
-            case plan.Reference(target=plan.Subquery(query=inner)) if inner.outer:
-                raise UnsplittableError
-        return walk.with_arguments(term, convert)
+    def _with_arguments(self, term: Expr, convert: walk.Convert) -> Expr:
+        converted = walk.with_arguments(term, convert)
+        match converted:
+            case plan.Reference(target=plan.Subquery(query=inner) as subquery) if inner.outer:
+                if inner not in self._moved:
+                    self._moved[inner] = self._exporting(inner.outer).query(inner)
+                subquery.query = self._moved[inner]
+        return converted
+
+    def _exporting(self, uses: Sequence[Expr]) -> Substitution:
+        """Return what makes a dependent part of the upper query read the lower one's columns."""
+        fields = [each for each in plan.operands(uses) if isinstance(each, plan.Field)]
+        location = self._query.location
+        return Substitution(
+            {x: self._export(plan.Reference(x, location)) for x in fields if self._is_lower(x)}
+        )
 
 
 class GroupsBelow(Split):
@@ -164,20 +185,28 @@ class RowsBelow(Split):
 
     def _divide(self, rows: plan.Operator, scan: plan.Operator) -> _Halves:
         query, division = self._query, self._division
-        self._upper_keys = {_signature(each): self._above(each) for each in self._keys}
+        self._upper_keys = {signature_of(each): self._above(each) for each in self._keys}
         convert = self._above_groups if query.pipeline.aggregate else self._above
-        steps = [each._replace(conditions=self._join_conditions(each)) for each in division.upper_joins]
+        steps = list(map(self._upper_join, division.upper_joins))
         results = walk.with_results(query, scan, convert)
         conditions = list(map(self._above, division.upper_conditions))
-        source = walk.filtered(walk.joined(scan, steps), conditions, query.location)
+        if division.is_left_joined:
+            first, *steps = (x._replace(item=scan) if x.item is division.source else x for x in steps)
+        source = walk.joined(first.item if division.is_left_joined else scan, steps)
+        source = walk.filtered(source, conditions, query.location)
         return rows, walk.replaced(results, scan, walk.with_groups(query, source, convert))
 
-    def _join_conditions(self, step: walk.JoinStep) -> list[Expr]:
-        return walk.conditions(walk.optional(self._above, walk.conjunction(step.conditions)))
+    def _upper_join(self, step: walk.JoinStep) -> walk.JoinStep:
+        item = step.item
+        uses = item.query.outer if isinstance(item, plan.SubqueryScan) else item.terms()
+        if uses:
+            item = self._exporting(uses).leaf(item)
+        conditions = walk.conditions(walk.optional(self._above, walk.conjunction(step.conditions)))
+        return walk.JoinStep(item, step.is_left, conditions)
 
     def _above_groups(self, term: Expr) -> Expr:
         """Convert an expression over groups. It must use the keys, which a grouping set can make NULL."""
-        if (key := self._upper_keys.get(_signature(term))) is not None:
+        if (key := self._upper_keys.get(signature_of(term))) is not None:
             return key
         match term:
             case plan.Reference(target=plan.Aggregation(window=None) as target) if target.name != "grouping":
@@ -206,7 +235,7 @@ class PartialGroupsBelow(RowsBelow):
             raise UnsplittableError
         rows, upper = super()._divide(rows, scan)
         keys = [each.term for each in self._outputs if walk.is_scalar(each.term)]
-        if self._identifies_rows(keys) or self._needs_spellings(upper, keys):
+        if self._has_small_groups(keys) or self._needs_spellings(upper, keys):
             raise UnsplittableError
         groups = plan.Aggregate(rows, keys, (), self._query.location)
         if keys:
@@ -225,11 +254,14 @@ class PartialGroupsBelow(RowsBelow):
             if each.name != "grouping":
                 terms += plan.arguments(each)
         used = walk.fields(terms)
-        kinds = (self._type_of(each) for each in keys if self._exported[_signature(each)] in used)
+        kinds = (self._type_of(each) for each in keys if self._exported[signature_of(each)] in used)
         return any(kind.is_float or kind.descriptor.canonical for kind in kinds)
 
-    def _identifies_rows(self, keys: Sequence[Expr]) -> bool:
+    def _has_small_groups(self, keys: Sequence[Expr]) -> bool:
+        """Return whether the keys include a primary key or a stored timestamp, which few rows share."""
         table, fields = self._division.source, set(map(walk.as_field, keys))
+        if any(walk.as_field(each) and self._type_of(each).is_timestamp for each in keys):
+            return True
         if not isinstance(table, plan.Scan) or not table.schema.unique_key:
             return False
         names = {name for field, name in zip(table.fields, table.names, strict=True) if field in fields}
@@ -243,6 +275,8 @@ class PartialGroupsBelow(RowsBelow):
     def _aggregate(self, term: Expr, target: plan.Aggregation) -> Expr:
         name = target.name
         is_lower = all(map(self._is_lower, plan.operands(plan.arguments(target))))
+        if self._division.is_left_joined:  # A row without a match must not count.
+            is_lower = is_lower and any(map(is_strict, plan.arguments(target)))
         if name in ("min", "max") and is_lower:
             return self._call(name, self._export(term))
         if name in ("min", "max") or target.is_distinct:
@@ -266,6 +300,8 @@ class PartialGroupsBelow(RowsBelow):
             return self._call("sum", self._export(self._call(name, *arguments, filter=target.filter)))
         # Each row of the upper query stands for this many.
         weight = self._export(self._call("count"))
+        if self._division.is_left_joined:
+            weight = call("coalesce", weight, 1)
         if arguments:
             value = self._above(arguments[0])
             weight = value * weight if name == "sum" else call("case", value.is_null(), 0, weight)
@@ -286,7 +322,7 @@ def below_union(split: Split, types_of: Callable[[plan.Query], object]) -> list[
     if not isinstance(split, RowsBelow):
         return []
     for step in walk.join_steps(lower.pipeline.source) or ():
-        if step.is_left or not isinstance(scan := step.item, plan.SubqueryScan):
+        if step.is_left or not isinstance(scan := step.item, plan.SubqueryScan) or scan.query.outer:
             continue
         union = scan.query.root
         if not isinstance(union, plan.SetOperation) or set(union.operators) != {"UNION ALL"}:

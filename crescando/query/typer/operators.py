@@ -105,6 +105,14 @@ class Typing:
         self._queries[query] = columns
         return columns
 
+    def forget_queries(self) -> None:
+        """Type all queries again on their next use, since a rewrite has changed their columns."""
+        self._queries, self._tables = {}, {}
+
+    def forget_query(self, query: plan.Query) -> None:
+        """Type a query again on its next use, since a rewrite has given it other operators."""
+        self._queries.pop(query, None)
+
     def outputs(self, outputs: Sequence[plan.Output]) -> Columns:
         """Type the columns of a projection."""
         check_width(outputs)

@@ -6,15 +6,14 @@ from contextlib import contextmanager, suppress
 from itertools import cycle
 from random import Random
 from threading import Timer
-from unittest.mock import patch
 
 import pytest
 from crescando_postgres import ServerThread
 from postgres_killable import serving
 
 import crescando
-from crescando.query.cut.reading import Reading
 from tests.composition.direct_scans import through_the_log
+from tests.query.cut.interleaving import before_each_read, reading_in_turn
 from tests.scale import scaled
 
 psycopg = pytest.importorskip("psycopg")
@@ -97,14 +96,8 @@ def pair(request):
 
 @contextmanager
 def shipping_before_each_fragment(shipper, writer):
-    values_of = Reading._values_of
-
-    def after_a_commit(*arguments):
-        shipper.ship(writer)
-        return values_of(*arguments)
-
     before = shipper.acknowledged
-    with through_the_log(), patch.object(Reading, "_values_of", after_a_commit):
+    with through_the_log(), before_each_read(lambda: shipper.ship(writer)):
         yield
     assert shipper.acknowledged >= before + 2
 
@@ -123,11 +116,11 @@ def test_another_server_commits_meanwhile(pair, name):
         shipper.check(reader, QUERIES[name])
 
 
-def test_fragments_on_two_states_are_found(pair, monkeypatch):
+def test_fragments_on_two_states_are_found(pair):
     writer, reader, shipper = pair
-    monkeypatch.setattr(Reading, "read", lambda self, is_timed: self._in_turn(self._run.dispatcher))
+    finding = pytest.raises(AssertionError, match="two states")
 
-    with shipping_before_each_fragment(shipper, writer), pytest.raises(AssertionError, match="two states"):
+    with shipping_before_each_fragment(shipper, writer), reading_in_turn(), finding:
         shipper.check(reader, QUERIES["a view"])
 
 

@@ -9,10 +9,13 @@ from unittest.mock import patch
 import pytest
 
 from crescando.errors import CrescandoError
+from crescando.query.cut import schedule
+from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Reading
 from crescando.query.execute.analytic.compiler import QueryCompiler
 from crescando.query.executor import READERS
 from tests.composition.direct_scans import through_the_log
+from tests.query.cut.interleaving import before_each_read, reading_in_turn
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb, with_cut
 
@@ -106,10 +109,22 @@ REDUCED = {
 }
 
 
+@pytest.fixture(autouse=True)
+def keys_restrict_small_reads(monkeypatch):
+    monkeypatch.setattr(schedule, "SMALL_ROWS", 0)
+
+
 def fetched_rows(store, query):
     lines = [line for (line,) in store.sql(f"EXPLAIN ANALYZE {query}")]
     assert [line.partition(":")[0] for line in lines[-2:]] == ["Remainder", "Total"]
-    return sum(int(re.search(r"(\d+) rows? in", line)[1]) for line in lines if re.match(r"  t\d", line))
+    reads = [line for line in lines if re.match(r"  t\d+: (?!Compute)", line)]
+    return sum(int(re.search(r"(\d+) rows? in", line)[1]) for line in reads)
+
+
+def fetched_columns(store, query):
+    with patch.object(Fragment, "conformed", autospec=True, side_effect=Fragment.conformed) as conformed:
+        with_cut(store, query)
+    return {name for call in conformed.call_args_list for name in call.args[1].names}
 
 
 def assert_same(found, expected):
@@ -128,7 +143,7 @@ def test_storage_reduces_the_rows(store, name):
 def test_an_unused_column_is_not_fetched(store):
     query = f"SELECT count(*) FROM (SELECT * FROM sales) a FULL JOIN {TOP} ON best = shop"
 
-    assert "scan sales (shop)" in repr(store.sql(f"EXPLAIN {query}"))
+    assert fetched_columns(store, query) == {"best", "shop"}
 
 
 def test_sums_of_floats_are_not_rounded_twice(store):
@@ -194,10 +209,10 @@ def test_a_query_does_not_queue_behind_those_that_wait_for_fragments(store, monk
     store.sql(query, [50])
     released, read = Event(), Reading.read
 
-    def slow(reading, is_timed):
+    def slow(reading):
         if reading._values[0] == 50:
             released.wait(60)
-        read(reading, is_timed=is_timed)
+        read(reading)
 
     monkeypatch.setattr(Reading, "read", slow)
     waiting = [store.sql_nowait(query, [50]) for _ in range(2 * READERS)]
@@ -226,24 +241,16 @@ def writer(store):
 
 
 @pytest.mark.parametrize("query", BALANCES)
-def test_fragments_read_one_state(store, writer, query, monkeypatch):
-    values_of = Reading._values_of
-
-    def after_a_write(*args):
-        writer.sql(TRANSFER)
-        return values_of(*args)
-
+def test_fragments_read_one_state(store, writer, query):
     with ThreadPoolExecutor(1) as pool:
         writing = pool.submit(lambda: [writer.sql(TRANSFER) for _ in range(scaled(30, 1000))])
         while not writing.done():
             assert with_cut(store, query).rows() == [(0,)]
         writing.result()
-    with through_the_log():
-        monkeypatch.setattr(Reading, "_values_of", after_a_write)
+    with through_the_log(), before_each_read(lambda: writer.sql(TRANSFER)):
         assert with_cut(store, query).rows() == [(0,)]
-
-        monkeypatch.setattr(Reading, "read", lambda self, is_timed: self._in_turn(self._run.dispatcher))
-        assert with_cut(store, query).rows() != [(0,)], "the planted bug went unnoticed"
+        with reading_in_turn():
+            assert with_cut(store, query).rows() != [(0,)], "the planted bug went unnoticed"
 
 
 @pytest.mark.parametrize("query", BALANCES)

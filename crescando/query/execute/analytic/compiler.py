@@ -36,6 +36,7 @@ from crescando.query.execute.analytic.scalars import CompileContext, ScalarCompi
 from crescando.query.execute.analytic.terms import Bindings, bounded
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import naming_errors, too_deep
+from crescando.query.logical.row_order import is_ordered, passes_order, sensitive_calls
 from crescando.query.logical.volatility import have_effects, subqueries_with_effects
 from crescando.query.typer import KeptTypes, TypedColumn, Typing
 from crescando.schema import DataType, TableSchema
@@ -162,7 +163,7 @@ class QueryCompiler:
     # Queries.
     def _query(self, query: plan.Query, need: Need = Need.NOTHING) -> Query:
         self._cancellation.check()
-        if need is Need.KEYS and not row_order.is_ordered(query):
+        if need is Need.KEYS and not is_ordered(query):
             need = Need.NOTHING
         if need is Need.KEYS and not query.outer:
             return self._numbered(self._query(query, Need.SORTED))
@@ -295,7 +296,7 @@ class QueryCompiler:
         scalars, bindings = ScalarCompiler(self._context), self._context.bindings
         scalars.names_lists = input_need is Need.KEYS and isinstance(pipeline.source, plan.OneRow)
         if source.order:
-            scalars.input_order = dict.fromkeys(row_order.sensitive_calls(query), source.order)
+            scalars.input_order = dict.fromkeys(sensitive_calls(query), source.order)
         sql, fields = self._select_list(query, scalars, is_transparent)
         implied = _implied_order(query, source, scalars)
         sorted_by = implied if need is Need.SORTED or pipeline.sort or pipeline.limit else []
@@ -444,7 +445,7 @@ class QueryCompiler:
                 if (
                     need is Need.KEYS
                     and not table.query.outer
-                    and row_order.is_ordered(table.query)
+                    and is_ordered(table.query)
                     and not table.is_recursive
                 ):
                     query = self._numbered(Query(f"SELECT * FROM {query.sql}", query.fields))
@@ -453,8 +454,9 @@ class QueryCompiler:
             case plan.SubqueryScan():
                 with self._for_outer_rows(item.query):
                     query = self._query(item.query, need)
+                values = [query.fields[at] for at in item.positions]
                 return self._aliased(
-                    "LATERAL " * item.is_lateral + f"({query.sql})", query.fields, item.fields, query.order
+                    "LATERAL " * item.is_lateral + f"({query.sql})", values, item.fields, query.order
                 )
             case plan.Series():
                 return self._series(item, need)
@@ -494,7 +496,7 @@ class QueryCompiler:
     def _view(self, scan: plan.SubqueryScan, view: TableSchema, need: Need) -> FromItem:
         query = scan.query
         with naming_errors(view):
-            is_opaque = query in self._fragments or (need is Need.KEYS and row_order.is_ordered(query))
+            is_opaque = query in self._fragments or (need is Need.KEYS and is_ordered(query))
             if not is_opaque and _only_filters(query):
                 inner = self._select(query, need, is_transparent=True)
             else:
@@ -565,7 +567,7 @@ class QueryCompiler:
 
 def _implied_order(query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> list[SortKey]:
     """Return the keys that order a query's rows beyond its ORDER BY, once its outputs are compiled."""
-    if (source.order or scalars.names_lists) and row_order.passes_order(query):
+    if (source.order or scalars.names_lists) and passes_order(query):
         return [*source.order, *scalars.element_order()]
     pipeline = query.pipeline
     if pipeline.sort and pipeline.limit and not (pipeline.distinct or _has_group_keys(query)):

@@ -40,6 +40,9 @@ LEASE_S = 60.0
 KEYS_MAX, KEY_BYTES_MAX = 4096, 1 << 18
 """The size up to which the join keys of an extract filter the extracts that are read after it."""
 
+WARNED_ROWS = 250_000
+"""A query that copies this many rows to the client has a warning."""
+
 Pages = list[Answer]
 """The rows of one extract; there is at least one page."""
 
@@ -54,6 +57,14 @@ class KeptPages(list[Answer]):
     def at(self, position: Position) -> KeptPages:
         """Return the same rows as of a later log position."""
         return KeptPages((Answer.of(position, each.names, each._columns) for each in self), self.arrow)
+
+
+def copy_warnings(tables: Sequence[TableSchema], n_rows: int, reason: str | None) -> list[str]:
+    """Return the warning, if any, about rows that the client must copy for some `reason`."""
+    if n_rows < WARNED_ROWS or not reason:
+        return []
+    names = " and ".join(repr(each.name) for each in tables)
+    return [f"the query copies {n_rows:,} rows of {names} out of storage, because {reason}; see EXPLAIN"]
 
 
 def system_columns(

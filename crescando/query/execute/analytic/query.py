@@ -11,6 +11,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle
@@ -32,7 +34,12 @@ from crescando.protocol.requests import SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import Program, QueryCompiler
 from crescando.query.execute.analytic.database import database
-from crescando.query.execute.analytic.extracts import ExtractFetch, TableExtract, system_columns
+from crescando.query.execute.analytic.extracts import (
+    ExtractFetch,
+    TableExtract,
+    copy_warnings,
+    system_columns,
+)
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.shared_extracts import SharedExtracts
 from crescando.query.execute.analytic.threads import THREADS
@@ -123,8 +130,12 @@ class AnalyticQuery:
         cancellation: Cancellation | None = None,
         planned_for: PlannedFor | None = None,
         workers: WorkerPool | None = None,
+        reason: str | None = None,
     ) -> Answer:
-        """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
+        """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query.
+
+        Given the `reason` for which it copies its tables, a large copy has a warning.
+        """
         dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
 
@@ -156,7 +167,12 @@ class AnalyticQuery:
                 for x in program.extracts
             ]
             names = tuple(field.name for field in program.fields)
-            return Answer.of(position, names, duck.run(program, pages, worker))
+            answer = Answer.of(position, names, duck.run(program, pages, worker))
+            sizes = {extract.schema: sum(map(len, own)) for extract, own in zip(stored, fetched, strict=True)}
+            warnings = [
+                each for schema, n_rows in sizes.items() for each in copy_warnings([schema], n_rows, reason)
+            ]
+            return replace(answer, warnings=tuple(warnings))
 
         def compute(worker: Cancellation) -> Answer:
             use = partial(execute, worker, time.monotonic() + seconds)

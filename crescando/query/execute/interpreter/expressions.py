@@ -31,7 +31,7 @@ from crescando.query.typer.columns import TypedColumn, typed_constant
 from crescando.query.typer.expressions import TypedExpression
 from crescando.schema import DataType
 
-_STRING_BYTES_MAX = 1 << 22
+_STRING_BYTES_MAX, _INLINE_STRING_BYTES_MAX = 1 << 26, 1 << 22
 """What one string operand can amount to in all rows."""
 
 _SLOW_FAMILIES = "regexes", "arrays"
@@ -42,7 +42,7 @@ _LIST_FUNCTIONS = {"array_to_string": 256, "instant_series": 1, "timestamp_serie
 
 
 def _is_fast(term: Term) -> bool:
-    """Return whether a term ends soon, since its evaluation cannot be cancelled."""
+    """Return whether a term ends soon enough for an event loop."""
     if not isinstance(term, Apply):
         return True
     if (function := FUNCTIONS.get(term.op)) and term.op not in (*_CHEAP_SCALARS, *_LIST_FUNCTIONS):
@@ -54,10 +54,10 @@ def _is_fast(term: Term) -> bool:
 
 
 @lru_cache(maxsize=1_024)
-def _rows_max(term: Term) -> int | None:
-    """Return the number of rows on which a term can be evaluated; None if it is too slow for any."""
+def _inline_rows_max(term: Term) -> int:
+    """Return the number of rows on which an event loop can evaluate a term."""
     if not _is_fast(term):
-        return None
+        return 0
     return min(
         (_LIST_FUNCTIONS[x.op] for x in calls_in([term]) if x.op in _LIST_FUNCTIONS), default=sys.maxsize
     )
@@ -72,12 +72,20 @@ def coerced(value: Value, column: TypedColumn, kind: DataType, n_rows: int) -> V
 
 
 class Expressions:
-    """Evaluates expressions. `subquery` evaluates a subquery in some rows, and `check` raises to cancel."""
+    """Evaluates expressions. `subquery` evaluates a subquery in some rows, and `check` raises to cancel.
+
+    If it `is_inline`, it declines what could take long.
+    """
 
     def __init__(
-        self, typing: Typing, subquery: Callable[[plan.Subquery, Rows], Value], check: Callable[[], None]
+        self,
+        typing: Typing,
+        subquery: Callable[[plan.Subquery, Rows], Value],
+        check: Callable[[], None],
+        *,
+        is_inline: bool = False,
     ) -> None:
-        self.typing, self._subquery, self._check = typing, subquery, check
+        self.typing, self._subquery, self._check, self._is_inline = typing, subquery, check, is_inline
 
     def value(self, term: Expr, rows: Rows) -> Value:
         """Return an expression's value in each row."""
@@ -99,9 +107,7 @@ class Expressions:
     def part(self, expression: TypedExpression, term: Term, columns: Iterable[int], rows: Rows) -> Value:
         """Evaluate a part of an expression's term, which reads these of its inputs."""
         self._check()
-        if (rows_max := _rows_max(term)) is None:
-            raise UnimplementedError
-        if rows.n_rows > rows_max:
+        if self._is_inline and rows.n_rows > _inline_rows_max(term):
             raise DeclinedError
         wanted, inputs, longest = list(expression.inputs.values()), {}, 0
         for n in columns:
@@ -113,7 +119,7 @@ class Expressions:
         for each in expression.constants:
             if isinstance(each, str | bytes):
                 longest = max(longest, len(each))
-        if longest * rows.n_rows > _STRING_BYTES_MAX:
+        if longest * rows.n_rows > (_INLINE_STRING_BYTES_MAX if self._is_inline else _STRING_BYTES_MAX):
             raise DeclinedError
         return evaluated(term, inputs, rows.n_rows, expression.constants)
 
@@ -123,20 +129,14 @@ class Expressions:
         if isinstance(source, plan.Output):
             return self.value(source.term, rows)
         if isinstance(source, plan.Subquery):
-            return self._subquery(source, rows)
+            value = rows.values[source] = self._subquery(source, rows)
+            return value
         raise UnimplementedError
 
     def holds(self, condition: TypedExpression, rows: Rows) -> Mask:
         """Return the rows in which a predicate is true."""
         value = self.typed(condition, rows)
         return value.data if value.valid is None else value.data & value.valid
-
-    def matching(self, conditions: Sequence[TypedExpression], rows: Rows) -> I64:
-        """Return the rows that satisfy all conditions. Each sees only those that passed the ones before."""
-        index = np.arange(rows.n_rows)
-        for each in conditions:
-            index = index[self.holds(each, rows if len(index) == rows.n_rows else rows.take(index))]
-        return index
 
     def filtered(self, conditions: Sequence[TypedExpression], rows: Rows) -> Rows:
         """Return the `matching` rows."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from itertools import product
 from math import prod
 
@@ -11,6 +11,7 @@ import numpy as np
 from crescando.engine.expressions.values import Value
 from crescando.expressions.expression import Expr, identity_of
 from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
+from crescando.query.execute.interpreter.domains import OWNER
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import COLLECTING, collected
 from crescando.query.execute.interpreter.vectors import (
@@ -49,17 +50,6 @@ def _sets_of(item: walk.GroupItem) -> _Sets:
     return _combined(list(map(_sets_of, item.items)))
 
 
-def _is_grouped(term: Expr, keys: Container[str]) -> bool:
-    """Return whether an expression has one value in each group."""
-    if not isinstance(term, plan.Reference):
-        return all(_is_grouped(each, keys) for each in term.children()) or identity_of(term) in keys
-    if isinstance(term.target, plan.Field):
-        return identity_of(term) in keys
-    if isinstance(term.target, plan.Aggregation) and not term.target.window:
-        return True
-    return all(_is_grouped(each, keys) for each in plan.arguments(term.target))
-
-
 def _field_of(key: Expr) -> plan.Field:
     """Return a key of a grouping set, which must be a column so that it can be replaced with NULL."""
     if (field := walk.as_field(walk.without_aliases(key))) is None:
@@ -93,19 +83,22 @@ def _levels(expressions: Expressions, sets: _Sets, rows: Rows) -> list[Level]:
     return levels
 
 
-def grouped(expressions: Expressions, query: plan.Query, operator: plan.Aggregate, rows: Rows) -> Rows:
-    """Return the groups of all grouping sets, with their aggregates."""
-    keys, operators = (
-        {identity_of(walk.without_aliases(x)) for x in operator.terms()},
-        plan.operators(query.root),
-    )
-    above = (term for each in operators[operators.index(operator) + 1 :] for term in each.terms())
-    if operator.infers_keys or not all(_is_grouped(each, keys) for each in above):
+def grouped(expressions: Expressions, operator: plan.Aggregate, rows: Rows, domain: Rows | None) -> Rows:
+    """Return the groups of all grouping sets with their aggregates; those of each outer row separately."""
+    if domain is None:
+        levels = _levels(expressions, sets := _combined(list(map(_sets_of, operator.keys))), rows)
+    elif operator.sets:
         raise UnimplementedError
-    sets = _combined(list(map(_sets_of, operator.keys)))
-    levels = _levels(expressions, sets, rows)
+    elif operator.keys:
+        levels = _levels(
+            expressions, sets := [[plan.Reference(OWNER, operator.location), *operator.terms()]], rows
+        )
+    else:
+        levels, sets = [Level(np.arange(domain.n_rows), rows.values[OWNER].data, None)], [[]]
     counts, firsts = [len(each.firsts) for each in levels], np.concatenate([each.firsts for each in levels])
-    found = Rows({}, bounded(len(firsts), len(keys) + len(operator.calls)))
+    found = Rows({}, bounded(len(firsts), len(operator.keys) + len(operator.calls)))
+    if domain is not None:
+        found.values.update(domain.take(rows.values[OWNER].data[firsts] if operator.keys else firsts).values)
     is_absent = {}
     if operator.sets:
         members = [set(map(_field_of, each)) for each in sets]

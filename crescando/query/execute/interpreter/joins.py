@@ -1,4 +1,4 @@
-"""Joins the interpreter's rows. The result has the order of the left input."""
+"""Joins the interpreter's rows. The result has the order of the left input, and then that of the right."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, concatenate
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
+from crescando.query.execute.interpreter.domains import Runs
 from crescando.query.execute.interpreter.expressions import Expressions
+from crescando.query.execute.interpreter.lists import elements_of
 from crescando.query.execute.interpreter.vectors import (
     Rows,
     UnimplementedError,
@@ -20,14 +22,28 @@ from crescando.query.execute.interpreter.vectors import (
     numbered,
     padded,
 )
+from crescando.query.logical import plan
 from crescando.query.typer.expressions import TypedExpression
 from crescando.schema import DataType
 
+_NULL_SAFE = "is not distinct from"
+_MIRRORED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<=", _NULL_SAFE: _NULL_SAFE}
 
-class _Equality(NamedTuple):
+Pairs = tuple[I64, I64]
+"""The numbers of the left and of the right rows that match."""
+
+
+class _Comparison(NamedTuple):
+    """The condition ``right op left``, of which each input determines one side."""
+
+    condition: TypedExpression
     left: Value
+    op: str
     right: Value
-    matches_null: bool
+
+    @property
+    def is_equality(self) -> bool:
+        return self.op in ("=", _NULL_SAFE)
 
 
 def _share_keys(a: DataType, b: DataType) -> bool:
@@ -40,39 +56,85 @@ def _columns(term: Term) -> set[int]:
     return {term.column} if isinstance(term, ColumnRef) else set()
 
 
-def _equality(
+def _comparison(
     expressions: Expressions, condition: TypedExpression, left: Rows, right: Rows
-) -> _Equality | None:
-    """Return the values that a condition compares, if each input determines one of them."""
+) -> _Comparison | None:
     match condition.term:
-        case Apply("=", (a, b)):
-            matches_null = False
+        case Apply(op, (a, b)) if op in _MIRRORED:
+            if op != "=" and (a.type.is_textual or a.type.is_float):
+                return None
         case Apply("or", (Apply("is_true", (Apply("=", (a, b)),)), Apply("and", tests))):
             if tests != tuple(Apply("is_null", (each,), DataType.BOOL) for each in (a, b)):
                 return None
-            matches_null = True
+            op = _NULL_SAFE
         case _:
             return None
     if not _share_keys(a.type, b.type):
         return None
     sources = [each.source for each in condition.inputs.values()]
-    for sides in (((a, left), (b, right)), ((b, left), (a, right))):
+    for sides, symbol in ((((a, left), (b, right)), _MIRRORED[op]), (((b, left), (a, right)), op)):
         if all(sources[n] in rows.values for term, rows in sides for n in _columns(term)):
             first, second = (expressions.part(condition, term, _columns(term), rows) for term, rows in sides)
-            return _Equality(first, second, matches_null)
+            return _Comparison(condition, first, symbol, second)
     return None
 
 
-def _pairs(equalities: Sequence[_Equality], n_left: int, n_right: int) -> tuple[I64, I64]:
+def _pairs(
+    equalities: Sequence[_Comparison], bounds: Sequence[_Comparison], n_left: int, n_right: int
+) -> Pairs:
+    """Return the pairs that satisfy some equalities, and some `bounds` on one value of the right rows."""
     both = [concatenate([each.left, each.right], [n_left, n_right]) for each in equalities]
     firsts, ids = numbered(identities(both), n_left + n_right)
-    sizes = np.bincount(ids[n_left:], minlength=len(firsts))
-    counts, starts = sizes[ids[:n_left]], (sizes.cumsum() - sizes)[ids[:n_left]]
-    for each in equalities:
-        if each.left.valid is not None and not each.matches_null:
-            counts *= each.left.valid
-    places = np.arange(bounded(int(counts.sum()))) + np.repeat(starts - (counts.cumsum() - counts), counts)
-    return np.repeat(np.arange(n_left), counts), stable_order(ids[n_left:], len(firsts))[places]
+    if bounds:
+        order, runs = _ranges(bounds, ids[:n_left], ids[n_left:])
+    else:
+        sizes, order = (
+            np.bincount(ids[n_left:], minlength=len(firsts)),
+            stable_order(ids[n_left:], len(firsts)),
+        )
+        runs = Runs(sizes.cumsum() - sizes, sizes).take(ids[:n_left])
+    for each in (*equalities, *bounds):
+        if each.left.valid is not None and each.op != _NULL_SAFE:
+            runs = Runs(runs.starts, runs.sizes * each.left.valid)
+    lefts, places = runs.pairs()
+    return lefts, np.sort(lefts * n_right + order[places]) - lefts * n_right if bounds else order[places]
+
+
+def _element_pairs(
+    expressions: Expressions, condition: TypedExpression, left: Rows, right: Rows
+) -> Pairs | None:
+    """Return the pairs for a condition ``value = ANY (array)``, if each input determines one of the two."""
+    if not (isinstance(term := condition.term, Apply) and term.op == "array_has"):
+        return None
+    (array, tested), sources = term.args, [each.source for each in condition.inputs.values()]
+    for first, second in ((left, right), (right, left)):
+        sides = (array, first), (tested, second)
+        if array.type.descriptor.element is tested.type and all(
+            sources[n] in rows.values for part, rows in sides for n in _columns(part)
+        ):
+            arrays, values = (expressions.part(condition, part, _columns(part), rows) for part, rows in sides)
+            elements, lengths = elements_of(arrays)
+            found, others = _pairs(
+                [_Comparison(condition, elements, "=", values)], [], int(lengths.sum()), second.n_rows
+            )
+            owners = np.repeat(np.arange(first.n_rows), lengths)[found]
+            lefts, rights = (owners, others) if first is left else (others, owners)
+            return np.divmod(np.unique(lefts * right.n_rows + rights), max(right.n_rows, 1))
+    return None
+
+
+def _ranges(bounds: Sequence[_Comparison], left_ids: I64, right_ids: I64) -> tuple[I64, Runs]:
+    """Sort the right rows by their equated values and then the bounded one; return that, and each range."""
+    known = np.flatnonzero(bounds[0].right.known())
+    distinct, ranks = np.unique(bounds[0].right.data[known], return_inverse=True)
+    keys = right_ids[known] * (len(distinct) + 1) + ranks
+    order = keys.argsort(kind="stable")
+    low, high = np.zeros(len(left_ids), np.int64), np.full(len(left_ids), len(distinct))
+    for each in bounds:
+        rank = distinct.searchsorted(each.left.data, "left" if each.op in (">=", "<") else "right")
+        low, high = (np.maximum(low, rank), high) if each.op in (">", ">=") else (low, np.minimum(high, rank))
+    starts, stops = (keys[order].searchsorted(left_ids * (len(distinct) + 1) + each) for each in (low, high))
+    return known[order], Runs(starts, np.maximum(stops - starts, 0))
 
 
 def membership(tested: Value, n_tested: int, members: Value, n_members: int) -> Value:
@@ -87,29 +149,71 @@ def membership(tested: Value, n_tested: int, members: Value, n_members: int) -> 
     return Value(DataType.BOOL, is_member, valid)
 
 
+def owned_membership(tested: Value, owners: I64, members: Value, member_owners: I64, n_owners: int) -> Value:
+    """Like `membership`, where each tested value has only the members with its owner."""
+    if not _share_keys(tested.type, members.type):
+        raise UnimplementedError
+    n_tested, n_members = len(owners), len(member_owners)
+    keys = identities([concatenate([tested, members], [n_tested, n_members])])
+    _, ids = numbered([np.append(owners, member_owners), *keys], n_tested + n_members)
+    is_member = np.isin(ids[:n_tested], ids[n_tested:]) & tested.known()
+    is_empty = np.bincount(member_owners, minlength=n_owners)[owners] == 0
+    has_null = np.bincount(member_owners[~members.known()], minlength=n_owners)[owners] > 0
+    return Value(DataType.BOOL, is_member, is_empty | is_member | (tested.known() & ~has_null))
+
+
 def _unmatched(matched: I64, n_rows: int) -> I64:
     return np.flatnonzero(np.bincount(matched, minlength=n_rows) == 0)
 
 
+def inputs_of(condition: TypedExpression) -> set[plan.Operand]:
+    """Return the operands that a condition reads, also within its aliases and subqueries."""
+    found = set[plan.Operand]()
+    for source, _ in condition.inputs.values():
+        if isinstance(source, TypedExpression):
+            found |= inputs_of(source)
+        else:
+            found.update([source, *plan.operands(plan.arguments(source))])
+    return found
+
+
 def joined(
-    expressions: Expressions, side: str, left: Rows, right: Rows, conditions: Sequence[TypedExpression]
+    expressions: Expressions,
+    side: str,
+    left: Rows,
+    right: Rows,
+    conditions: Sequence[TypedExpression],
+    pairs: Pairs | None = None,
 ) -> Rows:
-    """Return the rows of a join."""
+    """Return the rows of a join. Those of a lateral one can be only among some `pairs`."""
 
-    def paired(lefts: I64, rights: I64) -> Rows:
-        n_rows = bounded(len(lefts), len(left.values) + len(right.values))
-        values = {x: padded(value, lefts) for x, value in left.values.items()}
-        values |= {x: padded(value, rights) for x, value in right.values.items()}
-        return Rows(values, n_rows)
+    def paired(lefts: I64, rights: I64, wanted: set[plan.Operand] | None = None) -> Rows:
+        values: dict[plan.Operand, Value] = {}
+        for rows, index in ((left, lefts), (right, rights)):
+            values |= {x: padded(y, index) for x, y in rows.values.items() if wanted is None or x in wanted}
+        return Rows(values, len(lefts))
 
-    equalities = {each: found for each in conditions if (found := _equality(expressions, each, left, right))}
-    lefts, rights = _pairs(list(equalities.values()), left.n_rows, right.n_rows)
-    if others := [each for each in conditions if each not in equalities]:
-        kept = expressions.matching(others, paired(lefts, rights))
+    for each in conditions if pairs is None else ():
+        if (pairs := _element_pairs(expressions, each, left, right)) is not None:
+            conditions = [other for other in conditions if other is not each]
+            break
+    if pairs is None:
+        found = [x for each in conditions if (x := _comparison(expressions, each, left, right))]
+        equalities, bounds = [x for x in found if x.is_equality], [x for x in found if not x.is_equality]
+        bounds = [each for each in bounds if each.right is bounds[0].right]
+        pairs = _pairs(equalities, bounds, left.n_rows, right.n_rows)
+        conditions = [
+            x for x in conditions if all(x is not each.condition for each in (*equalities, *bounds))
+        ]
+    lefts, rights = pairs
+    for condition in conditions:
+        kept = expressions.holds(condition, paired(lefts, rights, inputs_of(condition)))
         lefts, rights = lefts[kept], rights[kept]
     lone_rights = _unmatched(rights, right.n_rows) if side in ("RIGHT", "FULL") else rights[:0]
-    if side in ("LEFT", "FULL"):
-        lone_lefts = _unmatched(lefts, left.n_rows)
+    if side in ("LEFT", "FULL") and len(lone_lefts := _unmatched(lefts, left.n_rows)):
         places = lefts.searchsorted(lone_lefts)
         lefts, rights = np.insert(lefts, places, lone_lefts), np.insert(rights, places, -1)
-    return paired(np.append(lefts, np.full(len(lone_rights), -1)), np.append(rights, lone_rights))
+    if len(lone_rights):
+        lefts, rights = np.append(lefts, np.full(len(lone_rights), -1)), np.append(rights, lone_rights)
+    bounded(len(lefts), len(left.values) + len(right.values))
+    return paired(lefts, rights)

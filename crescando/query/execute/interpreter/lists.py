@@ -78,18 +78,3 @@ def _joined_strings(strings: Value, lengths: I64, separator: Value) -> Value:
     _check_size(strings, separator.get_dictionary().longest)
     parts = [rows_of(separator).only(~run_starts(lengths)), rows_of(strings)]
     return value_of(runs_of(joined(parts, len(strings.data)), lengths), DataType.STRING)
-
-
-def unnested(array: Value) -> Value:
-    """Return the elements of one array."""
-    return elements_of(array)[0]
-
-
-def series(bounds: list[Value]) -> Value:
-    """Return ``generate_series`` of integers."""
-    if len(bounds) not in (2, 3) or not all(each.type.is_integer and each.known()[0] for each in bounds):
-        raise DeclinedError
-    start, stop, step, *_ = *(int(each.data[0]) for each in bounds), 1
-    if not step:
-        raise DeclinedError
-    return Value(DataType.INT64, start + step * np.arange(bounded(max((stop - start) // step + 1, 0))))

@@ -9,31 +9,28 @@ from weakref import proxy
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.distinct import leading_rows
+from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Column
 from crescando.expressions.expression import Expr
-from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
+from crescando.query.execute.interpreter import sets
+from crescando.query.execute.interpreter.choosing import chosen, projected
+from crescando.query.execute.interpreter.domains import OWNER, Result, Runs, domain_of, runs_of
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.groups import grouped
-from crescando.query.execute.interpreter.joins import joined, membership
-from crescando.query.execute.interpreter.lists import series, unnested
+from crescando.query.execute.interpreter.joins import inputs_of, joined, membership, owned_membership
+from crescando.query.execute.interpreter.lists import arrays_of
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     Rows,
     UnimplementedError,
     bounded,
-    identities,
-    keys_of,
-    numbered,
-    ordered,
     padded,
-    spelling_of,
 )
 from crescando.query.execute.interpreter.windows import with_windows
 from crescando.query.logical import plan, walk
+from crescando.query.logical.regularity import has_outer_aggregate, is_grouped_properly
 from crescando.query.typer import Typing
 from crescando.query.typer.columns import TypedColumn
 from crescando.query.typer.expressions import TypedExpression
@@ -42,55 +39,50 @@ from crescando.schema import DataType
 _VALUES_MAX = 32
 """DuckDB evaluates a longer VALUES list faster."""
 
-
-class _Result(NamedTuple):
-    values: Sequence[Value]
-    n_rows: int
-
-    def take(self, index: I64) -> _Result:
-        return _Result([each.take(index) for each in self.values], len(index))
+_Conditions = list[TypedExpression]
 
 
 class _Steps(NamedTuple):
     """What a query does, whatever its parameters and rows."""
 
-    pipeline: plan.Pipeline
     row_tests: Sequence[Expr]
     group_tests: Sequence[Expr]
     window_tests: Sequence[Expr]
     width: int
     """The number of values that it computes per row."""
-    unnest: plan.Invocation | None
-    """The call that produces its rows, if its only output is one."""
-    columns: Sequence[plan.Operand]
+    unnested: Sequence[plan.Invocation]
 
 
 class Steps(dict[plan.Query, _Steps]):
     """The steps of a plan's queries, which its executions share. Each is derived on first use."""
 
     def __missing__(self, query: plan.Query) -> _Steps:
-        if query.outer or any(each.is_recursive or not each.is_used for each in walk.common_tables(query)):
+        pipeline = query.pipeline
+        if any(each.is_recursive or not each.is_used for each in walk.common_tables(query)):
             raise UnimplementedError
-        pipeline, unnest = query.pipeline, None
-        match pipeline.project:
-            case plan.Project(
-                plan.OneRow(), [plan.Output(term=plan.Reference(target=plan.Invocation("unnest") as call))]
-            ):
-                unnest = call
+        if has_outer_aggregate(query) or (
+            pipeline.aggregate and not is_grouped_properly(query, pipeline.aggregate)
+        ):
+            raise UnimplementedError
+        outputs = plan.operands(each.term for each in pipeline.outputs)
+        unnested = [each for each in outputs if isinstance(each, plan.Invocation) and each.name == "unnest"]
+        if unnested and pipeline.sort and pipeline.limit and not isinstance(pipeline.source, plan.OneRow):
+            raise UnimplementedError  # Ties are broken by the positions of the elements.
         steps = self[query] = _Steps(
-            pipeline,
             walk.tests_of(pipeline.row_filter),
             walk.tests_of(pipeline.group_filter),
             walk.tests_of(pipeline.window_filter),
             len(pipeline.outputs) + len(pipeline.calls),
-            unnest,
-            query.root.columns(),
+            unnested,
         )
         return steps
 
 
 class Interpreter:
-    """One execution over the results of fragments. `check` raises if it is cancelled or late."""
+    """One execution over the results of fragments. `check` raises if it is cancelled or late.
+
+    For `is_inline`, see `Expressions`.
+    """
 
     def __init__(
         self,
@@ -98,181 +90,221 @@ class Interpreter:
         typing: Typing,
         inputs: Mapping[plan.Query, Sequence[Column]],
         check: Callable[[], None],
+        *,
+        is_inline: bool = False,
     ) -> None:
         self._steps, self._typing, self._inputs, self._check = steps, typing, inputs, check
         # A reference cycle would keep the rows until the next collection.
-        self._expressions = Expressions(typing, partial(Interpreter._subquery, proxy(self)), check)
-        self._results: dict[plan.Query, _Result] = {}
+        subquery = partial(Interpreter._subquery, proxy(self))
+        self._expressions = Expressions(typing, subquery, check, is_inline=is_inline)
+        self._results: dict[plan.Query, Result] = {}
 
     def run(self, query: plan.Query) -> list[Column]:
         """Return the columns of a typed query, or raise `DeclinedError`."""
+        if query in self._inputs:
+            return list(self._inputs[query])
         bounded(sum([columns[0].values.size for columns in self._inputs.values()]))
         return list(map(column_of, self._result(query).values))
 
-    def _result(self, query: plan.Query) -> _Result:
+    def _result(self, query: plan.Query) -> Result:
+        """Evaluate an uncorrelated query."""
         if query not in self._results:
             if columns := self._inputs.get(query):
-                self._results[query] = _Result(list(map(value_of, columns)), columns[0].values.size)
+                self._results[query] = Result(list(map(value_of, columns)), columns[0].values.size)
             else:
-                self._check()
-                self._results[query] = self._pipeline(query)
+                self._results[query] = self._pipeline(query, None)
         return self._results[query]
 
+    def _for_rows(self, query: plan.Query, rows: Rows) -> tuple[Result, Runs]:
+        """Evaluate a correlated query, and return which of its rows belong to each outer row."""
+        domain, owners = domain_of(rows, list(dict.fromkeys([each.target for each in query.outer])))
+        result = self._pipeline(query, domain)
+        assert result.owners is not None
+        return result, runs_of(result.owners, domain.n_rows).take(owners)
+
+    # Subqueries in expressions.
     def _subquery(self, subquery: plan.Subquery, rows: Rows) -> Value:
-        if subquery.query.outer:
-            return self._correlated(subquery, rows)
-        values, n_rows = self._result(subquery.query)
+        query = subquery.query
+        if subquery.tested:
+            return self._quantified(subquery, rows)
+        if query.outer:
+            result, runs = self._for_rows(query, rows)
+            index = np.arange(rows.n_rows)
+        else:
+            result, index = self._result(query), np.zeros(rows.n_rows, np.int64)
+            runs = Runs(np.zeros(1, np.int64), np.full(1, result.n_rows))
         if subquery.form == "EXISTS":
-            return Value(DataType.BOOL, np.full(rows.n_rows, n_rows > 0))
-        if subquery.form == "IN" and len(values) == 1:
-            return membership(
-                self._expressions.value(subquery.tested[0], rows), rows.n_rows, values[0], n_rows
-            )
-        if subquery.form != "VALUE":
-            raise UnimplementedError
-        if n_rows > 1:
+            return Value(DataType.BOOL, runs.sizes[index] > 0)
+        if subquery.form == "ARRAY":
+            elements = result.values[0].take(runs.pairs()[1])
+            return arrays_of(elements, runs.sizes, self._typing.of(subquery).type).take(index)
+        if runs.sizes.max(initial=0) > 1:
             raise DeclinedError
-        return padded(values[0], np.full(rows.n_rows, n_rows - 1))
+        return padded(result.values[0], np.where(runs.sizes > 0, runs.starts, -1)[index])
 
-    def _correlated(self, subquery: plan.Subquery, outer: Rows) -> Value:
-        """Evaluate a subquery that uses the outer rows only in WHERE, by joining them with its source."""
-        query, pipeline, expressions = subquery.query, subquery.query.pipeline, self._expressions
-        groups, limit, used = pipeline.aggregate, pipeline.limit, walk.fields(query.outer)
-        others = [
-            x for each in plan.operators(query.root) if each is not pipeline.row_filter for x in each.terms()
-        ]
-        if subquery.form not in ("VALUE", "EXISTS") or not pipeline.project or query.subqueries:
+    def _quantified(self, subquery: plan.Subquery, rows: Rows) -> Value:
+        query = subquery.query
+        if subquery.form not in ("IN", "= ANY") or len(subquery.tested) > 1:
             raise UnimplementedError
-        if pipeline.with_ or pipeline.window or pipeline.distinct or pipeline.group_filter:
-            raise UnimplementedError
-        if (groups and groups.has_keys) or used & walk.fields(others) or not used <= outer.values.keys():
-            raise UnimplementedError
-        number, numbers = plan.Field("", "", 0), np.arange(outer.n_rows)
-        left = Rows({each: outer.values[each] for each in used}, outer.n_rows)
-        left.values[number] = Value(DataType.INT64, numbers)
-        right = self._source(pipeline.source, [])
-        rows = joined(expressions, "INNER", left, right, self._conditions(pipeline.row_filter))
-        owners = rows.values[number].data
-        if groups:
-            each_row = Groups([Level(numbers, owners, None)])
-            rows = Rows({x: aggregated(expressions, x, rows, each_row) for x in groups.calls}, outer.n_rows)
-            owners = numbers
-        value = expressions.value(pipeline.outputs[0].term, rows)
-        keys = (
-            expressions.sort_keys(pipeline.sort.keys, rows) + keys_of(value) + spelling_of(value)
-            if pipeline.sort
-            else []
-        )
-        order, _ = ordered([owners, *keys], rows.n_rows)
-        sizes, (start, stop) = np.bincount(owners, minlength=outer.n_rows), self._bounds(limit)
-        counts = (sizes if stop is None else np.minimum(sizes, stop)) - start
-        if subquery.form == "EXISTS":
-            return Value(DataType.BOOL, counts > 0)
-        if counts.max(initial=0) > 1:
-            raise DeclinedError
-        return padded(value, np.append(order, -1)[np.where(counts > 0, sizes.cumsum() - sizes + start, -1)])
+        tested = self._expressions.value(subquery.tested[0], rows)
+        if not query.outer:
+            result = self._result(query)
+            return membership(tested, rows.n_rows, result.values[0], result.n_rows)
+        domain, owners = domain_of(rows, list(dict.fromkeys([each.target for each in query.outer])))
+        result = self._pipeline(query, domain)
+        assert result.owners is not None
+        return owned_membership(tested, owners, result.values[0], result.owners, domain.n_rows)
 
-    def _bounds(self, limit: plan.Limit | None) -> tuple[int, int | None]:
-        """Return the range of rows that OFFSET and LIMIT keep."""
-        if limit is None:
-            return 0, None
-        start = 0 if limit.offset is None else self._expressions.row_count(limit.offset)
-        return start, None if limit.count is None else start + self._expressions.row_count(limit.count)
-
-    def _pipeline(self, query: plan.Query) -> _Result:
-        steps, expressions = self._steps[query], self._expressions
-        pipeline, pending = steps.pipeline, self._typed(steps.row_tests) if steps.row_tests else []
-        rows = self._source(pipeline.source, pending)
-        if pending:
-            rows = expressions.filtered(pending, rows)
+    # Queries.
+    def _pipeline(self, query: plan.Query, domain: Rows | None) -> Result:
+        self._check()
+        steps, pipeline, expressions = self._steps[query], query.pipeline, self._expressions
+        pending = self._typed(steps.row_tests) if steps.row_tests else []
+        rows = self._source(pipeline.source, pending, domain)
+        if pending or domain is not None:
+            rows = expressions.filtered(pending, self._with_owners(rows, pending, domain))
         if pipeline.aggregate:
-            rows = grouped(expressions, query, pipeline.aggregate, rows)
+            rows = grouped(expressions, pipeline.aggregate, rows, domain)
             rows = expressions.filtered(self._typed(steps.group_tests), rows)
         bounded(rows.n_rows, steps.width)
         if pipeline.window:
             rows = with_windows(expressions, pipeline.window, rows)
-            if steps.window_tests:
-                rows = expressions.filtered(self._typed(steps.window_tests), rows)
-        if steps.unnest:
-            elements = unnested(expressions.value(steps.unnest.arguments[0], rows))
-            rows = Rows({steps.unnest: elements}, len(elements.data))
-        for output in pipeline.outputs:
-            rows.values[output] = expressions.value(output.term, rows)
-        result = _Result([rows.values[each] for each in steps.columns], rows.n_rows)
+        if steps.window_tests:
+            rows = expressions.filtered(self._typed(steps.window_tests), rows)
+        if steps.unnested:
+            rows = sets.with_elements(expressions, steps.unnested, rows)
         if pipeline.distinct or pipeline.sort or pipeline.limit:
-            return result.take(self._chosen(pipeline, rows, result.values))
-        return result
+            return chosen(expressions, query, rows)
+        return projected(expressions, query, rows)
 
-    def _chosen(self, pipeline: plan.Pipeline, rows: Rows, outputs: Sequence[Value]) -> I64:
-        """Return the rows that DISTINCT and LIMIT keep, in the order of ORDER BY."""
-        index, (start, stop) = np.arange(rows.n_rows), self._bounds(pipeline.limit)
-        if pipeline.sort:
-            keys = self._expressions.sort_keys(pipeline.sort.keys, rows)
-            if stop and not pipeline.distinct:
-                index = leading_rows(keys, rows.n_rows, stop)
-                keys = [each[index] for each in keys]
-            order, ranks = ordered(keys, len(index))
-            has_ties = ranks.size and ranks[order[-1]] + 1 < ranks.size
-            if pipeline.limit and has_ties:  # Pages must not overlap where the keys tie.
-                shown = [each.take(index) for each in outputs]
-                further = [key for each in shown for key in keys_of(each) + spelling_of(each)]
-                order, _ = ordered([ranks, *further], len(index))
-            index = index[order]
-        if pipeline.distinct:
-            keys = identities([self._expressions.value(x, rows) for x in pipeline.distinct.keys] or outputs)
-            firsts, _ = numbered([each[index] for each in keys], rows.n_rows)
-            index = index[np.sort(firsts)]
-        return index[start:stop]
-
-    def _conditions(self, operator: plan.Filter | plan.Join | None) -> list[TypedExpression]:
-        return self._typed(walk.tests_of(operator))
-
-    def _typed(self, tests: Sequence[Expr]) -> list[TypedExpression]:
+    def _typed(self, tests: Sequence[Expr]) -> _Conditions:
         return [self._typing.expression(each, DataType.BOOL) for each in tests]
 
-    def _source(self, operator: plan.Operator, pending: list[TypedExpression]) -> Rows:
+    def _with_owners(self, rows: Rows, pending: _Conditions, domain: Rows | None) -> Rows:
+        """Join rows with the domain, if they have none yet. That is done as late as possible."""
+        if domain is None or OWNER in rows.values:
+            return rows
+        return joined(
+            self._expressions, "INNER", domain, rows, _take_ready(pending, domain.values | rows.values)
+        )
+
+    # FROM.
+    def _source(self, operator: plan.Operator, pending: _Conditions, domain: Rows | None) -> Rows:
         """Evaluate a leaf or join. It removes from `pending` the conditions that it has applied."""
         if isinstance(operator, plan.Join):
-            rows = self._join(operator, pending)
+            rows = self._join(operator, pending, domain)
+        elif isinstance(operator, plan.Values | plan.SetOperation) and domain is not None:
+            result = self._parts(operator, domain)
+            assert result.owners is not None
+            order = stable_order(result.owners, domain.n_rows)
+            rows = _named(operator, result.take(order))
+            rows.values.update(domain.take(result.owners[order]).values)
+        elif isinstance(operator, plan.Leaf) and walk.is_dependent(operator):
+            if domain is None:
+                raise UnimplementedError
+            rows = self._lateral("INNER", domain, operator, [])
         else:
-            values, n_rows = self._leaf(operator)
-            rows = Rows(dict(zip(operator.columns(), values, strict=True)), n_rows)
+            rows = _named(operator, self._leaf(operator))
         return self._expressions.filtered(_take_ready(pending, rows.values), rows) if pending else rows
 
-    def _join(self, join: plan.Join, pending: list[TypedExpression]) -> Rows:
-        if join.merged:
-            raise UnimplementedError
-        is_inner, conditions = join.side in ("INNER", plan.COMMA), self._conditions(join)
-        left = self._source(join.left, pending if is_inner or join.side == "LEFT" else [])
-        right = self._source(join.right, pending if is_inner else [])
-        if is_inner:
-            conditions += _take_ready(pending, left.values | right.values)
-        return joined(self._expressions, join.side, left, right, conditions)
+    def _closed(self, operator: plan.Operator) -> Rows:
+        """Evaluate an input of an outer join, to which the conditions above that do not apply."""
+        pending: _Conditions = []
+        rows = self._source(operator, pending, None)
+        return self._expressions.filtered(pending, rows)
 
-    def _leaf(self, leaf: plan.Operator) -> _Result:
+    def _join(self, join: plan.Join, pending: _Conditions, domain: Rows | None) -> Rows:
+        expressions, conditions = self._expressions, self._typed(walk.tests_of(join))
+        if join.side in ("RIGHT", "FULL"):
+            rows = joined(
+                expressions, join.side, self._closed(join.left), self._closed(join.right), conditions
+            )
+            return self._with_merged(join, rows)
+        if join.side == plan.COMMA and isinstance(right := join.right, plan.Join) and _is_chain(right):
+            first = plan.Join(join.left, right.left, plan.COMMA)  # Lateral items can read all earlier ones.
+            return self._join(plan.Join(first, right.right, right.side, right.on), pending, domain)
+        if join.side != "LEFT":
+            pending[:0], conditions = conditions, []
+        left = self._source(join.left, pending, domain)
+        if isinstance(join.right, plan.Leaf) and walk.is_dependent(join.right):
+            if not all(each in left.values for each in _outer_fields(join.right)) or _reads(
+                conditions, domain
+            ):
+                left = self._with_owners(left, pending, domain)
+            return self._lateral(join.side, left, join.right, conditions)
+        if join.side == "LEFT":
+            left = self._with_owners(left, pending, domain) if _reads(conditions, domain) else left
+            return joined(expressions, "LEFT", left, self._closed(join.right), conditions)
+        right_rows = self._source(join.right, pending, None)
+        if domain is not None and _connects(pending, domain, left):
+            left = self._with_owners(left, pending, domain)
+        return joined(
+            expressions, "INNER", left, right_rows, _take_ready(pending, left.values | right_rows.values)
+        )
+
+    def _with_merged(self, join: plan.Join, rows: Rows) -> Rows:
+        """Add the columns of USING to the rows of a full join."""
+        n_rows = rows.n_rows
+        for left, right, field in join.merged:
+            kind = self._typing.of(field).type
+            sides = [
+                coerced(rows.values[each], self._typing.of(each), kind, n_rows) for each in (left, right)
+            ]
+            index = np.arange(n_rows) + n_rows * ~sides[0].known()
+            rows.values[field] = concatenated(sides, [n_rows, n_rows]).take(index)
+        return rows
+
+    def _lateral(self, side: str, left: Rows, leaf: plan.Leaf, conditions: _Conditions) -> Rows:
+        if isinstance(leaf, plan.Series):
+            numbers, sources = sets.series(self._expressions, leaf, left)
+            right, pairs = Rows({leaf.fields[0]: numbers}, len(sources)), (sources, np.arange(len(sources)))
+        elif isinstance(leaf, plan.SubqueryScan):
+            result, runs = self._for_rows(leaf.query, left)
+            right, pairs = _named(leaf, _selected(leaf, result)), runs.pairs()
+        else:
+            raise UnimplementedError
+        return joined(self._expressions, side, left, right, conditions, pairs)
+
+    def _leaf(self, leaf: plan.Operator) -> Result:
         match leaf:
             case plan.OneRow():
-                return _Result([], 1)
+                return Result([], 1)
             case plan.Series():
-                numbers = series([self._expressions.value(each, Rows({}, 1)) for each in leaf.bounds])
-                return _Result([numbers], len(numbers.data))
+                numbers, sources = sets.series(self._expressions, leaf, Rows({}, 1))
+                return Result([numbers], len(sources))
             case plan.SubqueryScan():
-                values, n_rows = self._result(leaf.common.query if leaf.common else leaf.query)
-                return _Result([values[at] for at in leaf.positions], n_rows)
-            case plan.Values() if len(leaf.rows) <= _VALUES_MAX:
-                parts = [
-                    _Result([self._expressions.value(x, Rows({}, 1)) for x in row], 1) for row in leaf.rows
-                ]
-                return self._appended(leaf, parts, [list(map(self._typing.column, row)) for row in leaf.rows])
-            case plan.SetOperation():
-                parts = list(map(self._result, leaf.operands))
-                result = self._appended(leaf, parts, list(map(self._typing.columns, leaf.operands)))
-                return _combined(result, [each.n_rows for each in parts], leaf.operators)
+                return _selected(leaf, self._result(leaf.common.query if leaf.common else leaf.query))
+            case plan.Values() | plan.SetOperation():
+                return self._parts(leaf, None)
         raise UnimplementedError
 
+    def _parts(self, leaf: plan.Values | plan.SetOperation, domain: Rows | None) -> Result:
+        """Evaluate a leaf whose rows or operands follow each other. Its owners are not yet in order."""
+        if isinstance(leaf, plan.SetOperation):
+            parts = [self._operand(each, domain) for each in leaf.operands]
+            result = self._appended(leaf, parts, list(map(self._typing.columns, leaf.operands)))
+            return sets.combined(result, [each.n_rows for each in parts], leaf.operators)
+        if len(leaf.rows) > _VALUES_MAX:
+            raise UnimplementedError
+        rows = Rows({}, 1) if domain is None else domain.take(np.arange(domain.n_rows))
+        owners = None if domain is None else np.arange(domain.n_rows)
+        parts = [
+            Result([self._expressions.value(x, rows) for x in row], rows.n_rows, owners) for row in leaf.rows
+        ]
+        return self._appended(leaf, parts, [list(map(self._typing.column, row)) for row in leaf.rows])
+
+    def _operand(self, query: plan.Query, domain: Rows | None) -> Result:
+        if domain is None:
+            return self._result(query)
+        if query.outer:
+            return self._pipeline(query, domain)
+        result = self._result(query)
+        owners, index = Runs(np.zeros(domain.n_rows, np.int64), np.full(domain.n_rows, result.n_rows)).pairs()
+        return result.take(index)._replace(owners=owners)
+
     def _appended(
-        self, leaf: plan.Leaf, parts: Sequence[_Result], columns: Sequence[Sequence[TypedColumn]]
-    ) -> _Result:
+        self, leaf: plan.Leaf, parts: Sequence[Result], columns: Sequence[Sequence[TypedColumn]]
+    ) -> Result:
         lengths, values = [each.n_rows for each in parts], []
         n_rows = bounded(sum(lengths), len(leaf.fields))
         for at, field in enumerate(leaf.fields):
@@ -280,29 +312,44 @@ class Interpreter:
             values.append(
                 concatenated([coerced(x.values[at], own[at], kind, x.n_rows) for x, own in pairs], lengths)
             )
-        return _Result(values, n_rows)
+        owners = [each.owners for each in parts if each.owners is not None]
+        return Result(values, n_rows, np.concatenate(owners) if owners else None)
 
 
-def _take_ready(pending: list[TypedExpression], known: Container[object]) -> list[TypedExpression]:
+def _selected(scan: plan.SubqueryScan, result: Result) -> Result:
+    return Result([result.values[at] for at in scan.positions], result.n_rows)
+
+
+def _named(leaf: plan.Operator, result: Result) -> Rows:
+    return Rows(dict(zip(leaf.columns(), result.values, strict=True)), result.n_rows)
+
+
+def _is_chain(join: plan.Join) -> bool:
+    """Return whether inner and left joins add lateral items, and so must follow the items before a comma."""
+    return walk.join_steps(join) is not None and any(map(walk.is_dependent, walk.leaves(join)))
+
+
+def _outer_fields(leaf: plan.Leaf) -> set[plan.Field]:
+    return walk.fields(leaf.query.outer if isinstance(leaf, plan.SubqueryScan) else leaf.terms())
+
+
+def _reads(conditions: _Conditions, domain: Rows | None) -> bool:
+    """Return whether some conditions use an outer column."""
+    return domain is not None and any(not inputs_of(each).isdisjoint(domain.values) for each in conditions)
+
+
+def _connects(pending: _Conditions, domain: Rows, rows: Rows) -> bool:
+    """Return whether a condition compares some rows with the domain, so that it can reduce them now."""
+    known = domain.values | rows.values
+    return any(_is_ready(x, known) and not inputs_of(x).isdisjoint(rows.values) for x in pending)
+
+
+def _is_ready(condition: TypedExpression, known: Container[object]) -> bool:
+    return all(each.source in known for each in condition.inputs.values())
+
+
+def _take_ready(pending: _Conditions, known: Container[object]) -> _Conditions:
     """Remove and return the conditions whose operands are all known."""
-    ready = [each for each in pending if all(x.source in known for x in each.inputs.values())]
+    ready = [each for each in pending if _is_ready(each, known)]
     pending[:] = [each for each in pending if each not in ready]
     return ready
-
-
-def _combined(rows: _Result, lengths: Sequence[int], operators: Sequence[str]) -> _Result:
-    """Apply set operators from left to right, given the rows of all operands."""
-    if set(operators) == {"UNION ALL"}:
-        return rows
-    _, ids = numbered(identities(rows.values), rows.n_rows)
-    kept, *operands = np.split(np.arange(rows.n_rows), np.cumsum(lengths[:-1]))
-    for operator, operand in zip(operators, operands, strict=True):
-        if operator in ("UNION", "UNION ALL"):
-            kept = np.append(kept, operand)
-        elif operator in ("INTERSECT", "EXCEPT"):
-            kept = kept[np.isin(ids[kept], ids[operand], invert=operator == "EXCEPT")]
-        else:
-            raise UnimplementedError
-        if operator != "UNION ALL":
-            kept = kept[np.sort(numbered([ids[kept]], len(kept))[0])]
-    return rows.take(kept)

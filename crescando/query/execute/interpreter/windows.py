@@ -10,6 +10,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value, concatenate
 from crescando.expressions.expression import Expr
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
+from crescando.query.execute.interpreter.domains import OWNER
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.vectors import (
     Rows,
@@ -25,6 +26,7 @@ from crescando.schema import DataType
 _BOUNDS = "UNBOUNDED PRECEDING", "PRECEDING", "CURRENT ROW", "FOLLOWING", "UNBOUNDED FOLLOWING"
 
 _RANKS, _NEIGHBOURS = ("row_number", "rank", "dense_rank"), ("lag", "lead")
+_ENDS = "first_value", "last_value"
 
 
 class _Window:
@@ -34,8 +36,8 @@ class _Window:
         self._expressions, self._frame, self._rows = expressions, over.frame, rows
         n_rows, keys = rows.n_rows, expressions.sort_keys(over.order, rows)
         self._places = np.arange(n_rows)
-        if over.partition:
-            values = [expressions.value(each, rows) for each in over.partition]
+        values = [rows.values[OWNER]] if OWNER in rows.values else []
+        if values := values + [expressions.value(each, rows) for each in over.partition]:
             _, partitions = numbered(
                 [x for each in values for x in keys_of(each, are_nulls_first=False)], n_rows
             )
@@ -61,14 +63,25 @@ class _Window:
 
     def result(self, call: plan.Aggregation) -> Value:
         frames = self._frames()  # DuckDB reports an invalid frame even if the function ignores it.
-        if call.name not in (*_RANKS, *_NEIGHBOURS):
+        if call.name not in (*_RANKS, *_NEIGHBOURS, *_ENDS):
             return aggregated(self._expressions, call, self._rows, frames)
         if call.is_distinct or call.order or call.ignores_nulls or call.filter is not None:
             raise UnimplementedError
         if call.name in _NEIGHBOURS:
             return self._neighbours(call)
+        if call.name in _ENDS:
+            return self._end_of_frame(call, frames)
         ranks = {"row_number": self._places, "rank": self._peers.starts, "dense_rank": self._ranks}[call.name]
         return Value(DataType.INT64, ranks - ranks[self._partitions.starts] + 1)
+
+    def _end_of_frame(self, call: plan.Aggregation, frames: Ranges) -> Value:
+        (argument,) = self._expressions.typing.call(call).arguments
+        places, has_rows = (
+            frames.starts if call.name == "first_value" else frames.stops - 1,
+            frames.sizes() > 0,
+        )
+        index = np.where(has_rows, self.order[places * has_rows], -1)
+        return padded(self._expressions.typed(argument, self._rows), index)
 
     def _neighbours(self, call: plan.Aggregation) -> Value:
         typed, n_rows = self._expressions.typing.call(call), self._rows.n_rows

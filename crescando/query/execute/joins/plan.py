@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from typing import Any
 
+from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import wait
 from crescando.errors import (
@@ -57,8 +58,15 @@ class SharedJoin(SqlPlan):
     """The plan that `with_literals` has made this one from."""
     has_recurred = False
 
-    def __init__(self, context: PlanContext, template: JoinTemplate, fallback: SqlPlan) -> None:
+    def __init__(
+        self,
+        context: PlanContext,
+        template: JoinTemplate,
+        fallback: SqlPlan,
+        without_joins: Callable[[StatementRun, Params], Answer | None] | None = None,
+    ) -> None:
         super().__init__(context)
+        self._without_joins = without_joins
         self.template, self.query = template, template.query
         self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
@@ -94,10 +102,13 @@ class SharedJoin(SqlPlan):
         return self._analytic
 
     def run(self, run: StatementRun, params: Params) -> Any:
-        """Execute the query in DuckDB or, if that is not installed, in the client."""
+        """Join the tables in the client: restricted by each other's keys if possible, or else whole."""
         if not has_duckdb():
             with suppress(UnshareableError, SchemaChanged):
                 return run_locally(run, self.template, self.values(params))
+        elif self._without_joins and (self._literals is None or not params):
+            answer = self._without_joins(run, self._literals or params)
+            return self._as_written().run(run, params) if answer is None else answer
         return self._as_written().run(run, params)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:

@@ -73,10 +73,10 @@ def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
 
     pin, pins = extracts.pin, []
     monkeypatch.setattr(extracts, "pin", recorded)
-    assert (store.sql("SELECT count(*) FROM a, a z").rows(), pins) == ([(4,)], [])
+    assert (store.sql("SELECT count(*) FROM a FULL JOIN a z ON true").rows(), pins) == ([(4,)], [])
 
     monkeypatch.setattr("crescando.engine.scan.read.rowset.RESULT_BYTES_MAX", 1)
-    assert store.sql("SELECT count(*) FROM a, a z").rows() == [(4,)]
+    assert store.sql("SELECT count(*) FROM a FULL JOIN a z ON true").rows() == [(4,)]
     with pytest.raises(crescando.errors.SnapshotExpiredError):
         pins[0].renew()
 
@@ -210,7 +210,7 @@ def test_files_servers_and_variables_are_out_of_reach(store, tmp_path):
 
 def test_a_query_that_expands_exponentially_is_refused(store):
     with pytest.raises(StatementError, match="too complex"):
-        store.sql(f"SELECT {'nullif(' * 25}a.n{', 1)' * 25} FROM a, b")
+        in_duckdb(store, f"SELECT {'nullif(' * 25}a.n{', 1)' * 25} FROM a, b")
 
 
 def test_repeated_strings_are_passed_as_a_dictionary(store):

@@ -1,4 +1,4 @@
-"""Finds the columns that count as grouped beside grouping sets, because their table's primary key is."""
+"""Finds the columns that count as grouped, because their table's primary key is."""
 
 from __future__ import annotations
 

@@ -1,0 +1,284 @@
+"""Finds the comparisons through which the result of one part of a plan can restrict the read of another.
+
+The remainder still evaluates each comparison, so a read may return any superset of the rows that can satisfy
+it. Each filter leaves the statement's result unchanged, so they can be applied in any order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from crescando.errors import StatementError
+from crescando.expressions.expression import Call, Expr, identity_of, references
+from crescando.query.logical import plan, walk
+from crescando.query.logical.laziness import is_strict
+from crescando.query.logical.regularity import is_regular
+from crescando.query.logical.substitution import Substitution
+from crescando.query.logical.volatility import is_volatile
+from crescando.query.rewrite.flattening import definitions_of
+from crescando.query.rewrite.pushdown import OnRows, on_input_rows
+from crescando.query.typer import Typing
+from crescando.schema import DataType
+
+NULL_SAFE = "is not distinct from"
+
+_MIRRORED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<=", NULL_SAFE: NULL_SAFE}
+
+
+class Keys(NamedTuple):
+    """The values of an expression in the rows of a scan, whose query is an input of the remainder."""
+
+    scan: plan.SubqueryScan
+    term: Expr
+    are_elements: bool = False
+    """Whether the keys are the elements of those values."""
+
+
+class KeyTest(NamedTuple):
+    """A fragment needs only the rows whose `probe` compares by `op` with one of the `keys`."""
+
+    fragment: plan.Query
+    probe: Expr
+    probe_type: DataType
+    op: str
+    keys: Keys
+
+
+class _Place(NamedTuple):
+    query: plan.Query
+    scan: plan.SubqueryScan
+    is_nullable: bool
+
+
+def key_tests(
+    remainder: Sequence[plan.Query], fragments: Container[plan.Query], typing: Typing
+) -> list[KeyTest]:
+    """Return the tests that the conditions of a remainder imply for its fragments.
+
+    Before: SELECT id, price FROM sales
+            JOIN (SELECT shop AS best FROM refunds ORDER BY price, shop LIMIT 2) r ON best = shop
+    After:  WITH t0 AS (SELECT shop AS best FROM refunds ORDER BY price, shop LIMIT 2),
+                t1 AS (SELECT id, price, shop FROM sales WHERE shop IN (SELECT best FROM t0))
+            SELECT id, price FROM t1 JOIN t0 ON best = shop
+    """
+    finder = _Finder(remainder, fragments, typing)
+    for query in filter(is_regular, remainder):
+        with suppress(StatementError):  # An expression has become too large.
+            finder.visit(query)
+    return list(finder.tests.values())
+
+
+class _Finder:
+    def __init__(
+        self, remainder: Sequence[plan.Query], fragments: Container[plan.Query], typing: Typing
+    ) -> None:
+        self._fragments, self._typing = fragments, typing
+        self.tests: dict[tuple[object, ...], KeyTest] = {}
+        self._places: dict[plan.Field, _Place] = {}
+        for query in remainder:
+            groups = query.pipeline.aggregate
+            self._add_places(query, query.pipeline.source, is_nullable=bool(groups and groups.sets))
+
+    def _add_places(self, query: plan.Query, source: plan.Operator, *, is_nullable: bool) -> None:
+        while isinstance(source, plan.Join):
+            self._add_places(query, source.right, is_nullable=is_nullable or source.side in ("LEFT", "FULL"))
+            is_nullable, source = is_nullable or source.side in ("RIGHT", "FULL"), source.left
+        if isinstance(source, plan.SubqueryScan):
+            self._places |= dict.fromkeys(source.fields, _Place(query, source, is_nullable))
+
+    def visit(self, query: plan.Query) -> None:
+        """Add the tests that follow from the conditions on a query's rows."""
+        for operator in plan.operators(query.pipeline.row_filter or query.pipeline.source):
+            if isinstance(operator, plan.Filter | plan.Join) and operator.terms():
+                filtered = set(_filtered_side(operator).columns()) if not _is_full(operator) else set()
+                for condition in walk.tests_of(operator):
+                    self._add_condition(walk.without_aliases(condition), filtered)
+                    self._add_membership(query, condition)
+        for step in walk.join_steps(query.pipeline.source) or ():
+            if isinstance(step.item, plan.SubqueryScan) and not step.is_left:
+                self._add_existence(step.item.query, set(query.pipeline.source.columns()))
+
+    def _add_condition(self, condition: Expr, filtered: Container[object]) -> None:
+        """Use a condition without which no row of the `filtered` columns contributes to the result."""
+        match condition:
+            case plan.Reference(target=plan.Subquery("EXISTS", inner)):
+                self._add_existence(inner, filtered)
+            case plan.Reference(target=plan.Subquery("IN" | "= ANY", inner, tested)):
+                scan = self._scan_of(inner)
+                for probe, field in zip(tested, scan.fields, strict=True):
+                    self._add(
+                        probe, "=", self._keys_in(scan, plan.Reference(field, inner.location)), filtered
+                    )
+            case Call(op="array_has", args=(array, probe)):
+                self._add(probe, "=", self._elements_of(array), filtered)
+            case _:
+                for probe, op, key in _comparisons(condition):
+                    self._add(probe, op, self._keys_of(key), filtered)
+
+    def _add_existence(self, inner: plan.Query, filtered: Container[object]) -> None:
+        """Use the correlation of a subquery that must have a row."""
+        groups = inner.pipeline.aggregate
+        if inner.outer and not (groups and (groups.sets or not groups.has_keys)) and is_regular(inner):
+            own = inner.pipeline.source.columns()
+            for condition in walk.tests_of(inner.pipeline.row_filter):
+                for probe, op, key in _comparisons(walk.without_aliases(condition)):
+                    if walk.fields([key]).issubset(own):
+                        self._add(probe, op, self._keys_of(key), filtered)
+
+    def _add_membership(self, query: plan.Query, condition: Expr) -> None:
+        """Restrict the subquery of IN to the tested values, where FALSE has the same effect as NULL."""
+        match condition:
+            case Call(op="or" | "and"):
+                for each in condition.args:
+                    self._add_membership(query, each)
+            case plan.Reference(target=plan.Subquery("IN" | "= ANY", inner, tested)):
+                if _n_uses(query, inner) == 1:
+                    scan = self._scan_of(inner)
+                    for key, field in zip(tested, scan.fields, strict=True):
+                        probe = plan.Reference(field, inner.location)
+                        self._add_targets(self._targets_in(scan, probe, "="), "=", self._keys_of(key))
+
+    def _scan_of(self, query: plan.Query) -> plan.SubqueryScan:
+        scan = plan.SubqueryScan.of(query)
+        self._typing.source(scan)
+        return scan
+
+    def _add(self, probe: Expr, op: str, keys: Keys | None, filtered: Container[object]) -> None:
+        if keys is not None and all(each in filtered for each in walk.fields([probe])):
+            self._add_targets(self._targets_of(probe, op), op, keys)
+
+    def _add_targets(self, targets: Sequence[OnRows], op: str, keys: Keys | None) -> None:
+        if keys is None:
+            return
+        for fragment, probe in targets:
+            probe_type, key_type = self._typing.column(probe).type, self._typing.column(keys.term).type
+            key_type = key_type.descriptor.element or key_type if keys.are_elements else key_type
+            if fragment is not keys.scan.query and _can_compare(probe_type, op, key_type):
+                name = fragment, identity_of(probe), op, identity_of(keys.term)
+                self.tests[name] = KeyTest(fragment, probe, probe_type, op, keys)
+
+    def _place_of(self, term: Expr) -> _Place | None:
+        """Return the one scan whose rows determine an expression."""
+        places = {self._places.get(each) for each in walk.fields([term])}
+        if len(places) != 1 or (place := places.pop()) is None or not walk.is_scalar(term):
+            return None
+        return place if is_strict(term) or not place.is_nullable else None
+
+    def _targets_of(self, probe: Expr, op: str) -> list[OnRows]:
+        """Return the fragments whose rows determine an expression, each with its form of that."""
+        place = self._place_of(probe)
+        if place is None or (op == NULL_SAFE and place.is_nullable):
+            return []
+        return self._targets_in(place.scan, probe, op)
+
+    def _targets_in(self, scan: plan.SubqueryScan, probe: Expr, op: str) -> list[OnRows]:
+        found = []
+        for each in on_input_rows(scan, probe, self._typing) or ():
+            found += [each] if each.query in self._fragments else self._targets_of(each.term, op)
+        return [each for each in found if walk.fields([each.term])]
+
+    def _keys_of(self, term: Expr) -> Keys | None:
+        """Return a superset of the values of an expression, apart from NULL."""
+        match [each for each in plan.operands([term]) if not walk.is_clock(each)]:
+            case [plan.Subquery("VALUE", inner) as subquery] if is_strict(term) or _has_a_row(inner):
+                scan = self._scan_of(inner)
+                value = plan.Reference(scan.fields[0], inner.location)
+                return self._keys_in(
+                    scan, plan.substituted(term, lambda x: value if x.target is subquery else x)
+                )
+        place = self._place_of(term)
+        return None if place is None else self._keys_in(place.scan, term)
+
+    def _elements_of(self, array: Expr) -> Keys | None:
+        """Like `_keys_of`, for the elements of an array."""
+        place, field = self._place_of(array), walk.as_field(array)
+        if place and field and place.scan.query.outer:
+            scan, pipeline = place.scan, place.scan.query.pipeline
+            if not (pipeline.project and is_regular(scan.query)):
+                return None
+            array = walk.without_aliases(pipeline.outputs[scan.positions[scan.fields.index(field)]].term)
+            match array:
+                case plan.Reference(target=plan.Aggregation("array_agg", [element])):
+                    return self._keys_of(element)
+            return self._elements_of(array)
+        keys = self._keys_of(array)
+        return keys and keys._replace(are_elements=True)
+
+    def _keys_in(self, scan: plan.SubqueryScan, term: Expr) -> Keys | None:
+        query, pipeline = scan.query, scan.query.pipeline
+        if query in self._fragments:
+            return Keys(scan, term)
+        if reads_recursion(query) or (scan.common and scan.common.is_recursive) or is_volatile(query):
+            return None
+        below = self._keys_below(scan, term)
+        drops_rows = pipeline.limit or pipeline.row_filter or pipeline.group_filter or pipeline.window_filter
+        if query.outer or (below and not drops_rows and not (pipeline.distinct and pipeline.distinct.keys)):
+            return below
+        return Keys(scan, term)
+
+    def _keys_below(self, scan: plan.SubqueryScan, term: Expr) -> Keys | None:
+        """Return the keys in the input of a subquery, which spares computing that subquery first."""
+        if not scan.query.pipeline.project or not is_regular(scan.query):
+            return None
+        definitions = definitions_of(scan, term, self._typing)
+        if definitions is None or not all(map(walk.is_scalar, definitions.values())):
+            return None
+        return self._keys_of(Substitution(definitions).term(term))
+
+
+def reads_recursion(query: plan.Query) -> bool:
+    """Return whether a query reads a recursive one. Within its step, that looks like just its start."""
+    items = (item for each in walk.queries(query) for item in walk.leaves(each.root))
+    return any(isinstance(x, plan.SubqueryScan) and x.common and x.common.is_recursive for x in items)
+
+
+def _is_full(operator: plan.Operator) -> bool:
+    return isinstance(operator, plan.Join) and operator.side == "FULL"
+
+
+def _filtered_side(operator: plan.Filter | plan.Join) -> plan.Operator:
+    """Return the rows that a condition can remove."""
+    if isinstance(operator, plan.Join) and operator.side in ("LEFT", "RIGHT"):
+        return operator.right if operator.side == "LEFT" else operator.left
+    return operator
+
+
+def _has_a_row(query: plan.Query) -> bool:
+    pipeline = query.pipeline
+    is_total = pipeline.aggregate is not None and not pipeline.aggregate.has_keys
+    return is_total and not (pipeline.group_filter or pipeline.limit)
+
+
+def _n_uses(query: plan.Query, inner: plan.Query) -> int:
+    """Return how often the expressions of a query repeat a subquery."""
+    terms = [*query.terms(), *(term for each in query.operands for term in plan.arguments(each))]
+    targets = (use.target for term in terms for use in references(term) if isinstance(use, plan.Reference))
+    return sum(isinstance(each, plan.Subquery) and each.query is inner for each in targets)
+
+
+def _comparisons(condition: Expr) -> Iterator[tuple[Expr, str, Expr]]:
+    """Yield a comparison in both directions."""
+    match condition:
+        case Call(op="or", args=(Call(op="is_true", args=(Call(op="=", args=(a, b)),)), _)):
+            if identity_of(condition) == identity_of(a.is_not_distinct_from(b)):
+                yield from ((a, NULL_SAFE, b), (b, NULL_SAFE, a))
+        case Call(op="is_true", args=(comparison,)):
+            yield from _comparisons(comparison)
+        case Call(op=op, args=(a, b)) if op in _MIRRORED:
+            yield from ((a, op, b), (b, _MIRRORED[op], a))
+
+
+def has_ranges(kind: DataType) -> bool:
+    """Return whether the stored values of a type are integers in its order."""
+    return kind.is_exact or kind.is_timestamp or kind is DataType.DATE
+
+
+def _can_compare(probe: DataType, op: str, key: DataType) -> bool:
+    """Return whether constants of one type select the same rows as a column of that type would."""
+    if op not in ("=", NULL_SAFE) and not (has_ranges(probe) and has_ranges(key)):
+        return False
+    if probe.is_numeric and key.is_numeric:
+        return probe.is_float == key.is_float
+    return probe is key or (probe.is_timestamp and key.is_timestamp)

@@ -1,0 +1,137 @@
+"""The parts of a cut query, which its executions share."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from crescando.errors import StatementError
+from crescando.expressions.binder.template import PLANS_MAX
+from crescando.query.cut.cutter import Cutter
+from crescando.query.cut.fragments import Fragment, Read, read_of
+from crescando.query.cut.key_filters import KeyTest, key_tests
+from crescando.query.cut.remainder import Remainder
+from crescando.query.cut.restrictions import Form, KeyFilter, Restriction
+from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.merging import UnmergeableError
+from crescando.query.execute.plans import ParamValues, PlanContext
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import evaluated_queries
+from crescando.query.rewrite.simplification import simplified
+from crescando.query.typer import TypedColumn, Typing
+
+_Conditions = tuple[tuple[KeyFilter, Form], ...]
+
+
+class Parts:
+    """The cut of a query, for the types of some parameter values. It is thread-safe.
+
+    Attributes
+    ----------
+    fragments : dict
+        The queries that storage runs.
+    stages : dict
+        The queries that the client computes ahead of the remainder, because their results restrict reads.
+        Each follows those that it reads.
+    filters : list
+        How results can restrict reads.
+    """
+
+    def __init__(
+        self, context: PlanContext, query: plan.Query, values: ParamValues, *, may_join: bool
+    ) -> None:
+        self.context, self._may_join, typing = context, may_join, Typing(ParamValues(values))
+        self.root = root = simplified(query, typing)
+        cutter = Cutter(context, root, typing, may_join=may_join)
+        self.fragments = cutter.fragments
+        tests = key_tests(list(cutter.remainder), self.fragments, typing)
+        staged = _staged(root, self.fragments, tests)
+        _detach_inputs(cutter.remainder, {*self.fragments, *staged})
+        given: dict[plan.Query, Sequence[TypedColumn]] = {x: y.columns for x, y in self.fragments.items()}
+        self.stages: dict[plan.Query, Remainder] = {}
+        for each in staged:
+            self.stages[each] = Remainder(each, given, typing.kept)
+            given[each] = [column.seen_as(column.name) for column in typing.columns(each)]
+        self.remainder = Remainder(root, given, typing.kept)
+        self.filters = [
+            KeyFilter(test, number, given[test.keys.scan.query], typing.kept)
+            for number, test in enumerate(tests)
+            if test.keys.scan.query in given and test.fragment not in self.fragments_of(test.keys.scan.query)
+        ]
+        self.has_joins = any(isinstance(each.read, JoinTemplate) for each in self.fragments.values())
+        self._restricted: dict[_Conditions, Read | None] = {}
+
+    @property
+    def reduces(self) -> bool:
+        """Whether it reads less than copies of its tables would."""
+        has_constant_keys = any(each.source in self.stages for each in self.filters)
+        return has_constant_keys or any(each.reduces for each in self.fragments.values())
+
+    def fragments_of(self, query: plan.Query) -> set[plan.Query]:
+        """Return the fragments on which the result of a fragment or stage depends."""
+        if query in self.fragments:
+            return {query}
+        return {each for source in self.stages[query].inputs for each in self.fragments_of(source)}
+
+    def restricted(
+        self, fragment: Fragment, restrictions: Sequence[Restriction], values: ParamValues
+    ) -> Read | None:
+        """Return a fragment's read with further conditions, unless storage declines those."""
+        key = tuple((each.filter, each.form) for each in restrictions)
+        if key not in self._restricted:
+            conditions = [each.condition(form) for each, form in key]
+            query, read = fragment.query.with_root(walk.with_row_filter(fragment.query, conditions)), None
+            with suppress(UnmergeableError, UnshareableError, StatementError):
+                read, _ = read_of(
+                    self.context, query, Typing(values), fragment.wanted, may_join=self._may_join
+                )
+            known = self._restricted if len(self._restricted) < PLANS_MAX + len(self.filters) else {}
+            self._restricted = {**known, key: read}
+            return read
+        return self._restricted.get(key)
+
+
+def _staged(
+    root: plan.Query, fragments: Collection[plan.Query], tests: Sequence[KeyTest]
+) -> list[plan.Query]:
+    """Return the sources of keys that are no fragments, and the shared queries that those read.
+
+    Each must be computed only once, since a limit could choose other rows the second time.
+    """
+    pending, staged = [each.keys.scan.query for each in tests], set[plan.Query]()
+    while pending:
+        if (query := pending.pop()) not in fragments and query not in staged:
+            staged.add(query)
+            leaves = (leaf for each in _above(query, fragments) for leaf in walk.leaves(each.root))
+            pending += (
+                x.query for x in leaves if isinstance(x, plan.SubqueryScan) and x.common and not x.query.outer
+            )
+    return [each for each in evaluated_queries(root) if each in staged]
+
+
+def _above(query: plan.Query, fragments: Collection[plan.Query]) -> list[plan.Query]:
+    """Return a query and those that it reads, down to the fragments."""
+    found = [query]
+    for each in found:
+        found += (x for x in walk.children(each) if x not in fragments and x not in found)
+    return found
+
+
+def _detach_inputs(remainder: Collection[plan.Query], inputs: Collection[plan.Query]) -> None:
+    """Remove the WITH queries that have become inputs, or that only fragments read."""
+
+    def detached(operator: plan.Operator) -> plan.Operator:
+        if isinstance(operator, plan.SubqueryScan) and operator.common and operator.common.query in inputs:
+            return replace(operator, common=None)
+        if isinstance(operator, plan.With):
+            tables = [
+                each for each in operator.tables if each.query in remainder and each.query not in inputs
+            ]
+            return replace(operator, tables=tables) if tables else operator.input
+        return operator
+
+    for query in remainder:
+        query.rewrite(walk.transformed(query.root, detached))

@@ -1,0 +1,136 @@
+"""Turns the result of one part of a cut into a condition on the read of another."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from crescando.engine.expressions.python_values import python_value, python_values
+from crescando.engine.expressions.values import from_column, to_column
+from crescando.engine.statement.shape import Column
+from crescando.errors import StatementError
+from crescando.expressions.expression import Expr, InList, Placeholder, call, connect
+from crescando.expressions.parameters import StoredList, type_constant
+from crescando.query.cut.key_filters import NULL_SAFE, KeyTest, has_ranges
+from crescando.query.cut.remainder import Answers, Remainder
+from crescando.query.execute.interpreter.lists import elements_of
+from crescando.query.execute.plans import ParamValues
+from crescando.query.execute.running import StatementRun
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import selecting
+from crescando.query.typer import KeptTypes, TypedColumn
+
+_KEY_BYTES = 10
+"""What a key adds to a request, apart from its characters."""
+
+
+class Form(Enum):
+    """How a read receives keys."""
+
+    LIST = auto()
+    BOUNDS = auto()
+    """As their least and their greatest."""
+
+
+class KeyFilter:
+    """A `KeyTest` with its parameters, whose names have a `number`. It is thread-safe.
+
+    Attributes
+    ----------
+    source, target : plan.Query
+        The query whose result has the keys, and the fragment that they restrict.
+    """
+
+    def __init__(self, test: KeyTest, number: int, columns: Sequence[TypedColumn], types: KeptTypes) -> None:
+        self.test, self.source, self.target = test, test.keys.scan.query, test.fragment
+        self._listed, self._low, self._high = (f"\0{name} {number}" for name in ("keys", "low", "high"))
+        scan, term, _ = test.keys
+        self._key: int | Remainder
+        if field := walk.as_field(term):
+            self._key = scan.positions[scan.fields.index(field)]
+        else:
+            rows = plan.SubqueryScan(scan.fields, scan.query, scan.positions)
+            self._key = Remainder(selecting(rows, [term], scan.query.location), {self.source: columns}, types)
+
+    @property
+    def is_equality(self) -> bool:
+        """Whether a row must equal one of the keys."""
+        return self.test.op in ("=", NULL_SAFE)
+
+    def condition(self, form: Form) -> Expr:
+        """Return the condition on the rows of its fragment."""
+        probe, op = self.test.probe, self.test.op
+        if form is Form.LIST:
+            test: Expr = InList(probe, Placeholder(self._listed))
+        elif self.is_equality:
+            test = probe.between(Placeholder(self._low), Placeholder(self._high))
+        else:
+            test = call(op, probe, Placeholder(self._low if op in (">", ">=") else self._high))
+        return connect("or", test, probe.is_null()) if op == NULL_SAFE else test
+
+    def keys(self, run: StatementRun, values: ParamValues, answers: Answers) -> Column | None:
+        """Return the distinct keys without NULL, or None if they cannot be computed."""
+        if isinstance(self._key, int):
+            column = answers[self.source]._columns[self._key]
+        elif (computed := self._key.interpreted(run, values, answers)) is not None:
+            (column,) = computed._columns
+        else:
+            return None
+        if self.test.keys.are_elements:
+            column = to_column(elements_of(from_column(column))[0])
+        known = column.values if column.valid is None else column.values[column.valid]
+        if column.type.is_float and np.isnan(known).any():
+            return None
+        return Column(column.type, np.unique(known), None, column.dictionary)
+
+    def restriction(self, keys: Column, keys_max: int, bytes_max: int) -> Restriction | None:
+        """Return the keys as a list within some limits, or else as bounds if their type has any."""
+        n_bytes = _KEY_BYTES * len(keys)
+        if keys.type.is_textual and len(keys):
+            n_bytes += int(keys.strings.lengths[keys.values].sum())
+        if not len(keys) or (self.is_equality and len(keys) <= keys_max and n_bytes <= bytes_max):
+            return Restriction(self, Form.LIST, {self._listed: self._as_list(keys)}, keys)
+        if not (has_ranges(keys.type) and has_ranges(self.test.probe_type)):
+            return None
+        low, high = (_constant(keys, at) for at in (0, -1))
+        if low is None or high is None:
+            return None
+        return Restriction(self, Form.BOUNDS, {self._low: low, self._high: high}, keys)
+
+    def _as_list(self, keys: Column) -> tuple[Any, ...]:
+        probe, kind = self.test.probe_type, keys.type
+        if probe.is_numeric and not (probe is kind or (probe.is_integer and kind.is_integer)):
+            return tuple(python_values(keys))
+        stored: list[Any] = keys.to_list()
+        canonical = kind.descriptor.canonical
+        return StoredList(map(canonical, stored) if canonical else stored)
+
+
+def _constant(keys: Column, at: int) -> object:
+    """Return a key as a Python value, unless that has another meaning, as for an infinite timestamp."""
+    stored = keys.values[at].item()
+    try:
+        value: Any = python_value(keys.type, stored)
+        return value if type_constant(value, keys.type)[1] == stored else None
+    except (StatementError, OverflowError, ValueError):
+        return None
+
+
+class Restriction(NamedTuple):
+    """The condition that one execution adds to a read, with its `parameters`."""
+
+    filter: KeyFilter
+    form: Form
+    parameters: dict[int | str, Any]
+    keys: Column
+
+    def covers(self, keys: Column | None) -> bool:
+        """Return whether it also keeps the rows for other keys."""
+        if keys is None or not len(keys):
+            return keys is not None
+        if self.form is Form.LIST:
+            return set(keys.to_list()).issubset(self.keys.to_list())
+        return bool(self.keys.values[0] <= keys.values[0] and keys.values[-1] <= self.keys.values[-1])

@@ -1,0 +1,124 @@
+"""Decides which reads of a cut wait for the keys of others, and which come first."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping, Sequence
+
+from crescando.client.data.answer import Answer
+from crescando.query.cut.batches import read_batch
+from crescando.query.cut.estimates import Estimate, Estimator
+from crescando.query.cut.parts import Parts
+from crescando.query.cut.restrictions import KeyFilter, Restriction
+from crescando.query.execute.joins.binding import ASSUMED_ROWS
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.plans import ParamValues
+from crescando.query.execute.running import StatementRun
+from crescando.query.logical import plan
+
+SMALL_ROWS = 2_048
+"""Reading this many rows costs about as much as a further round of reads."""
+
+LIFETIME_S = 30.0
+
+_KEYS_MIN = 256
+"""A list of this many keys costs little, whatever it excludes."""
+
+_SURPRISE = 8
+"""A schedule is made again after a read that has returned this many times the rows that it expected."""
+
+_ROWS_PER_KEY = 8
+"""A guess, which only orders the reads that restrict each other."""
+
+
+class Schedule:
+    """What recent executions of a cut know about its fragments. A race only repeats some counts.
+
+    Attributes
+    ----------
+    filters : list
+        Those that are worth waiting for.
+    """
+
+    def __init__(self, parts: Parts, run: StatementRun, values: ParamValues) -> None:
+        self._parts, self._end_s = parts, time.monotonic() + LIFETIME_S
+        targets = list(dict.fromkeys(each.target for each in parts.filters))
+        estimators = [Estimator(parts.context, each, values) for each in targets]
+        self._estimates = dict(zip(targets, _estimated(run, estimators), strict=True))
+        self._untried = {each for each in targets if parts.fragments[each].is_grouped}
+        self.filters = self._worthwhile(parts.filters)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether executions can still rely on it."""
+        return time.monotonic() < self._end_s
+
+    def _worthwhile(self, filters: Sequence[KeyFilter]) -> list[KeyFilter]:
+        """Return the filters of large reads, and of those that supply their keys."""
+        wanted = {query for query, estimate in self._estimates.items() if estimate.rows_max > SMALL_ROWS}
+        while True:
+            found = [each for each in filters if each.target in wanted]
+            sources = {query for each in found for query in self._parts.fragments_of(each.source)}
+            if sources <= wanted:
+                return found
+            wanted |= sources
+
+    def keys_max(self, target: plan.Query) -> int:
+        """Return the length from which a list of keys costs more than the rows that it could exclude."""
+        return max(int(self._estimates[target].rows_max) // 2, _KEYS_MIN)
+
+    def next_reads(self, known: Mapping[plan.Query, Answer]) -> list[plan.Query]:
+        """Return the fragments that have all their keys, or else the smallest that another waits for."""
+        unread = [each for each in self._parts.fragments if each not in known]
+        awaited = [each for each in self.filters if each.target not in known and each.source not in known]
+        waiting = {each.target for each in awaited}
+        if ready := [each for each in unread if each not in waiting]:
+            return ready
+        needed = {query for each in awaited for query in self._parts.fragments_of(each.source)}
+
+        def expected_rows(query: plan.Query) -> float:
+            sources = [each.source for each in self.filters if each.target is query and each.is_equality]
+            sizes = [_ROWS_PER_KEY * len(known[each]) for each in sources if each in known]
+            return min([self._estimates[query].rows, *sizes])
+
+        return sorted((each for each in unread if each in needed), key=expected_rows)[:1]
+
+    def note_results(self, answers: Mapping[plan.Query, Answer]) -> None:
+        """Let the schedule expire if a read was much larger than expected."""
+        for query, estimate in self._estimates.items():
+            if len(answers[query]) > _SURPRISE * max(estimate.rows_max, SMALL_ROWS):
+                self._end_s = 0.0
+
+    def note_restrictions(
+        self, run: StatementRun, values: ParamValues, applied: Mapping[plan.Query, Collection[Restriction]]
+    ) -> None:
+        """Stop waiting for keys that leave most input of some groups, which their result does not show."""
+        targets = [each for each in self._untried if applied.get(each)]
+        if not targets:
+            return
+        self._untried = self._untried.difference(targets)
+        estimators = []
+        for target in targets:
+            own = ParamValues(
+                {**values, **{x: y for each in applied[target] for x, y in each.parameters.items()}}
+            )
+            conditions = [each.filter.condition(each.form) for each in applied[target]]
+            estimators.append(Estimator(self._parts.context, target, own, conditions))
+        useless = {
+            each.filter
+            for target, restricted in zip(targets, _estimated(run, estimators), strict=True)
+            for each in applied[target]
+            if 2 * restricted.rows_max > self._estimates[target].rows_max > SMALL_ROWS > 0
+        }
+        self.filters = self._worthwhile([each for each in self.filters if each not in useless])
+
+
+def _estimated(run: StatementRun, estimators: Sequence[Estimator]) -> list[Estimate]:
+    """Count outside of any transaction, which need not validate these reads."""
+    try:
+        reads = [read for each in estimators for read in each.reads]
+        answers = read_batch(run, run.dispatcher.home.unordered, reads)
+    except FALLBACK_ERRORS:  # A table may exist only in the transaction.
+        return [Estimate(ASSUMED_ROWS, ASSUMED_ROWS)] * len(estimators)
+    counts = (int(each._columns[0].values[0]) for each in answers)
+    return [each.estimate(counts) for each in estimators]

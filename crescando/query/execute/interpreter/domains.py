@@ -1,0 +1,85 @@
+"""Evaluates a correlated query once, for all distinct values of its outer columns: its *domain*.
+
+Each of its rows then has the number of the domain's row that it belongs to, its `OWNER`. Every operator
+treats the rows of one owner as a relation of their own, and keeps them in the order of their owners. This is
+the method of Neumann and Kemper's "Unnesting Arbitrary Queries".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.unpacked import Unpacked
+from crescando.engine.expressions.values import Value, as_integers
+from crescando.query.execute.interpreter.vectors import Rows, UnimplementedError, bounded, numbered
+from crescando.query.logical import plan
+from crescando.schema import DataType
+
+OWNER = plan.Field("owner", "", 0)
+
+
+class Result(NamedTuple):
+    """The rows of a query. Those of a correlated one have `owners`."""
+
+    values: Sequence[Value]
+    n_rows: int
+    owners: I64 | None = None
+
+    def take(self, index: I64) -> Result:
+        """Return some of the rows."""
+        owners = None if self.owners is None else self.owners[index]
+        return Result([each.take(index) for each in self.values], len(index), owners)
+
+
+class Runs(NamedTuple):
+    """For each of some rows, the `sizes[n]` rows of a result that begin at `starts[n]`."""
+
+    starts: I64
+    sizes: I64
+
+    def pairs(self) -> tuple[I64, I64]:
+        """Return the number of the run and that of the result's row, for each row of each run."""
+        sizes = self.sizes
+        places = np.arange(bounded(int(sizes.sum()))) + np.repeat(
+            self.starts - (sizes.cumsum() - sizes), sizes
+        )
+        return np.repeat(np.arange(len(sizes)), sizes), places
+
+    def take(self, index: I64) -> Runs:
+        """Return some of the runs."""
+        return Runs(self.starts[index], self.sizes[index])
+
+
+def runs_of(owners: I64, n_owners: int) -> Runs:
+    """Return the rows of each owner."""
+    sizes = np.bincount(owners, minlength=n_owners)
+    return Runs(sizes.cumsum() - sizes, sizes)
+
+
+def domain_of(rows: Rows, fields: Sequence[plan.Operand]) -> tuple[Rows, I64]:
+    """Return the distinct values of some columns, and the owner that stands for each row."""
+    if not all(each in rows.values for each in fields):
+        raise UnimplementedError
+    values = {each: rows.values[each] for each in fields}
+    firsts, owners = numbered([key for each in values.values() for key in _exact_keys(each)], rows.n_rows)
+    domain = Rows(values, rows.n_rows).take(firsts)
+    domain.values[OWNER] = Value(DataType.INT64, np.arange(domain.n_rows))
+    return domain, owners
+
+
+def _exact_keys(value: Value) -> list[I64]:
+    """Return integers that agree only for identical values. A subquery can distinguish 1.0 from 1.00."""
+    if isinstance(value, Unpacked):
+        keys = [*value.units, *([] if value.scales is None else [value.scales.astype(np.int64)])]
+    else:
+        keys = [as_integers(np.ascontiguousarray(value.data)).astype(np.int64, copy=False)]
+    return keys if value.valid is None else [value.valid.astype(np.int64), *(x * value.valid for x in keys)]
+
+
+def owners_of(rows: Rows) -> I64 | None:
+    """Return the owner of each row, if they belong to a correlated query."""
+    return rows.values[OWNER].data if OWNER in rows.values else None

@@ -1,0 +1,79 @@
+"""Recognizes the queries whose aggregates and window functions are all in their usual places.
+
+DuckDB reports the misplaced ones, so a rewrite must not remove them. It must not move an aggregate of an
+enclosing query either.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+
+from crescando.expressions.expression import Expr, identity_of
+from crescando.query.logical import plan, walk
+
+
+def belongs_outside(call: plan.Aggregation, query: plan.Query) -> bool:
+    """Return whether an aggregate uses only outer columns, which makes it one of an enclosing query."""
+    fields = walk.fields(plan.arguments(call))
+    return bool(fields) and fields <= walk.fields(query.outer)
+
+
+def has_outer_aggregate(query: plan.Query) -> bool:
+    """Return whether a query or one of its correlated subqueries has a call that `belongs_outside`."""
+    if query.outer and any(belongs_outside(x, query) for x in _calls(query.terms()) if not x.window):
+        return True
+    return any(has_outer_aggregate(each) for each in walk.children(query) if each.outer)
+
+
+def returns_sets(query: plan.Query) -> bool:
+    """Return whether a query's own clauses have a set-returning call."""
+    return any(isinstance(each, plan.Invocation) and each.name == "unnest" for each in query.operands)
+
+
+def is_regular(query: plan.Query) -> bool:
+    """Return whether a query is known to use aggregates, windows and DISTINCT as the standard allows."""
+    pipeline = query.pipeline
+    if query.negative_position or has_outer_aggregate(query):
+        return False
+    groups = pipeline.aggregate
+    rows = groups or pipeline.row_filter or pipeline.source
+    if _calls(term for each in plan.operators(rows) for term in each.terms()):
+        return False
+    for call in _calls(query.terms()):
+        if any(each.window or not call.window for each in _calls(plan.arguments(call))):
+            return False
+    if any(each.window for each in _calls(walk.tests_of(pipeline.group_filter))):
+        return False
+    if pipeline.distinct and pipeline.sort and not pipeline.distinct.keys:
+        shown = {identity_of(walk.without_aliases(each.term)) for each in pipeline.outputs}
+        if not all(_depends_on(key, shown, (), has_groups=False) for key in pipeline.sort.terms()):
+            return False
+    return groups is None or is_grouped_properly(query, groups)
+
+
+def is_grouped_properly(query: plan.Query, groups: plan.Aggregate) -> bool:
+    """Return whether each expression above the groups has one value per group."""
+    keys = {identity_of(walk.without_aliases(each)) for each in groups.terms()}
+    operators, outer = plan.operators(query.root), walk.fields(query.outer)
+    above = (term for each in operators[operators.index(groups) + 1 :] for term in each.terms())
+    return not groups.infers_keys and all(_depends_on(x, keys, outer, has_groups=True) for x in above)
+
+
+def _calls(terms: Iterable[Expr]) -> list[plan.Aggregation]:
+    return [each for each in plan.operands(terms) if isinstance(each, plan.Aggregation)]
+
+
+def _depends_on(term: Expr, keys: Container[str], outer: Container[plan.Field], *, has_groups: bool) -> bool:
+    def holds(part: Expr) -> bool:
+        return _depends_on(part, keys, outer, has_groups=has_groups)
+
+    if not isinstance(term, plan.Reference):
+        return all(map(holds, term.children())) or identity_of(term) in keys
+    match term.target:
+        case plan.Field():
+            return term.target in outer or identity_of(term) in keys
+        case plan.Output() if not has_groups:
+            return True
+        case plan.Aggregation(window=None):
+            return has_groups or identity_of(term) in keys
+    return all(map(holds, plan.arguments(term.target)))

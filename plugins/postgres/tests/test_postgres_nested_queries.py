@@ -1,0 +1,43 @@
+"""Generated nested queries agree with PostgreSQL, although keys restrict all their reads."""
+
+from unittest.mock import patch
+
+import pytest
+from postgres_nested_queries import FUNCTIONS, differences, setup
+
+import crescando
+from crescando.query.cut import key_filters, schedule
+from tests.scale import scaled
+
+
+@pytest.fixture(autouse=True)
+def keys_restrict_small_reads(monkeypatch):
+    monkeypatch.setattr(schedule, "SMALL_ROWS", 0)
+
+
+@pytest.mark.parametrize("storages", [1, 3])
+def test_results_agree(source, storages):
+    seeds = range(storages * 100_000, storages * 100_000 + scaled(40, 2_000))
+    with source.connect() as theirs, crescando.open(dialect="postgres", storages=storages) as store:
+        theirs.execute("SET jit = off")
+        for statement in setup():
+            theirs.execute(statement)
+            store.sql(statement)
+
+        assert list(differences(lambda statement: store.sql(statement).rows(), theirs, seeds)) == []
+
+
+def test_results_agree_on_a_follower_with_functions(pair):
+    pair.start(";".join([*setup(), FUNCTIONS]))
+    pair.check("parents")
+    with pair.source.connect() as theirs, pair.store.subsession(dialect="postgres") as session:
+        theirs.execute("SET jit = off")
+
+        def found(seeds):
+            return differences(
+                lambda statement: session.sql(statement).rows(), theirs, seeds, has_functions=True
+            )
+
+        assert list(found(range(scaled(40, 2_000)))) == []
+        with patch.object(key_filters, "_filtered_side", lambda operator: operator):
+            assert next(found(range(10_000, 10_300)), None), "keys restricted the preserved side unnoticed"
