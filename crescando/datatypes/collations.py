@@ -65,7 +65,8 @@ class Collation(NamedTuple):
     key : callable or None
         Returns bytes without NUL that sort as the string does. None means code point order.
     cases : dict
-        The functions ``lower``, ``upper`` and ``initcap``, except where the store's own apply.
+        The functions ``lower``, ``upper`` and ``initcap``, except where the store's own apply. It has
+        ``casefold`` only if that differs from ``lower``.
     is_loose : bool
         Whether strings with the same key are equal. Otherwise their code points break the tie.
     is_turkic : bool
@@ -202,6 +203,12 @@ def _ascii_upper(point: int) -> int:
     return ord(chr(point).upper()) if point < _ASCII_END else point
 
 
+def _simply_folded(string: str) -> str:
+    """Fold each character that has a folding of the same length."""
+    choices = ((each.casefold(), each.lower(), each) for each in string)
+    return "".join(next(folded for folded in each if len(folded) == 1) for each in choices)
+
+
 def _built_in(*, is_full: bool) -> Collation:
     """Return PostgreSQL's own provider. Unless it `is_full`, it has POSIX's classes and the simple cases."""
     simple = _Locale("C")
@@ -240,6 +247,7 @@ def _built_in(*, is_full: bool) -> Collation:
         return "".join(first(word[0]) + lower(word)[len(lower(word[0])) :] for word in words)
 
     own = {"lower": lower, "upper": str.upper if is_full else cases["upper"], "initcap": capitalized}
+    own["casefold"] = str.casefold if is_full else _simply_folded
     return Collation(None, own, characters=characters._replace(tests=tests))
 
 
@@ -324,6 +332,9 @@ def _of_icu(locale: str) -> Collation:
         "upper": partial(_mapped_by_icu, upper, (name,)),
         "initcap": partial(_mapped_by_icu, title, (None, name)),
     }
+    # The option 1 selects the Turkic mappings of I.
+    fold = _icu_function("u_strFoldCase", c_int32, *strings, c_uint32, c_void_p)
+    cases["casefold"] = partial(_mapped_by_icu, fold, (int(locale.startswith(("tr", "az"))),))
     characters = Characters(
         {each: _icu_function(f"u_is{each}", c_bool, c_int32) for each in _CLASSES},
         _icu_function("u_tolower", c_int32, c_int32),

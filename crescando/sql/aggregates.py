@@ -50,7 +50,7 @@ SIGNATURES = {
     **_each("lag lead", None, _INT, None, returns=None, n_optional=2, needs_window=True),
     **_each("first_value last_value", None, returns=None, needs_window=True),
     **_each("nth_value", None, _INT, returns=None, needs_window=True),
-    **_each("any_value", None, returns=None, in_postgres=False),
+    **_each("any_value", None, returns=None),
     **_each("arg_min arg_max", None, None, returns=None, in_postgres=False),
     **_each("total median", _FLOAT, returns=_FLOAT, in_postgres=False),
     **_each("quantile_cont", _FLOAT, _FLOAT, returns=_FLOAT, has_constant=True, in_postgres=False),

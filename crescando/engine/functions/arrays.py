@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Hashable, Iterable
 from decimal import Decimal
 from functools import lru_cache, partial
+from hashlib import blake2b
 from itertools import accumulate, chain, repeat
 from typing import Any, TypeVar
 
@@ -175,6 +177,51 @@ def _decimal_series(first: Decimal, last: Decimal, step: Decimal = Decimal(1)) -
     n_steps = int(UNROUNDED.divide_int(UNROUNDED.subtract(last, first), step))
     _check_size(n_steps + 1)
     return list(accumulate(repeat(step, n_steps), UNROUNDED.add, initial=first))
+
+
+# Order: one function finds positions from 1, and `array_permuted` applies them
+
+
+@_polymorphic("array_reverse", "array -> array", can_fail=False)
+def _reversed(_: Types, array: _Array) -> _Array:
+    """The elements from the last to the first."""
+    return starting_at(lower_bound(array), reversed(array))
+
+
+@_polymorphic("array_permuted", "array _int4 -> array")
+def _permuted(_: Types, array: _Array, positions: list[int | None]) -> _Array | Cause:
+    """The elements at some distinct positions. They keep the first subscript if they are all there."""
+    if len(set(positions)) < len(positions) or not all(x and 0 < x <= len(array) for x in positions):
+        return Cause.INVALID_ARGUMENT
+    first = lower_bound(array) if len(positions) == len(array) else 1
+    return starting_at(first, [array[each - 1] for each in positions if each])
+
+
+@_polymorphic("array_order", "array bool bool -> _int4", can_fail=False)
+def _order(types: Types, array: _Array, is_descending: bool, are_nulls_first: bool) -> list[int]:
+    """The positions of the elements in sorted order."""
+    pack, canonical = types[0].descriptor.pack, types[0].descriptor.canonical
+    assert pack is not None
+
+    def key(position: int) -> Any:
+        stored = pack([array[position - 1]])  # Stored arrays sort as their elements do.
+        return canonical(stored) if canonical else stored
+
+    nulls = [n for n, each in enumerate(array, 1) if each is None]
+    others = sorted(
+        (n for n, each in enumerate(array, 1) if each is not None), key=key, reverse=is_descending
+    )
+    return nulls + others if are_nulls_first else others + nulls
+
+
+@define("arrays", "array_draws", "_: int4 int4 int8 -> _int4", size=lambda length, *_: 9 * length)
+def _draws(length: int, count: int, seed: int) -> list[int] | Cause:
+    """Distinct positions in an array of some length, in an order that a random number determines."""
+    if length > ELEMENTS_MAX:
+        return Cause.INVALID_ARGUMENT
+    if not 0 <= count <= length:
+        raise DataError("22023", "the size of a sample must be between 0 and that of its array")
+    return sorted(range(1, length + 1), key=lambda n: blake2b(struct.pack("<qq", seed, n)).digest())[:count]
 
 
 # Bounds and subscripts

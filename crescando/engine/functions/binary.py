@@ -5,8 +5,9 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+import zlib
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 
 from crescando.datatypes import bytea
 from crescando.datatypes.registry import DataError
@@ -148,7 +149,36 @@ def _define_hash(name: str) -> None:
 for _name in ("sha224", "sha256", "sha384", "sha512"):
     _define_hash(_name)
 
+
+@_define("crc32", "crc32: bytea -> int8", can_fail=False)
+def _crc32(data: bytes) -> int:
+    """The CRC-32 checksum."""
+    return zlib.crc32(data)
+
+
+@cache
+def _castagnoli_remainder(value: int) -> int:
+    for _ in range(8):
+        value = value >> 1 ^ (0x82F63B78 if value & 1 else 0)
+    return value
+
+
+@_define("crc32c", "crc32c: bytea -> int8", can_fail=False)
+def _crc32c(data: bytes) -> int:
+    """The CRC-32C checksum."""
+    checksum = 0xFFFFFFFF
+    for byte in data:
+        checksum = checksum >> 8 ^ _castagnoli_remainder(checksum & 0xFF ^ byte)
+    return checksum ^ 0xFFFFFFFF
+
+
 # Parts
+
+
+@_define("bytes_reverse", "reverse: bytea -> bytea", can_fail=False)
+def _reverse(data: bytes) -> bytes:
+    """The bytes from the last to the first."""
+    return data[::-1]
 
 
 @_define("get_byte", "get_byte: bytea int4 -> int4")

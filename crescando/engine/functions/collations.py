@@ -64,12 +64,13 @@ def _string(key: Any) -> Any:
 
 def _changed_case(function: str, string: str, name: str) -> str | Cause:
     collation = collation_named(name)
-    return collation.cases[function](string) if collation and collation.cases else Cause.NO_COLLATION
+    change = collation.cases.get(function) if collation else None
+    return change(string) if change else Cause.NO_COLLATION
 
 
 def _changed_cases(function: str, value: Value, name: Value) -> Computed | None:
     collation = collation_named(constant_of(name) or "")
-    if collation is None or not collation.cases or collation.is_turkic:
+    if collation is None or function not in collation.cases or collation.is_turkic:
         return None
     dictionary, codes = strings.change_case(
         value.get_dictionary(), value.data, upper=function == "upper", otherwise=collation.cases[function]
@@ -77,6 +78,6 @@ def _changed_cases(function: str, value: Value, name: Value) -> Computed | None:
     return codes, None, dictionary
 
 
-for _name in ("lower", "upper", "initcap"):
+for _name in ("lower", "upper", "initcap", "casefold"):
     _vector = None if _name == "initcap" else partial(_changed_cases, _name)
     _define(f"collated_{_name}", "_: text text -> text", vector=_vector)(partial(_changed_case, _name))

@@ -102,6 +102,16 @@ def _define_functions(kind: str, bits: int) -> None:
         """The hexadecimal digits, in two's complement."""
         return f"{i % (1 << bits):x}"
 
+    @define("mathematics", f"to_oct{bits}", f"to_oct: {kind} -> text", can_fail=False)
+    def to_oct(i: int) -> str:
+        """The octal digits, in two's complement."""
+        return f"{i % (1 << bits):o}"
+
+    @define("mathematics", f"to_bin{bits}", f"to_bin: {kind} -> text", can_fail=False)
+    def to_bin(i: int) -> str:
+        """The binary digits, in two's complement."""
+        return f"{i % (1 << bits):b}"
+
 
 _define_shifts("int2", 16)
 for _kind, _bits in (("int4", 32), ("int8", 64)):

@@ -72,6 +72,7 @@ class Cause(IntEnum):
     NEGATIVE_LIMIT = 45
     NEGATIVE_SKIP = 46
     INVALID_FRACTION = 47
+    DUPLICATE_JSON_KEY = 48
 
     @property
     def message(self) -> str:
@@ -143,6 +144,7 @@ _CAUSES = {
     Cause.NEGATIVE_LIMIT: ("2201W", "LIMIT must not be negative"),
     Cause.NEGATIVE_SKIP: ("2201X", "OFFSET must not be negative"),
     Cause.INVALID_FRACTION: ("22003", "percentile value is not between 0 and 1"),
+    Cause.DUPLICATE_JSON_KEY: ("22030", "duplicate JSON object key value"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}

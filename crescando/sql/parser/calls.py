@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC
 
 from crescando.sql.dialects import SYSTEM_SCHEMAS, Level
-from crescando.sql.parser.expressions import Expressions
+from crescando.sql.parser.sql_json import SqlJson
 from crescando.sql.tree import Node
 
 _TRIMS = {"": "trim", "both": "trim", "leading": "ltrim", "trailing": "rtrim"}
@@ -13,7 +13,7 @@ _FRAME_UNITS = ("rows", "range", "groups")
 _NULL_TREATMENTS = ("ignore nulls", "respect nulls")
 
 
-class Calls(Expressions, ABC):
+class Calls(SqlJson, ABC):
     """The part of the parser that reads calls. Each clause is an argument of the ``function`` node."""
 
     def call(self) -> Node:
@@ -25,12 +25,15 @@ class Calls(Expressions, ABC):
         if self.is_postgres and self.accept("."):  # Other schemas have no functions, as the binder reports.
             node.args["this"] = f"{name.this}.{self.label()}"
         self.expect("(")
-        if self.key() != ")":
+        returned = None
+        if self.is_postgres and self.is_json_call(node.this):
+            returned = self.json_arguments(node)
+        elif self.key() != ")":
             self._arguments(node)
         self.expect(")")
         if self.dialect.has_queries and self.key() in ("within", "filter", "ignore", "respect", "over"):
             self._clauses(node)
-        return node
+        return Node("cast", this=node, to=returned) if returned else node
 
     def _arguments(self, node: Node) -> None:
         name, args = node.this, node.args

@@ -90,7 +90,7 @@ class Expressions(Cursor, ABC):
                 return Level.IS
             return Level.LIKE if levels.get(self.key(1)) == Level.LIKE else Level.ANY
         if self.is_postgres and key:
-            if (key, self.key(1)) in (("at", "time"), ("overlaps", "(")):
+            if (key, self.key(1)) in (("at", "time"), ("at", "local"), ("overlaps", "(")):
                 return Level.ZONE
             if key[0] in _OPERATOR_CHARACTERS or (key == "operator" and self.key(1) == "("):
                 return Level.OTHER
@@ -159,6 +159,8 @@ class Expressions(Cursor, ABC):
             return self._membership(left)
         if self.accept("at time zone"):
             return Node("function", token.start, this="timezone", expressions=[self.expression(level), left])
+        if self.accept("at local"):
+            return Node("function", token.start, this="timezone", expressions=[left])
         if self.accept("overlaps"):
             ends = [*left.expressions, *self._parenthesized().expressions]
             return Node("function", token.start, this="overlaps", expressions=ends)
@@ -219,11 +221,22 @@ class Expressions(Cursor, ABC):
             if self.accept("distinct from"):
                 key = "nullsafeeq" if is_negated else "nullsafeneq"
                 return Node(key, this=left, expression=self.expression(Level.IS))
+            if self.is_postgres and (start := self.peek().start) and self.accept("json"):
+                name = f"is json {self.accept('value', 'scalar', 'array', 'object') or 'value'}"
+                name += " with unique keys" * self.has_unique_keys()
+                node = Node("function", start, this=name, expressions=[left])
+                return Node("not", start, this=node) if is_negated else node
             if not (word := self.accept("null", "unknown", "true", "false")):
                 raise self.error("IS tests for NULL, TRUE, FALSE or UNKNOWN; use = or IS NOT DISTINCT FROM")
             what = Node("null") if word in ("null", "unknown") else Node("literal", -1, word == "true")
             node = Node("is", -1, word, this=left, expression=what)
         return Node("not", this=node) if is_negated else node
+
+    def has_unique_keys(self) -> bool:
+        """Read the constraint on the keys of JSON, if there is one, and return whether it is WITH."""
+        if phrase := self.accept("with unique", "without unique"):
+            self.accept("keys")
+        return phrase == "with unique"
 
     def _membership(self, left: Node) -> Node:
         is_negated = bool(self.accept("not"))

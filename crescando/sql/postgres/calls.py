@@ -203,7 +203,8 @@ class Calls(SourceCalls, ABC):
             raise PostgresError("42809", f"{name} is not an aggregate function")
         if self.collation and name in ("to_char", "to_number"):
             value = locales.localized(value, arguments[1], locales.source_formats(self.schemas))
-        return replace(value, name=name, is_name_weak=False, literal=None)
+        shown = "" if name.startswith("is json") else name.partition(" ")[0]  # See `parser.sql_json`.
+        return replace(value, name=shown, is_name_weak=False, literal=None)
 
     def _require_arguments(self, order: Node, arguments: Sequence[Value]) -> None:
         def columns(given: Sequence[Value]) -> set[str]:

@@ -23,7 +23,7 @@ from crescando.sql.postgres import (
     rules,
     values,
 )
-from crescando.sql.postgres.bound_values import Meaning, Strength, is_draw
+from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
@@ -85,6 +85,8 @@ class Expressions(ABC):
         self.inputs = Inputs(declared, max(n_parameters, len(parameter_oids)))
         self.n_cases = 0
         """How many CASE expressions enclose the current node."""
+        self.n_draws = 0
+        """How many calls of random functions have been bound."""
         self.size = 0
         """The nodes and columns that have been bound, which limit the size of the result."""
 
@@ -203,7 +205,8 @@ class Expressions(ABC):
             case "paren":
                 return self.expression(node.this)
             case "function":
-                self.scope.has_draws |= is_draw(node) or changes_sequence(node)
+                self.n_draws += node.this in rules.DRAWS
+                self.scope.has_draws |= node.this in rules.DRAWS or changes_sequence(node)
                 if node.this in SIGNATURES:  # The calls in the subqueries of an aggregate count too.
                     self.scope.has_draws |= is_volatile(node)
                 return self.call(node)

@@ -246,6 +246,19 @@ def _extreme(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     return Value(call(name, [x]), kind, is_wide=x.is_wide)
 
 
+def _any_value(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    if len(arguments) != 1:
+        return None
+    node = call(name, [x := scalar(arguments[0])])
+    if node.args.get("order"):  # The store's aggregate would ignore it.
+        is_present = Node("not", this=Node("is", this=x.node, expression=literal(None)))
+        array = overloads.bound("array_agg", [x], overloads.filtered(call, is_present))
+        return array and overloads.bound("[]", [array, Value(literal(1), INT4)])
+    if x.type.has_extremes and not node.args.get("over"):  # Storage can compute a minimum.
+        node.args["this"] = "min"
+    return Value(node, _unsized(x.type), is_wide=x.is_wide)
+
+
 def _unsized(kind: Type) -> Type:
     """Drop a type's modifiers, except the length of a char(n), by which its padding is restored."""
     return kind if kind.name == "bpchar" else kind.base
@@ -277,6 +290,7 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     **dict.fromkeys(("min", "max"), _extreme),
     **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),
     **dict.fromkeys(("bit_and", "bit_or", "bit_xor"), _bits),
+    "any_value": _any_value,
     "pg_typeof": _type_of,
     "nullif": _nullif,
     "count": _count,

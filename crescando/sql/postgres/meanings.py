@@ -35,7 +35,7 @@ CASE_CHANGES = ("lower", "upper", "initcap")
 
 _CHOICES = {
     *EXTREMES,
-    *("coalesce", "nullif", "lag", "lead", "first_value", "last_value", "nth_value"),
+    *("coalesce", "nullif", "lag", "lead", "first_value", "last_value", "nth_value", "any_value"),
     *("mode", "percentile_disc"),
 }
 """The functions that return one of their arguments."""
@@ -193,7 +193,8 @@ def collations_needed(operands: Sequence[Value], *, is_ordered: bool = False) ->
 def depends_on_collation(node: Node) -> bool:
     """Return whether the result of a node can differ between collations."""
     if node.key == "function":
-        return node.this in (*EXTREMES, *CASE_CHANGES) or node.this.startswith("regexp_")
+        names = (*EXTREMES, *CASE_CHANGES, "casefold", "array_sort")
+        return node.this in names or node.this.startswith("regexp_")
     return node.key in _ORDERED or (node.key == "operator" and node.value in _MATCHES)
 
 

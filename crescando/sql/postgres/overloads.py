@@ -12,7 +12,7 @@ from crescando.sql.postgres import rules
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import RANKS, UNKNOWN, Type
 from crescando.sql.postgres.values import Value, applied
-from crescando.sql.tree import Node, function
+from crescando.sql.tree import Node, connected, function
 
 PREFERRED = frozenset({"float8", "text", "timestamptz", "interval", "inet", "bool"})
 _IMPLICIT_CASTS = frozenset({("time", "interval"), ("cidr", "inet")})
@@ -28,6 +28,18 @@ class _Candidate(NamedTuple):
 def plain_call(name: str, arguments: Sequence[Value]) -> Node:
     """A `rules.Call` without clauses."""
     return function(name, *(each.node for each in arguments))
+
+
+def filtered(call: rules.Call, condition: Node) -> rules.Call:
+    """Return a builder of aggregates that add a condition to their FILTER."""
+
+    def build(name: str, arguments: Sequence[Value]) -> Node:
+        node = call(name, arguments)
+        own = [node.args["filter"].this] if node.args.get("filter") else []
+        node.args["filter"] = Node("where", this=connected("and", [*own, condition]))
+        return node
+
+    return build
 
 
 def bound(name: str, arguments: Sequence[Value], call: rules.Call = plain_call) -> Value | None:

@@ -45,6 +45,9 @@ CALLS: Rules[Callable[[str, Sequence[Value], Call], Value | None]] = Rules()
 AGGREGATES: set[str] = set()
 """The names in `CALLS` that aggregate rows."""
 
+DRAWS: set[str] = set()
+"""The names in `CALLS` that return random values."""
+
 SETS: Rules[Callable[[str, Sequence[Value]], list[Value] | None]] = Rules()
 """Bind a function that returns a set, as one array per column. Only some columns have names."""
 

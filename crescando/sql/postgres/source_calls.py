@@ -40,16 +40,17 @@ from crescando.sql.postgres.source_overloads import POLYMORPHIC, AmbiguousCallEr
 from crescando.sql.postgres.stages import (
     Stage,
     children_of,
-    has_unshared_draw,
+    drawn_once,
     is_lost,
     is_volatile,
+    new_number,
     reads_rows,
     shared_draws,
     volatile_argument,
 )
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, converted, range_checked, scalar
-from crescando.sql.tree import ONE_VALUE, QUERIES, Node, connected, function, literal
+from crescando.sql.tree import QUERIES, Node, connected, function, literal
 
 NESTED_CALLS_MAX = 200
 """The calls within one call of a statement, at any depth."""
@@ -59,9 +60,6 @@ TOKENS_MAX = 100_000
 
 _COPIED_NODES_MAX = 1_000
 """A larger argument is computed in a subquery instead of being repeated."""
-
-_FIRST_NUMBER = 1_000_000
-"""The numbers of `ONE_VALUE` for arguments begin above those that a view gives to other copies."""
 
 
 class SourceCall(NamedTuple):
@@ -81,7 +79,6 @@ class SourceCalls(Expressions, ABC):
 
     _callers: tuple[SourceFunction, ...] = ()
     _n_tokens = _n_nested = 0
-    _last_number = _FIRST_NUMBER
 
     # Resolution
 
@@ -181,10 +178,6 @@ class SourceCalls(Expressions, ABC):
             message = f"the functions that the statement calls expand to more than {TOKENS_MAX:,} tokens"
             raise PostgresError("54001", message, hint="Call fewer functions, or nest them less deeply.")
 
-    def _new_number(self) -> int:
-        self._last_number += 1
-        return self._last_number
-
     @contextmanager
     def _entered(self, called: SourceFunction, arguments: Sequence[Value], body: Body) -> Iterator[None]:
         """Let names mean what they do within the body, or a default, of a function."""
@@ -267,7 +260,7 @@ class SourceCalls(Expressions, ABC):
         called, body = call.function, parse_body(call.function, call.start)
         if called.returns_row:
             raise unsupported(f"{called.name}, which returns a row, in this place", "Call it in FROM.")
-        arguments = [self._drawn_once(each) for each in call.arguments]
+        arguments = list(map(drawn_once, call.arguments))
         is_expression = not called.returns_set and body.expression and not combines_rows(body.expression)
         has_subquery = not is_expression or body.has_subquery
         staged = [
@@ -279,7 +272,7 @@ class SourceCalls(Expressions, ABC):
             arguments = [self._marked(each, called) for each in arguments]
         stage = Stage(f"arguments {len(self.scope.levels())}")
         inner = [_from_stage(x, stage) if y else x for x, y in zip(arguments, staged, strict=True)]
-        call = call._replace(arguments=inner)
+        call, n_draws = call._replace(arguments=inner), self.n_draws
         if is_expression and body.expression:
             with self._entered(called, inner, body):
                 value = self._result(call, 0, self.expression(body.expression))
@@ -292,7 +285,8 @@ class SourceCalls(Expressions, ABC):
             tree, [output] = self._query(call, body)
             value = replace(output, node=Node("subquery", this=tree))
         has_rows = any(each.labels for each in self.scope.levels())
-        if has_rows and any(_is_query(each) and has_unshared_draw(each) for each in value.node.parts()):
+        subqueries = filter(_is_query, value.node.parts())
+        if has_rows and self.n_draws > n_draws and any(map(is_volatile, subqueries)):
             raise OmittedFunctionError(called, "its query is volatile, so it cannot run for each row")
         if called.is_strict and (are_present := _none_is_null(inner)):
             value = _only_if(are_present, value)
@@ -304,13 +298,6 @@ class SourceCalls(Expressions, ABC):
         meaning = self._meaning(value, called.outputs[0].type_name)
         value = unnested(value) if called.returns_set else value
         return replace(value, name=called.name, is_name_weak=False, meaning=meaning)
-
-    def _drawn_once(self, argument: Value) -> Value:
-        """Make all copies of a random argument share one value."""
-        if not has_unshared_draw(argument.node):
-            return argument
-        node = function(ONE_VALUE, literal(self._new_number()), argument.node)
-        return replace(argument, node=node, shown=None)
 
     def _marked(self, argument: Value, called: SourceFunction) -> Value:
         """Mark an argument that goes into a subquery, so that `stages` can have the caller compute it."""
@@ -325,7 +312,7 @@ class SourceCalls(Expressions, ABC):
             raise volatile_argument()
         if not reads_rows(node):
             return argument
-        scope.argument_mark = scope.argument_mark or self._new_number()
+        scope.argument_mark = scope.argument_mark or new_number()
         return replace(argument, node=Node("paren", -1, scope.argument_mark, this=node), shown=None)
 
     # Calls in FROM

@@ -332,7 +332,9 @@ class Sources(Calls, ABC):
 
     def _series(self, call: Node, name: str) -> tuple[Node, list[Value]] | None:
         arguments = self.listed(call.expressions)
-        if not all(each.type.is_integer or each.type.category == "unknown" for each in arguments):
+        if arguments[3:] or not all(
+            each.type.is_integer or each.type.category == "unknown" for each in arguments
+        ):
             return None
         bounds, kind = unified([*arguments, Value.of(INT4)], "generate_series")
         return Node("table", call.start, this=function("generate_series", *(x.node for x in bounds[:-1]))), [

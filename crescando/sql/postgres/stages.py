@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache
+from itertools import count
 from typing import Any
+
+from msgspec.structs import replace
 
 from crescando.datatypes.temporal.units import DAY
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
-from crescando.sql.postgres.bound_values import is_draw, is_same
+from crescando.sql.postgres.bound_values import Value, is_draw, is_same
 from crescando.sql.postgres.families import intervals
 from crescando.sql.postgres.scope import Scope
 from crescando.sql.tree import (
@@ -41,6 +44,9 @@ _ROW_READERS = ("from", "join", "lateral", "cte", "subquery", *SET_OPERATIONS)
 _CLAUSES = ("distinct", "where", "window", "order", "ordered")
 
 _GROUPING = ("from_", "joins", "where", "group")
+
+_numbers = count(1_000_000)
+"""They begin above those of `with_copies_marked`."""
 
 
 class Stage:
@@ -484,7 +490,19 @@ def shared_draws(node: Node, mark: int) -> list[Node]:
     return list(filter(_is_shared, nodes))
 
 
-def has_unshared_draw(node: Node) -> bool:
+def new_number() -> int:
+    """Return a number that no other call of `ONE_VALUE`, and no other `Scope.argument_mark`, has."""
+    return next(_numbers)
+
+
+def drawn_once(value: Value) -> Value:
+    """Make all copies of a volatile expression share one value."""
+    if not _has_unshared_draw(value.node):
+        return value
+    return replace(value, node=function(ONE_VALUE, literal(new_number()), value.node), shown=None)
+
+
+def _has_unshared_draw(node: Node) -> bool:
     """Return whether an expression is volatile outside its calls of `ONE_VALUE`."""
     pending, seen = [node], {node}
     while pending:

@@ -98,7 +98,7 @@ class Type(NamedTuple):
     @property
     def has_extremes(self) -> bool:
         """Whether ``min`` and ``max`` apply."""
-        return self.category in ("number", "string", "array") or self.oid in DESCRIBED
+        return self.category in ("number", "string", "array", "bytea") or self.oid in DESCRIBED
 
     @property
     def data_type(self) -> DataType:

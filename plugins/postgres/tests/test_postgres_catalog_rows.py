@@ -218,7 +218,7 @@ def test_declared_signatures_are_the_binders():
             concrete(x.lstrip("_") if is_variadic else x) for x in arguments + arguments[-1:] * is_variadic
         ]
         values = [f"NULL::{each}" for each in kinds] or ["*"] * (name == "count")
-        if name in ("timezone", "date_trunc", "date_part"):
+        if name in ("timezone", "date_trunc", "date_part") and values[1:]:
             values[0] = "'UTC'" if name == "timezone" else "'hour'"
         call = f"{name}({', '.join(values)})" if name.isidentifier() else f" {name} ".join(["", *values][-2:])
         try:

@@ -6,6 +6,7 @@ from functools import cache
 
 import pytest
 from postgres_everyday import FAMILIES, Family, agree, outcome
+from postgres_everyday._newer import RESULTS
 from test_postgres_dialect import ours, referee  # noqa: F401
 
 from crescando.engine.functions import FUNCTIONS, OVERLOADS
@@ -34,6 +35,21 @@ def test_statements_have_the_same_outcome(ours, referee, family_of, name):  # no
     assert not (found := list(family.differences(ours, referee, seeds))), "\n".join(found[:20])
 
 
+def test_newer_functions_have_the_same_outcome(ours, referee, family_of):  # noqa: F811
+    if referee.info.server_version < 180_000:
+        pytest.skip("the referee is older than PostgreSQL 18")
+    family = family_of("_newer")
+    seeds = range(len(family.forms) * scaled(1, 20))
+    assert not (found := list(family.differences(ours, referee, seeds))), "\n".join(found[:20])
+
+
+def test_newer_functions_have_the_results_of_postgresql_18(ours, referee):  # noqa: F811
+    for expression, expected in RESULTS.items():
+        for server in (ours, referee) if referee.info.server_version >= 180_000 else (ours,):
+            query = f"SELECT ({expression})::text FROM (VALUES (1, 7), (2, NULL)) v (id, x) LIMIT 1"
+            assert server.execute(query).fetchall() == [(expected,)], expression
+
+
 def test_a_planted_bug_is_found(ours, referee, family_of, monkeypatch):  # noqa: F811
     family = family_of("equality")
     monkeypatch.setattr(family, "forms", ["reverse(<numeric>::text)"])
@@ -42,7 +58,8 @@ def test_a_planted_bug_is_found(ours, referee, family_of, monkeypatch):  # noqa:
 
 
 def test_every_function_is_compared():
-    words = set(re.findall(r"\w+", " ".join(x for each in FAMILIES for x in Family(each).forms).lower()))
+    forms = (form for each in (*FAMILIES, "_newer") for form in Family(each).forms)
+    words = set(re.findall(r"\w+", " ".join(forms).lower()))
     names = {each for each in (*OVERLOADS, *rules.CALLS, *rules.SETS) if re.fullmatch(r"[a-z]\w*", each)}
     internal = {"cast", "dsign", "dtof", "dtoi8"}  # The binder calls these for sign and for casts.
     words.add("uuid_generate_v4")  # In PostgreSQL, it needs an extension.

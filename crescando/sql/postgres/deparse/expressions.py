@@ -282,6 +282,12 @@ class Expressions(ABC):
             return f"EXTRACT({field} FROM {self.expression(nodes[1])})"
         if name == "position":
             return f"POSITION(({self.expression(nodes[0])}) IN ({self.expression(nodes[1])}))"
+        if name == "timezone" and len(nodes) == 1:
+            return f"({self._operand(nodes[0])} AT LOCAL)"
+        if name.startswith("is json"):
+            return f"({self._operand(nodes[0])} {name.upper()})"
+        if name.startswith("json") and " " in name:
+            return self._json_constructor(node)
         if name == "timezone" and self._is_written(node, "at"):
             zone = self._operand(nodes[0], TEXT if nodes[0].key == "string" else None)
             return f"({self._operand(nodes[1])} AT TIME ZONE {zone})"
@@ -289,6 +295,16 @@ class Expressions(ABC):
             words = _TRIMS[name], self.listed(nodes[1:]), "FROM", self.expression(nodes[0])
             return f"TRIM({' '.join(filter(None, words))})"
         return ""
+
+    def _json_constructor(self, node: Node) -> str:
+        """Print a call of `parser.sql_json`, whose name includes its clauses."""
+        name, _, options = node.this.upper().partition(" ")
+        members = list(map(self.expression, node.expressions))
+        if "OBJECT" in name:
+            members = [f"{key} : {value}" for key, value in zip(members[::2], members[1::2], strict=True)]
+        inner, outer = self.clauses(node)
+        options = options if members else "RETURNING JSON"
+        return f"{name}({', '.join(members)}{inner} {options}){outer}"
 
     def _call(self, node: Node) -> str:
         name, arguments = node.this, []

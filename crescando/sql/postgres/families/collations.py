@@ -88,6 +88,13 @@ def _case_change(name: str, arguments: Sequence[Value], _call: rules.Call) -> Va
     return Value(meanings.case_changed(name, converted(arguments[0], TEXT).node, arguments[0].meaning), TEXT)
 
 
+@rules.CALLS.on("casefold")
+def _casefold(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
+    if len(arguments) == 1 and name in meanings.rules_of(arguments[0].meaning).cases:
+        return _case_change(name, arguments, call)
+    return bound("lower", arguments, call)
+
+
 @rules.CALLS.on(*meanings.EXTREMES)
 def _extreme(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
     meaning = meanings.common(arguments)

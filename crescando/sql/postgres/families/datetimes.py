@@ -156,8 +156,29 @@ def _overlaps(name: str, arguments: Sequence[Value], _call: Call) -> Value | Non
     return overloads.overloaded(name, ends)
 
 
+def _with_zone(arguments: Sequence[Value], *kinds: Type) -> list[Value] | None:
+    """Convert arguments of these types, and the name of a zone after them. Its default is the session's."""
+    fit = all(map(overloads.is_implicit, (each.type for each in arguments), (*kinds, TEXT)))
+    if not fit or len(arguments) - len(kinds) not in (0, 1):
+        return None
+    zone = Value(zone_named(arguments[-1]), TEXT) if len(arguments) > len(kinds) else session_zone()
+    return [*map(typed, arguments, kinds), zone]
+
+
+@rules.CALLS.on("date_add", "date_subtract")
+def _shifted_in_zone(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if not (given := _with_zone(arguments, TIMESTAMPTZ, INTERVAL)):
+        return None
+    start, amount, zone = given
+    if name == "date_subtract":
+        amount = invoked("negate_interval", amount, result=INTERVAL)
+    return invoked("shift_instant", start, amount, zone, result=TIMESTAMPTZ)
+
+
 @rules.SETS.on("generate_series")
 def _series(_name: str, arguments: Sequence[Value]) -> list[Value] | None:
+    if len(arguments) == 4 and (given := _with_zone(arguments, TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL)):
+        return [invoked("instant_series", *given, result=TIMESTAMPTZ.array)]
     if len(arguments) != 3 or not overloads.is_implicit(arguments[2].type, INTERVAL):
         return None
     if not (kind := _timestamp_type(arguments[:2])) or all(each.type == UNKNOWN for each in arguments):

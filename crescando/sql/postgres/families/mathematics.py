@@ -73,17 +73,6 @@ def _pi(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     return None if arguments else cast(literal(math.pi), FLOAT8)
 
 
-@CALLS.on("random", "gen_random_uuid")
-def _draw(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    return None if arguments else Value(call(name, ()), FLOAT8 if name == "random" else Type("uuid"))
-
-
-@CALLS.on("uuid_generate_v4")
-def _uuid(_name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    """TypeORM's generated keys call this function of uuid-ossp even if CREATE EXTENSION has failed."""
-    return None if arguments else Value(call("gen_random_uuid", ()), Type("uuid"))
-
-
 @CALLS.on("num_nulls", "num_nonnulls")
 def _count_nulls(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     if not arguments:

@@ -106,6 +106,9 @@ def _at_time_zone(_name: str, arguments: Sequence[Value], _call: rules.Call) -> 
             zone, value = arguments
             kind = TIMESTAMP if value.type.base == TIMESTAMP else TIMESTAMPTZ
             return in_zone(converted(value, kind), zone_named(zone))
+        case ["time" | "unknown"]:  # AT LOCAL
+            kind = TIMESTAMP if arguments[0].type.base == TIMESTAMP else TIMESTAMPTZ
+            return in_zone(converted(arguments[0], kind), session_zone().node)
     return None
 
 

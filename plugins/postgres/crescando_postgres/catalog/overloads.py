@@ -25,7 +25,11 @@ FUNCTIONS = Functions(take_session=True)
 """The system functions. Each receives the `Session` before its arguments."""
 
 _FIRST_OID = 7000
-_VOLATILE = ("random", "gen_random_uuid", "uuid_generate_v4", "clock_timestamp", *SEQUENCE_FUNCTIONS)
+_VOLATILE = (
+    *("random", "random_normal", "array_sample", "array_shuffle", "clock_timestamp"),
+    *("gen_random_uuid", "uuid_generate_v4", "uuidv4", "uuidv7"),
+    *SEQUENCE_FUNCTIONS,
+)
 _WITH_MODIFIER = ("array", "domain", "numeric", "bpchar", "varchar", "time", "interval", "record")
 """The prefixes of the input functions that also take an element type and a type modifier."""
 

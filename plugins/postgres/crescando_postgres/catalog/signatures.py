@@ -42,7 +42,12 @@ _SIGNATURES = """
     ceil ceiling floor round trunc sign: R -> R
     round trunc: numeric int4 -> numeric
     pi random: -> float8
-    gen_random_uuid uuid_generate_v4: -> uuid
+    random: int4 int4 -> int4, int8 int8 -> int8, numeric numeric -> numeric
+    random_normal: -> float8, float8 float8? -> float8
+    gen_random_uuid uuid_generate_v4 uuidv4: -> uuid
+    uuidv7: interval? -> uuid
+    pg_input_is_valid: text text -> bool
+    casefold: text -> text
     nextval currval: regclass -> int8
     setval: regclass int8 bool? -> int8
     lastval: -> int8
@@ -53,6 +58,8 @@ _SIGNATURES = """
     quote_literal quote_nullable: anyelement -> text
     now transaction_timestamp statement_timestamp: -> timestamptz
     timezone: text timestamp -> timestamptz, text timestamptz -> timestamp
+    timezone: timestamp -> timestamptz, timestamptz -> timestamp
+    date_add date_subtract: timestamptz interval text? -> timestamptz
     date: T -> date
     timestamptz: date -> timestamptz, timestamp -> timestamptz
     isfinite: D -> bool, interval -> bool
@@ -67,7 +74,9 @@ _SIGNATURES = """
     array_length array_lower array_upper generate_subscripts: anyarray int4 -> int4
     array_dims: anyarray -> text
     array_to_string: anyarray text text? -> text
-    trim_array: anyarray int4 -> anyarray
+    trim_array array_sample: anyarray int4 -> anyarray
+    array_reverse array_shuffle array_sort: anyarray -> anyarray
+    array_sort: anyarray bool bool? -> anyarray
     array_fill: anyelement _int4 -> anyarray
     || array_cat: anycompatiblearray anycompatiblearray -> anycompatiblearray
     || array_append array_remove: anycompatiblearray anycompatible -> anycompatiblearray
@@ -77,7 +86,7 @@ _SIGNATURES = """
     array_positions: anycompatiblearray anycompatible -> _int4
     unnest: anyarray -> anyelement
     generate_series: int4 int4 int4? -> int4, int8 int8 int8? -> int8, numeric numeric numeric? -> numeric
-    generate_series: T T interval -> T
+    generate_series: T T interval -> T, timestamptz timestamptz interval text -> timestamptz
     string_to_table regexp_split_to_table: text text text? -> text
     regexp_matches: text text text? -> _text
     J_extract_path: J ..._text -> J
@@ -86,12 +95,15 @@ _SIGNATURES = """
     J_array_elements: J -> J
     J_array_elements_text J_object_keys: J -> text
     J_build_array J_build_object: ...any -> J
-    to_J J_agg: anyelement -> J
-    J_object_agg: any any -> J
+    to_J J_agg J_agg_strict: anyelement -> J
+    J_object_agg J_object_agg_strict J_object_agg_unique J_object_agg_unique_strict: any any -> J
+    json: text -> json
+    json_scalar: anyelement -> json
+    json_serialize: json -> text
     array_to_json: anyarray -> json
     row_to_json: record -> json
     count: any? -> int8
-    min max: O -> O
+    min max: O -> O, bytea -> bytea
     sum: int2 -> int8, int4 -> int8, int8 -> numeric, numeric -> numeric, F -> F
     sum avg: interval -> interval
     avg stddev stddev_pop stddev_samp variance var_pop var_samp: X -> numeric, F -> float8
@@ -100,7 +112,7 @@ _SIGNATURES = """
     percentile_cont: float8 float8 -> float8
     percentile_cont: float8 interval -> interval
     percentile_disc: float8 anyelement -> anyelement
-    mode first_value last_value: anyelement -> anyelement
+    mode any_value first_value last_value: anyelement -> anyelement
     lag lead: anyelement int4? -> anyelement, anycompatible int4 anycompatible -> anycompatible
     nth_value: anyelement int4 -> anyelement
     ntile: int4 -> int4

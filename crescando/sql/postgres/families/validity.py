@@ -1,0 +1,44 @@
+"""Binds ``pg_input_is_valid``, which applies the input function of a built-in type in the client."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+
+from crescando.errors import PostgresError
+from crescando.sql.postgres import literals, rules
+from crescando.sql.postgres.inputs import parser
+from crescando.sql.postgres.overloads import is_implicit
+from crescando.sql.postgres.reader import Reader
+from crescando.sql.postgres.routines import ROUTINES
+from crescando.sql.postgres.types import TEXT, Type
+from crescando.sql.postgres.values import Value, converted, routine
+
+
+@lru_cache(maxsize=64)
+def _type_named(name: str) -> Type:
+    reader = Reader(name)
+    kind = reader.type_name().value
+    reader.finish()
+    if not isinstance(kind, Type) or kind.element.is_alias or (kind.is_array and kind.length):
+        raise literals.unsupported(f'pg_input_is_valid for the type "{name:.100}"')
+    return kind
+
+
+@ROUTINES.define("input is valid", "text text -> bool")
+def _is_valid(string: str, type_name: str) -> bool:
+    kind = _type_named(type_name)
+    try:
+        parser(kind.oid)(string) if kind.is_array else literals.reader(kind)(kind, string)
+    except PostgresError as error:
+        if not error.sqlstate.startswith("22"):  # PostgreSQL may accept what the store cannot hold.
+            raise
+        return False
+    return True
+
+
+@rules.CALLS.on("pg_input_is_valid")
+def _call(_name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
+    if len(arguments) != 2 or not all(is_implicit(each.type, TEXT) for each in arguments):
+        return None
+    return routine("input is valid", *(converted(each, TEXT) for each in arguments))
