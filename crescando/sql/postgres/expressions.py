@@ -29,8 +29,9 @@ from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of, selected_from
+from crescando.sql.postgres.shared_draws import changes_sequence, is_volatile
 from crescando.sql.postgres.source_bodies import Frame
-from crescando.sql.postgres.stages import changes_sequence, is_volatile, reads_rows
+from crescando.sql.postgres.stages import reads_rows
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters

@@ -27,6 +27,7 @@ from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import Reader
 from crescando.sql.postgres.scope import Query, Scope, numbered, select_list, selected_from
 from crescando.sql.postgres.sets import unnested
+from crescando.sql.postgres.shared_draws import drawn_once, is_volatile, new_number, shared_draws
 from crescando.sql.postgres.source_bodies import (
     Body,
     Frame,
@@ -37,17 +38,7 @@ from crescando.sql.postgres.source_bodies import (
     parse_default,
 )
 from crescando.sql.postgres.source_overloads import POLYMORPHIC, AmbiguousCallError, Match, chosen_overload
-from crescando.sql.postgres.stages import (
-    Stage,
-    children_of,
-    drawn_once,
-    is_lost,
-    is_volatile,
-    new_number,
-    reads_rows,
-    shared_draws,
-    volatile_argument,
-)
+from crescando.sql.postgres.stages import Stage, children_of, is_lost, reads_rows, volatile_argument
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, converted, range_checked, scalar
 from crescando.sql.tree import QUERIES, Node, connected, function, literal

@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache
-from itertools import count
 from typing import Any
-
-from msgspec.structs import replace
 
 from crescando.datatypes.temporal.units import DAY
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
-from crescando.sql.postgres.bound_values import Value, is_draw, is_same
+from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.families import intervals
 from crescando.sql.postgres.scope import Scope
+from crescando.sql.postgres.shared_draws import changes_sequence, is_shared, is_volatile, shared_draws
 from crescando.sql.tree import (
     GROUPINGS,
     ONE_VALUE,
@@ -44,9 +42,6 @@ _ROW_READERS = ("from", "join", "lateral", "cte", "subquery", *SET_OPERATIONS)
 _CLAUSES = ("distinct", "where", "window", "order", "ordered")
 
 _GROUPING = ("from_", "joins", "where", "group")
-
-_numbers = count(1_000_000)
-"""They begin above those of `with_copies_marked`."""
 
 
 class Stage:
@@ -278,16 +273,6 @@ def _volatile_arguments(calls: Sequence[Node]) -> set[Node]:
     return found
 
 
-def changes_sequence(node: Node) -> bool:
-    """Return whether a node calls ``nextval`` or ``setval``."""
-    return node.key == "function" and node.this in ("nextval", "setval")
-
-
-def is_volatile(node: Node) -> bool:
-    """Return whether an expression draws a random value or changes a sequence, at any depth."""
-    return any(is_draw(each) or changes_sequence(each) for each in node.parts())
-
-
 def with_copies_marked(query: Node) -> Node:
     """Number the sequence calls and volatile subqueries that the translation has repeated.
 
@@ -484,36 +469,6 @@ def _draws_in_arguments(query: Node, scope: Scope) -> list[Node]:
     return [draw for each in arguments for draw in shared_draws(each, scope.argument_mark)]
 
 
-def shared_draws(node: Node, mark: int) -> list[Node]:
-    """Return the calls of `ONE_VALUE`, except in the arguments that a query with another mark computes."""
-    nodes = node.walk(lambda each: each.key == "paren" and each.value not in (None, mark))
-    return list(filter(_is_shared, nodes))
-
-
-def new_number() -> int:
-    """Return a number that no other call of `ONE_VALUE`, and no other `Scope.argument_mark`, has."""
-    return next(_numbers)
-
-
-def drawn_once(value: Value) -> Value:
-    """Make all copies of a volatile expression share one value."""
-    if not _has_unshared_draw(value.node):
-        return value
-    return replace(value, node=function(ONE_VALUE, literal(new_number()), value.node), shown=None)
-
-
-def _has_unshared_draw(node: Node) -> bool:
-    """Return whether an expression is volatile outside its calls of `ONE_VALUE`."""
-    pending, seen = [node], {node}
-    while pending:
-        if is_draw(node := pending.pop()) or changes_sequence(node):
-            return True
-        if not _is_shared(node):
-            pending += [each for each in children_of(node) if each not in seen]
-            seen.update(children_of(node))
-    return False
-
-
 def volatile_argument() -> PostgresError:
     """Return the error for a volatile value that cannot be passed into a subquery."""
     message = "a volatile argument of a function that has a query is not supported in this place"
@@ -527,10 +482,6 @@ def is_lost(argument: Node, result: Node) -> bool:
         return argument not in {result, *_own_parts([result], _certain_children)}
     has_aggregate = any(_is_aggregate(each) and not _is_window(each) for each in own)
     return has_aggregate and argument not in result.parts()
-
-
-def _is_shared(node: Node) -> bool:
-    return node.key == "function" and node.this == ONE_VALUE
 
 
 def _is_set(node: Node) -> bool:
@@ -602,7 +553,7 @@ def _is_set_operand(child: Node, parent: Node) -> bool:
 
 def reads_rows(node: Node) -> bool:
     """Return whether an expression has a column, a subquery, an aggregate or a shared random value."""
-    return any(x.key in ("column", "select") or _is_aggregate(x) or _is_shared(x) for x in node.parts())
+    return any(x.key in ("column", "select") or _is_aggregate(x) or is_shared(x) for x in node.parts())
 
 
 def children_of(node: Node) -> list[Node]:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from crescando.sql.postgres import arrays, rules
 from crescando.sql.postgres.families.draws import seed
 from crescando.sql.postgres.overloads import is_implicit
-from crescando.sql.postgres.stages import drawn_once
+from crescando.sql.postgres.shared_draws import drawn_once
 from crescando.sql.postgres.types import BOOL, INT4, Type
 from crescando.sql.postgres.values import Value, converted, invoked, keyed
 from crescando.sql.tree import literal
