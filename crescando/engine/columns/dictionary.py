@@ -105,11 +105,13 @@ _NOT_SORTED = _SortOrder(np.zeros(0, np.int32), np.zeros(0, np.uint64))
 class Lineage:
     """Identifies the dictionaries in which equal codes mean equal strings: one and its views."""
 
-    __slots__ = ("__weakref__", "results")
+    __slots__ = ("__weakref__", "is_transient", "results")
 
     def __init__(self) -> None:
         self.results: dict[Any, Any] = {}
         """The entries of `functions.cache`, which are freed with the last of those dictionaries."""
+        self.is_transient = False
+        """Whether it holds an intermediate result, whose functions are not worth caching."""
 
 
 class Dictionary:

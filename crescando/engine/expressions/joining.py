@@ -110,6 +110,7 @@ def value_of(strings: StringArray, kind: DataType) -> Value:
     """Return strings as a value of a type that is stored as strings or bytes."""
     typed = StringArray(strings.heap, strings.offsets, kind.descriptor.stored is bytes)
     dictionary, codes = interned(typed, kind)
+    dictionary.lineage.is_transient = True
     return Value(kind, codes, None, None, dictionary)
 
 

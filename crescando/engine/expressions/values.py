@@ -159,6 +159,7 @@ def from_column(column: Column) -> Value:
     if not column.type.is_textual:
         return Value(column.type, column.values, column.valid)
     dictionary, codes = interned(column.strings, column.type)
+    dictionary.lineage.is_transient = True
     if len(codes) == 0:
         return Value(column.type, np.zeros(len(column), np.int64), column.valid, None, dictionary)
     safe_codes = column.values if column.valid is None else np.where(column.valid, column.values, 0)

@@ -23,7 +23,7 @@ def _joined(opener: str, parts: Sequence[str], comma: str, closer: str) -> str:
 
 
 @define("json", "json_of", "_: text text -> json", size=_escaped_size, vector=vectors.values)
-def _value(string: str, kind: str) -> str:
+def as_json(string: str, kind: str) -> str:
     """A `string`, `number`, `timestamp`, `timestamptz` or `json` as JSON, for `to_json[b]`."""
     if kind == "json" or (kind == "number" and not string.endswith(("NaN", "Infinity"))):
         return string
@@ -36,7 +36,7 @@ def _value(string: str, kind: str) -> str:
 @define("json", "json_of_array", "_: _text text text -> json", size=_escaped_size, vector=vectors.arrays)
 def _array(elements: Strings, kind: str, comma: str) -> str:
     """An array with a separator, for `array_to_json`, `json[b]_build_array` and `json[b]_agg`."""
-    return _joined("[", ["null" if each is None else _value(each, kind) for each in elements], comma, "]")
+    return _joined("[", ["null" if each is None else as_json(each, kind) for each in elements], comma, "]")
 
 
 @define("json", "json_of_lines", "_: _text -> json", vector=vectors.lines)

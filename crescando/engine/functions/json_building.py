@@ -38,7 +38,7 @@ _OPENERS, _SPACE = ByteSet(b"[{"), ByteSet(b" ")
 _QUOTE, _NULL = constant(b'"'), constant(b"null")
 
 
-def _converted(value: Value, kind: str) -> list[Slices]:
+def converted(value: Value, kind: str) -> list[Slices]:
     """Return the parts of ``json_of`` for each row. They are empty where it is NULL."""
     if kind == "json":
         return [rows_of(value)]
@@ -78,7 +78,7 @@ def _or_null(documents: Value) -> list[Slices]:
     return [strings, _NULL.only(strings.lengths == 0)]
 
 
-def _enclosed(
+def enclosed(
     opener: bytes, members: Sequence[Slices], counts: I64, closer: bytes, is_declined: Mask | bool = False
 ) -> Incomplete:
     """Return one document for each count, from the parts of consecutive members."""
@@ -101,7 +101,7 @@ def values(strings: Value, kind: Value) -> Value | None:
     if strings.get_dictionary().longest > json.LENGTH_MAX // 8:
         return None
     [strings] = aligned(strings)
-    return value_of(joined(_converted(strings, name), len(strings.data)), DataType.STRING)
+    return value_of(joined(converted(strings, name), len(strings.data)), DataType.STRING)
 
 
 def arrays(elements: Value, kind: Value, comma: Value) -> Incomplete | None:
@@ -110,8 +110,8 @@ def arrays(elements: Value, kind: Value, comma: Value) -> Incomplete | None:
         return None
     listed = unpacked_arrays(*aligned(elements))
     strings, commas = listed.flattened(), constant(separator.encode()).only(~run_starts(listed.lengths))
-    members = [commas, *_converted(strings, name), _NULL.only(~strings.known())]
-    return _enclosed(b"[", members, listed.lengths, b"]")
+    members = [commas, *converted(strings, name), _NULL.only(~strings.known())]
+    return enclosed(b"[", members, listed.lengths, b"]")
 
 
 def lines(elements: Value) -> Incomplete | None:
@@ -122,7 +122,7 @@ def lines(elements: Value) -> Incomplete | None:
     strings, follows = listed.flattened(), ~run_starts(listed.lengths)
     separators = constant(b", ").only(follows), constant(b"\n ").only(follows & strings.known())
     members = [*separators, rows_of(strings), _NULL.only(~strings.known())]
-    return _enclosed(b"[", members, listed.lengths, b"]")
+    return enclosed(b"[", members, listed.lengths, b"]")
 
 
 def objects(keys: Value, fields: Value, colon: Value, comma: Value) -> Incomplete | None:
@@ -134,9 +134,9 @@ def objects(keys: Value, fields: Value, colon: Value, comma: Value) -> Incomplet
     counts = np.minimum(names.lengths, contents.lengths)
     name, content = (each.values.take(ranges(each.starts, counts)) for each in (names, contents))
     commas = constant(separator.encode()).only(~run_starts(counts))
-    members = [commas, *_converted(name, "string"), constant(between.encode()), *_or_null(content)]
+    members = [commas, *converted(name, "string"), constant(between.encode()), *_or_null(content)]
     is_invalid = (names.lengths != contents.lengths) | (run_sums(~name.known(), counts) > 0)
-    return _enclosed(b"{", members, counts, b"}", is_invalid)
+    return enclosed(b"{", members, counts, b"}", is_invalid)
 
 
 def pair(key: Value, field: Value) -> Incomplete | None:
@@ -144,8 +144,8 @@ def pair(key: Value, field: Value) -> Incomplete | None:
     if is_small(key, field):
         return None
     key, field = aligned(key, field)
-    parts = [*_converted(key, "string"), constant(b" : "), *_or_null(field)]
-    found = _enclosed(b"", parts, np.ones(len(key.data), np.int64), b"")
+    parts = [*converted(key, "string"), constant(b" : "), *_or_null(field)]
+    found = enclosed(b"", parts, np.ones(len(key.data), np.int64), b"")
     found.value.valid = key.valid
     return found
 
@@ -157,4 +157,4 @@ def pairs(fields: Value) -> Incomplete | None:
     listed = unpacked_arrays(*aligned(fields))
     strings, counts = listed.flattened(), listed.lengths
     members = [constant(b", ").only(~run_starts(counts)), rows_of(strings)]
-    return _enclosed(b"{ ", members, counts, b" }", run_sums(~strings.known(), counts) > 0)
+    return enclosed(b"{ ", members, counts, b" }", run_sums(~strings.known(), counts) > 0)

@@ -1,4 +1,4 @@
-"""Row values in PostgreSQL's text form, for the columns that SEARCH and CYCLE add."""
+"""Row values in PostgreSQL's text form."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any
 
 from crescando.datatypes import vardecimal
 from crescando.datatypes.registry import DataError
+from crescando.engine.functions import record_vectors
 from crescando.engine.functions.registry import define
 
 NUMBER, STRING, PADDED, INSTANT = "n", "s", "c", "z"
@@ -30,13 +31,15 @@ def _quoted(field: str | None) -> str:
     return '"' + field.replace("\\", "\\\\").replace('"', '""') + '"'
 
 
-@_define("record_of", "_: _text -> text", can_fail=False)
+@_define("record_of", "_: _text -> text", can_fail=False, vector=record_vectors.records)
 def _record(fields: list[str | None]) -> str:
     """The text form of a row, given those of its fields."""
     return f"({','.join(map(_quoted, fields))})"
 
 
-def _fields(record: str) -> list[str | None]:
+@_define("record_fields", "_: text -> _text", vector=record_vectors.field_arrays)
+def fields_of(record: str) -> list[str | None]:
+    """The text forms of the fields of a row."""
     return [
         found[2] or None if found[1] is None else _ESCAPED.sub(r"\1", found[1])
         for found in _FIELD.finditer(record)
@@ -68,7 +71,7 @@ _KEYS: dict[str, Callable[[str], bytes]] = {
 @_define("record_key", "_: text text -> bytea")
 def _record_key(record: str, kinds: str) -> bytes:
     """The comparison key of a row, given how each field is compared. A null field sorts last."""
-    pairs = zip(_fields(record), kinds, strict=True)
+    pairs = zip(fields_of(record), kinds, strict=True)
     try:
         return b"".join(b"\1" if field is None else b"\0" + _KEYS[kind](field) for field, kind in pairs)
     except (ArithmeticError, KeyError, TypeError, ValueError):

@@ -71,7 +71,7 @@ def cached(
     if n_rows < cache.ROWS_MIN or not encoded:
         return compute(values)
     varying = [n for n, each in enumerate(values) if not _is_uniform(each)] or encoded[:1]
-    if varying[1:] or (at := varying[0]) not in encoded:
+    if varying[1:] or (at := varying[0]) not in encoded or values[at].get_dictionary().lineage.is_transient:
         return compute(values)
     others = [each.slice(0, 1) for n, each in enumerate(values) if n != at]
     constants = tuple(map(_constant_key, others))

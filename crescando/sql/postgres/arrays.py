@@ -34,6 +34,7 @@ from crescando.sql.postgres.types import (
     INT4,
     INT8,
     NUMERIC,
+    RECORD,
     TEXT,
     UNKNOWN,
     VARDECIMAL,
@@ -105,6 +106,7 @@ def of_items(items: Sequence[Value], kind: Type | None = None) -> Value:
     """Bind ``ARRAY[...]``. A cast around it supplies `kind`."""
     if any(map(is_array, items)):
         raise multidimensional()
+    items = [scalar(each) if each.type == RECORD else each for each in items]
     return _listed(items, kind or values.common_type(items, "ARRAY").array)
 
 

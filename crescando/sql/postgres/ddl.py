@@ -114,6 +114,8 @@ def _stored_query(
 
     def convert(index: int, value: Value) -> Value:
         value = named(value)
+        if value.type.fields is not None:
+            raise unsupported(f'a row as the value of the column "{value.name}"', "Convert it to JSON.")
         if index < len(replaced) and _was_stored_as(value, replaced[index]):
             return cast(value.node, type_of(replaced[index]))
         if index < len(replaced) and _was_network(value, replaced[index]):

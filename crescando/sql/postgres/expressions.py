@@ -20,6 +20,7 @@ from crescando.sql.postgres import (
     meanings,
     operators,
     overloads,
+    rows,
     rules,
     values,
 )
@@ -266,11 +267,12 @@ class Expressions(ABC):
             value = self.expression(each)
             fields += value.items if each.is_star and value.type == RECORD else [value]
         items = [replace(x, name=f"f{n}", is_required=False) for n, x in enumerate(fields, 1)]
-        return Value.of(RECORD, items=items)
+        return Value.of(RECORD, "row", items)
 
     def _field(self, row: Node, name: str) -> Value:
         """Bind ``(row).name``. A subquery returns such a row as one column per field."""
-        if row.key == "column" and row.name not in self.scope.tables:
+        names = (x.name for level in self.scope.levels() for x in level.columns if rows.is_stored(x))
+        if row.key == "column" and row.name not in self.scope.tables and row.name not in names:
             named = (x for level in self.scope.levels() for x in level.columns if x.name == row.name)
             if composite := next(filter(meanings.is_composite, named), None):
                 raise meanings.refusal(meanings.source_type(composite), "selecting a field")
@@ -278,6 +280,7 @@ class Expressions(ABC):
         else:
             if meanings.is_composite(value := self.expression(row)):
                 raise meanings.refusal(meanings.source_type(value), "selecting a field")
+            value = rows.expanded(value)
             fields = [each for each in value.items if value.type == RECORD and each.name == name]
         if not fields:
             raise PostgresError("42703", f'could not identify column "{name}" in this value')
@@ -333,6 +336,8 @@ class Expressions(ABC):
             left = required(left, BOOL, f"IS {test}")
         elif meanings.is_composite(left):
             return meanings.fields_tested(left, are_null=not is_negated)
+        elif left.type.category == "record":
+            return rows.fields_tested(left, are_null=not is_negated)
         # The parameter of "$1 IS NULL OR x = $1" takes its type from the later use.
         tested = left if left.parameter and left.type == UNKNOWN else scalar(left)
         result = Node("is", -1, node.value, this=tested.node, expression=node.expression)

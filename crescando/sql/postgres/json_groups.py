@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.sql.postgres import rows
 from crescando.sql.postgres.bound_values import is_same
 from crescando.sql.postgres.functions import is_aggregate
 from crescando.sql.postgres.meanings import is_loose
@@ -22,6 +23,8 @@ def is_document(value: Value) -> bool:
 
     Released programs group ``json``, which compares as a string.
     """
+    if value.type.fields is not None:
+        return rows.is_spelled_freely(value)
     return value.type.name == "jsonb" or is_loose(value.meaning)
 
 

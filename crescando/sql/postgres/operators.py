@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import meanings, numerics, rules
+from crescando.sql.postgres import meanings, numerics, rows, rules
 from crescando.sql.postgres.bound_values import Meaning
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import (
@@ -115,6 +115,7 @@ def operands(values: Sequence[Value], symbol: str) -> list[Node]:
 
 def compared(a: Value, symbol: str, b: Value) -> Value:
     """Bind a comparison."""
+    a, b = rows.expanded(a), rows.expanded(b)
     if _are_composites((a, b)):
         return predicate(_composites_compared(a, symbol, b))
     x, y = operands((a, b), symbol)
@@ -123,6 +124,7 @@ def compared(a: Value, symbol: str, b: Value) -> Value:
 
 def distinct(a: Value, b: Value, *, is_negated: bool = False) -> Node:
     """Bind IS [NOT] DISTINCT FROM."""
+    a, b = rows.expanded(a), rows.expanded(b)
     if a.type == b.type == RECORD:
         tests = [distinct(x, y) for x, y in _field_pairs(a, b)]
         test = connected("or", [binary(_is_null(a), "<>", _is_null(b)), *tests])
@@ -188,6 +190,8 @@ def between(value: Value, low: Value, high: Value) -> Node:
 
 def among(value: Value, items: Sequence[Value]) -> Node:
     """Bind IN with a list."""
+    if rows.is_stored(value):
+        value, items = rows.expanded(value), list(map(rows.expanded, items))
     if _are_composites((value, *items)):
         return connected("or", [compared(value, "=", each).node for each in items])
     constants = [each for each in items if each.literal or each.parameter]

@@ -306,9 +306,12 @@ class Queries(Sources):
             if not node.is_star:
                 value = self.expression(node.unalias())
                 name = node.alias if node.key == "alias" else value.name
-                if value.type == RECORD and value.name:  # The other outputs must keep their positions.
+                is_call = node.unalias().unnest().key == "function"
+                if value.type == RECORD and is_call:  # The other outputs must keep their positions.
                     value, *others = (replace(x, name=f"{name}{FIELD}{x.name}") for x in value.items)
                     name, fields = value.name, fields + others
+                elif value.type == RECORD:
+                    value = scalar(value)
                 outputs.append(replace(value, name=name or UNNAMED))
                 continue
             alias, position = self.scope.qualifier(node), position_of(node)

@@ -216,7 +216,7 @@ class Scope:
         columns, absence = owner.tables[alias], literal(False)
         if alias in owner.optional:
             absence = Node("is", this=owner._witness(alias), expression=NULL.node)
-        return replace(Value.of(RECORD, items=columns), absence=absence)
+        return replace(Value.of(RECORD, alias, columns), absence=absence)
 
     def _witness(self, alias: str) -> Node:
         """Return a column that is NULL only where an outer join has found no row of an item."""

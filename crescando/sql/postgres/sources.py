@@ -15,7 +15,7 @@ from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import functions, json_records, locales, meanings, operators, rules
+from crescando.sql.postgres import functions, json_records, locales, meanings, operators, rows, rules
 from crescando.sql.postgres.calls import Calls
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
@@ -313,6 +313,8 @@ class Sources(Calls, ABC):
             return self._system_relation(f"pg_catalog.{call.this}", node)
         sets = self.sets(call)
         values = list(map(unnested, sets)) if sets else [replace(scalar(self.expression(call)), name="")]
+        if any(map(rows.is_stored, values)):
+            raise unsupported(f"{call.this} of rows in FROM", "Call it in a select list.")
         values = [replace(x, name=x.name or (call.this if values[1:] else name)) for x in values]
         if has_ordinality:
             position = unnested(ordinals(sets)) if sets else Value(literal(1), INT8)

@@ -1,6 +1,6 @@
 """Binds SEARCH and CYCLE, which add columns to both terms of a recursive query.
 
-The store has no row values. A row is its text form, whose `Meaning` makes it sort by its fields.
+Each is a string, or an array of them, with the text form of a row. Its `Meaning` makes it sort by its fields.
 """
 
 from __future__ import annotations
@@ -12,16 +12,13 @@ from msgspec.structs import replace
 from crescando.datatypes.collations import UNICODE
 from crescando.engine.functions import records
 from crescando.errors import PostgresError
-from crescando.sql.postgres import arrays, meanings, operators
+from crescando.sql.postgres import arrays, meanings, operators, rows
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Query, numbered, position_of, selected_from
-from crescando.sql.postgres.types import BOOL, BYTEA, INT8, TEXT, UNKNOWN
-from crescando.sql.postgres.values import Value, cast, converted, invoked, padded, scalar, unified, widened
+from crescando.sql.postgres.types import INT8, TEXT, UNKNOWN
+from crescando.sql.postgres.values import Value, cast, invoked, scalar, unified, widened
 from crescando.sql.tree import Node, binary, function, literal
-
-_SORTED_AS_TEXT = ("bool", "bytea", "uuid", "date", "time", "timestamp")
-"""The types, other than strings, whose text forms sort as their values do."""
 
 
 class Traversal:
@@ -124,41 +121,16 @@ class Traversal:
         return Query([*columns[: len(self._columns)], *named], build)
 
 
-def _kind(field: Value) -> str:
-    """Return how a field is compared."""
-    kind = field.type
-    if kind.is_array or kind.enum or meanings.has_key(field.meaning, is_ordered=True):
-        return meanings.UNORDERED
-    if kind.category == "number" and not kind.is_alias:
-        return records.NUMBER
-    if kind.category == "string" or kind.name in _SORTED_AS_TEXT:
-        return records.PADDED if kind.name == "bpchar" else records.STRING
-    return records.INSTANT if kind.name == "timestamptz" else meanings.UNORDERED
-
-
-def _is_spelled_freely(field: Value) -> bool:
-    """Return whether equal values can have different text forms."""
-    kind = field.type.element
-    return kind.name in ("numeric", "float4", "float8", "interval", "json", "jsonb", "bpchar")
-
-
 def _require_equality(field: Value) -> None:
-    if meanings.is_loose(field.meaning) or (_is_spelled_freely(field) and _kind(field) == meanings.UNORDERED):
+    if meanings.is_loose(field.meaning) or (
+        rows.is_spelled_freely(field) and rows.comparison_kind(field) == meanings.UNORDERED
+    ):
         raise unsupported(f'CYCLE on the column "{field.name}" of type {field.type}', "Cast it to text.")
 
 
-def _text(field: Value) -> Value:
-    """Return the text form of a field, which a cast does not for all types."""
-    if field.type == BOOL:
-        return Value(function("left", converted(field, TEXT).node, literal(1)), TEXT)
-    if field.type == BYTEA:
-        return Value(binary(literal("\\x"), "||", function("encode", field.node, literal("hex"))), TEXT)
-    return converted(padded(field), TEXT)
-
-
 def _row(fields: Sequence[Value]) -> Value:
-    row = invoked("record_of", arrays.of_items(list(map(_text, fields)), TEXT.array), result=TEXT)
-    source_type = meanings.RECORD + "".join(map(_kind, fields))
+    row = rows.text_form(fields)
+    source_type = meanings.RECORD + "".join(map(rows.comparison_kind, fields))
     return replace(row, meaning=Meaning(UNICODE, Strength.COLUMN, source_type))
 
 
@@ -177,9 +149,9 @@ def _next_depth(row: Value) -> Value:
 
 def _is_visited(fields: Sequence[Value], path: Value) -> Node:
     row = _row(fields)
-    if not any(map(_is_spelled_freely, fields)):
+    if not any(map(rows.is_spelled_freely, fields)):
         return function("array_has", path.node, row.node)
-    kinds = literal("".join(map(_kind, fields)).replace(meanings.UNORDERED, records.STRING))
+    kinds = literal("".join(map(rows.comparison_kind, fields)).replace(meanings.UNORDERED, records.STRING))
     return function(
         "array_has", function("record_keys", path.node, kinds), function("record_key", row.node, kinds)
     )

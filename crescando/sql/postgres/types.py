@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from crescando.catalog.user_types import EnumType
 from crescando.datatypes import POSTGRES, STORED_AS, TYPES
@@ -34,6 +34,14 @@ WITH_PRECISION = ("time", "timestamp", "timestamptz", "interval")
 """The types whose `Type.length` is one more than their fractional digits of a second."""
 
 
+class RowField(NamedTuple):
+    """A field of a row, with the `Meaning` of its strings."""
+
+    name: str
+    type: Type
+    meaning: Any
+
+
 class Type(NamedTuple):
     """A type. `length` is the maximum length of a string or the precision of a numeric, or else 0.
 
@@ -48,6 +56,8 @@ class Type(NamedTuple):
     enum: EnumType | None = None
     only_pads: bool = False
     """Whether PostgreSQL drops the length of this char(n), which is kept only to restore the padding."""
+    fields: tuple[RowField, ...] | None = None
+    """Those of a row that is stored in its text form; see `rows`."""
 
     def __str__(self) -> str:
         return (self.enum.name if self.enum else _FACTS[self.name].title) + "[]" * self.is_array
@@ -118,6 +128,8 @@ class Type(NamedTuple):
 
     def field(self, name: str, origin: tuple[int, int]) -> Field:
         """Describe a result column of this type."""
+        if self.fields is not None:  # The binary format of a record is not supported.
+            return Type("text", is_array=self.is_array).field(name, origin)
         modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4
         modifier = self.length - 1 if self.name in WITH_PRECISION else modifier
         size = -1 if self.is_array else _FACTS[self.name].size

@@ -33,6 +33,7 @@ from crescando.sql.postgres.types import (
     INT8,
     NUMERIC,
     RANKS,
+    RECORD,
     TEXT,
     UNKNOWN,
     VARDECIMAL,
@@ -140,11 +141,14 @@ def is_unbuilt_array(value: Value) -> bool:
 
 
 def scalar(value: Value) -> Value:
-    """Return a value that can be selected or passed on: of a known type, and no row."""
+    """Return a value that can be selected or passed on: of a known type, and no list of items."""
     if is_unbuilt_array(value):
         array: Value = rules.CASTS.apply("array", value, value.type)
         return replace(array, name=value.name, meaning=value.meaning)
-    if value.type.category in ("record", "bit"):
+    if value.type == RECORD:
+        row: Value = rules.CASTS.apply("record", value, RECORD)
+        return row
+    if value.type.category == "bit":
         raise unsupported(f"a value of type {value.type} in this place")
     if value.type != UNKNOWN:
         return value
@@ -375,5 +379,6 @@ def widened(value: Value, kind: Type) -> Value:
 def unified(values: Sequence[Value], place: str) -> tuple[list[Value], Type]:
     """Convert values to their common type."""
     meanings.refuse_constant_composite(values)
+    values = [scalar(each) if each.type == RECORD else each for each in values]
     kind = common_type(values, place)
     return [widened(each, kind) for each in values], kind

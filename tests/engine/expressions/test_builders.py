@@ -10,6 +10,7 @@ import pytest
 from crescando.datatypes import STORED_AS, json
 from crescando.datatypes.array_literals import starting_at
 from crescando.datatypes.intervals import Interval
+from crescando.engine.functions import FUNCTIONS
 from crescando.schema import DataType
 from crescando.sql.postgres.zones import definition
 from tests.engine.compiled import using
@@ -97,6 +98,19 @@ def test_arrays(kernel_set, seed):
         (INT, rng.choices(numbers, k=N)),
         same(None, STORED_AS["_int2"]),
     )
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_rows(kernel_set, seed):
+    rng, text_form = Random(seed), FUNCTIONS["record_of"].scalar
+    check("record_of", (TEXTS, arrays(rng, [*WORDS, "(", '""'])))
+    inner = [None, *(text_form([rng.choice(["t", "f", None]), "{1,NULL}"]) for _ in range(9))]
+    rows = [None, *(text_form([rng.choice(WORDS), rng.choice(inner)]) for _ in range(N - 1))]
+    shape = '{"row": [["a", "string"], ["b", {"row": [["c", "bool"], ["d", {"array": "json"}]]}]]}'
+    for n_damaged in (0, 1, 1, 1, 1):
+        rows[1 : 1 + n_damaged] = [damaged(rng, rows[2], '(),"\\')] * n_damaged
+        check("record_fields", (STRING, rows))
+        check("json_of_record", (STRING, rows), same(shape), same(",\n "))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

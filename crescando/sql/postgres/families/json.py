@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from json import dumps
 from typing import Any
 
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import arrays, json_records, literals, meanings, rules
+from crescando.sql.postgres import arrays, json_records, literals, meanings, rows, rules
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import bound, is_implicit, overloaded
 from crescando.sql.postgres.types import BOOL, BYTEA, INT4, NUMERIC, RECORD, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import (
-    NULL,
     Value,
     assigned,
     cast,
@@ -185,6 +185,17 @@ def _spelling(kind: Type) -> str:
     return kind.name if kind.name in ("timestamp", "timestamptz") else "string"
 
 
+def _shape(value: Value) -> Any:
+    """Return how ``json_of_record`` converts the text form of a value."""
+    meanings.require_plain_json(value)
+    kind = value.type
+    if kind.category == "array":
+        return {"array": _shape(Value.of(kind.element))}
+    if kind.fields is not None:
+        return {"row": [[each.name, _shape(each)] for each in rows.fields_of(kind)]}
+    return "bool" if kind == BOOL else _spelling(kind)
+
+
 def _json(value: Value, comma: Value | None = None) -> Value:
     """Convert any value to ``json``. `comma` separates the members of a row or array."""
     meanings.require_plain_json(value)
@@ -192,13 +203,12 @@ def _json(value: Value, comma: Value | None = None) -> Value:
     if value.type == RECORD:
         keys = [_constant(each.name) for each in value.items]
         row = _object(keys, value.items, ":", comma)
-        if value.absence and value.absence.key != "literal":
-            return Value(_when((Node("not", this=value.absence), row.node)), JSON)
-        # A NOT NULL column is also NULL in a grouping set that lacks the row.
-        if required := next((each for each in value.items if each.is_required), None):
-            exists = Node("not", this=Node("is", this=required.node, expression=NULL.node))
-            return Value(_when((exists, row.node)), JSON)
-        return row
+        is_present = rows.presence(value)
+        return Value(_when((is_present, row.node)), JSON) if is_present else row
+    if rows.is_stored(value):
+        return invoked("json_of_record", value, _constant(dumps(_shape(value))), comma, result=JSON)
+    if value.type.fields is not None:
+        return _json(arrays.for_each("array_map", value, _json, "json[]", JSON.array), comma)
     spelling = _spelling(value.type.element)
     if value.type.category == "array":
         if value.type.element.category == "network" and not value.is_listed:

@@ -56,6 +56,7 @@ AGGREGATES = [
     "sum(DISTINCT n), avg(DISTINCT n)",
     "sum(p) / sum(sum(p)) OVER (), sum(sum(n)) OVER (ORDER BY id / 3)",
     "json_agg(r ORDER BY at), json_agg(n), json_agg(at), jsonb_agg(json_build_object('id', id, 'f', f))",
+    "array_to_json(array_agg(r)), to_json((array_agg(ROW(id, ROW(n, doc))))[1])",
     "json_object_agg(id, n), jsonb_object_agg(doc ->> 'name', doc)",
     "array_agg(n ORDER BY f), array_agg(DISTINCT f), array_agg(at - '2020-01-01'), string_agg(id::text, ',')",
     "mode() WITHIN GROUP (ORDER BY n), percentile_cont(0.5) WITHIN GROUP (ORDER BY age(at, '2020-01-01'))",

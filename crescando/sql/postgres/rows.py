@@ -1,0 +1,165 @@
+"""Binds rows as values: those that are selected, aggregated, or chosen by CASE.
+
+A constructor or a table's row remains a list of items, of the type `RECORD`, until `scalar` needs one value.
+That value is the row's text form, and its type has the `Type.fields`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from crescando.engine.functions import records
+from crescando.errors import PostgresError
+from crescando.sql.postgres import arrays, meanings, rules
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.types import BOOL, BYTEA, RECORD, TEXT, UNKNOWN, RowField, Type
+from crescando.sql.postgres.values import NULL, Value, cast, converted, invoked, padded, range_checked, scalar
+from crescando.sql.tree import Node, binary, connected, function, literal
+
+_SORTED_AS_TEXT = ("bool", "bytea", "uuid", "date", "time", "timestamp")
+"""The types, other than strings, whose text forms sort as their values do."""
+
+
+def is_stored(value: Value) -> bool:
+    """Return whether a value is one row in its text form."""
+    return value.type.fields is not None and not value.type.is_array
+
+
+def fields_of(kind: Type) -> list[Value]:
+    """Return the fields of a stored row, or of the elements of an array of them, without expressions."""
+    return [replace(Value.of(each.type, each.name), meaning=each.meaning) for each in kind.fields or ()]
+
+
+def presence(row: Value) -> Node | None:
+    """Return the test that a list of items is not the null value, unless that always holds."""
+    if row.absence and row.absence.key != "literal":
+        return Node("not", this=row.absence)
+    # A NOT NULL column is also NULL in a grouping set that lacks the row.
+    if required := next((each for each in row.items if each.is_required), None):
+        return Node("not", this=_is_null(required.node))
+    return None
+
+
+def _is_null(node: Node) -> Node:
+    return Node("is", this=node, expression=NULL.node)
+
+
+def text_form(fields: Sequence[Value]) -> Value:
+    """Return the text form of a row."""
+    return invoked("record_of", arrays.of_items(list(map(_text, fields)), TEXT.array), result=TEXT)
+
+
+def _text(field: Value) -> Value:
+    """Return the text form of a field, which a cast does not for all types."""
+    if field.type == BOOL:
+        return Value(function("left", converted(field, TEXT).node, literal(1)), TEXT)
+    if field.type == BYTEA:
+        return Value(binary(literal("\\x"), "||", function("encode", field.node, literal("hex"))), TEXT)
+    if field.type.category == "network":
+        return cast(field.node, TEXT)
+    return converted(range_checked(padded(field)), TEXT)
+
+
+def _stored(row: Value) -> Value:
+    if row.node.key == "tuple":  # The operand of a comparison has no items.
+        raise unsupported("a value of type record in this place")
+    items = list(map(scalar, row.items))
+    node = text_form(items).node
+    if is_present := presence(row):
+        node = Node("case", ifs=[Node("if", this=is_present, true=node)])
+    fields = tuple(
+        RowField(old.name, new.type, new.meaning) for old, new in zip(row.items, items, strict=True)
+    )
+    return Value(node, RECORD._replace(fields=fields), row.name)
+
+
+def expanded(value: Value) -> Value:
+    """Return a stored row as a list of items, and any other value as it is."""
+    if not is_stored(value):
+        return value
+    strings, items = function("record_fields", value.node), []
+    for n, field in enumerate(fields_of(value.type), 1):
+        string = Value(function("array_get", strings, literal(n)), TEXT)
+        item = replace(string, type=field.type) if is_stored(field) else converted(string, field.type)
+        items.append(replace(item, name=field.name, meaning=field.meaning))
+    return replace(Value.of(RECORD, items=items), absence=_is_null(value.node))
+
+
+def fields_tested(value: Value, *, are_null: bool) -> Node:
+    """Bind IS NULL or IS NOT NULL for a row, which both hold for all its fields."""
+    row = expanded(value)
+    tests = [_is_null(scalar(each).node) for each in row.items]
+    if are_null:  # The fields of the null value are null too.
+        return connected("and", tests) if tests else row.absence or literal(True)
+    return Node("not", this=connected("or", tests) if tests else row.absence or literal(False))
+
+
+def _is_same(a: Type, b: Type) -> bool:
+    """Return whether a text form means the same in two types."""
+    if a.fields is None or b.fields is None:
+        return (a.name, a.is_array, a.enum) == (b.name, b.is_array, b.enum)
+    pairs = zip(a.fields, b.fields, strict=False)
+    return len(a.fields) == len(b.fields) and all(
+        x.name == y.name and _is_same(x.type, y.type) for x, y in pairs
+    )
+
+
+@rules.CASTS.on("record")
+def _cast(value: Value, kind: Type) -> Value | None:
+    """Convert from or to a row. `scalar` passes `RECORD` as both types."""
+    if value.type == RECORD:
+        return _stored(value) if kind == RECORD else converted(_stored(value), kind)
+    if is_stored(value) and kind.category == "string":
+        return converted(Value(value.node, TEXT), kind)
+    if kind.fields is None or kind.is_array:
+        return None
+    if value.type == UNKNOWN and value.is_null:
+        return replace(cast(NULL.node, kind), bare=NULL.node)
+    if is_stored(value) and not _is_same(value.type, kind):
+        raise unsupported("one result from rows whose fields differ in name or type", "Convert them to JSON.")
+    return replace(value, type=kind) if is_stored(value) else None
+
+
+# Comparisons
+
+
+def comparison_kind(field: Value) -> str:
+    """Return how ``record_key`` compares a field."""
+    kind = field.type
+    if kind.is_array or kind.enum or meanings.has_key(field.meaning, is_ordered=True):
+        return meanings.UNORDERED
+    if kind.category == "number" and not kind.is_alias:
+        return records.NUMBER
+    if kind.category == "string" or kind.name in _SORTED_AS_TEXT:
+        return records.PADDED if kind.name == "bpchar" else records.STRING
+    return records.INSTANT if kind.name == "timestamptz" else meanings.UNORDERED
+
+
+def is_spelled_freely(value: Value) -> bool:
+    """Return whether equal values can have different text forms."""
+    if value.type.fields is not None:
+        return any(is_spelled_freely(x) or meanings.is_loose(x.meaning) for x in fields_of(value.type))
+    return value.type.element.name in ("numeric", "float4", "float8", "interval", "json", "jsonb", "bpchar")
+
+
+@rules.KEYS.on("record")
+def _key(value: Value, is_ordered: bool) -> Value | None:
+    if not is_stored(value) or not (is_ordered or is_spelled_freely(value)):
+        return None
+    kinds = ""
+    for field in fields_of(value.type):
+        kind = comparison_kind(field)
+        is_plain = not (is_ordered or is_spelled_freely(field) or meanings.is_loose(field.meaning))
+        if kind == meanings.UNORDERED and not is_plain:
+            operation = "sorting" if is_ordered else "grouping"
+            raise unsupported(f'{operation} by a row with the field "{field.name}"', "List its fields.")
+        kinds += records.STRING if kind == meanings.UNORDERED else kind
+    return invoked("record_key", value, Value(literal(kinds), TEXT), result=BYTEA)
+
+
+@rules.CALLS.on(*meanings.EXTREMES)
+def _extreme(name: str, arguments: Sequence[Value], _call: rules.Call) -> None:
+    if any(each.type.name == RECORD.name for each in arguments):
+        raise PostgresError("0A000", f"{name} of rows is not supported", hint="Sort by their fields.")
