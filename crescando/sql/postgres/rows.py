@@ -65,7 +65,7 @@ def _text(field: Value) -> Value:
 def _stored(row: Value) -> Value:
     if row.node.key == "tuple":  # The operand of a comparison has no items.
         raise unsupported("a value of type record in this place")
-    items = list(map(scalar, row.items))
+    items = list(map(arrays.typed, row.items))
     node = text_form(items).node
     if is_present := presence(row):
         node = Node("case", ifs=[Node("if", this=is_present, true=node)])

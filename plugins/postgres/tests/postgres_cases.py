@@ -202,7 +202,7 @@ UPDATE item SET i = i & 6, s = translate(s, 'a', 'b') RETURNING i, s | INSERT IN
 REFUSED = r"""
 SELECT rank(1) WITHIN GROUP (ORDER BY i) FROM item
 CREATE TABLE x () | CREATE VIEW x WITH (security_barrier) AS SELECT 1 | CREATE VIEW x AS SELECT i FROM item WITH CHECK OPTION
-SELECT ARRAY[ARRAY[1]] | SELECT (1, 2) | SELECT 'Infinity'::numeric | SELECT '10:00+01'::timetz | SELECT 'a' ~ '(?=a)'
+SELECT ARRAY[ARRAY[1]] | SELECT least((1, 2), (3, 4)) | SELECT 'Infinity'::numeric | SELECT '10:00+01'::timetz | SELECT 'a' ~ '(?=a)'
 SELECT DISTINCT i FROM item FOR UPDATE SKIP LOCKED | SELECT B'1'
 EXPLAIN (BUFFERS) SELECT 1
 WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN VERBOSE SELECT 1

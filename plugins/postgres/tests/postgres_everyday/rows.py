@@ -45,7 +45,7 @@ SELECT to_jsonb(array_agg(r ORDER BY id)), array_agg(r ORDER BY id)::text FROM <
 SELECT array_to_json(array_agg(ROW(<text>, ROW(<bool>, <text>), <text[]>) ORDER BY id), true) FROM <>
 SELECT row_to_json(x), row_to_json(r, true) FROM (SELECT id, r FROM <> r) x ORDER BY id
 SELECT (r).f1, (r).f2, (r).f3 FROM (SELECT id, (<text>, <numeric>, <bool>) r FROM <>) x ORDER BY id
-SELECT (r).f1, ((r).f2).f1 FROM (SELECT id, (<bytea>, ROW(<json>)) r FROM <>) x ORDER BY id
+SELECT (r).f1, to_json((r).f2) FROM (SELECT id, (<bytea>, ROW(<json>)) r FROM <>) x ORDER BY id
 SELECT (r).f1, (r).f2, (r).f3 FROM (SELECT id, (<text[]>, <timestamptz>, <char(3)>) r FROM <>) x ORDER BY id
 SELECT r IS NULL, r IS NOT NULL, r = (0, 'a'::text) FROM (SELECT id, (<int>, <text>) r FROM <>) x ORDER BY id
 SELECT r::text, count(*) FROM (SELECT (<int>, <numeric>) r FROM <>) x GROUP BY r ORDER BY x.r
