@@ -23,6 +23,8 @@ from crescando.catalog.names import (
     GAP,
     RESTORED,
     SOURCE_DESCRIPTION,
+    SOURCE_VERSION,
+    SOURCE_VIEW,
     STALLED,
     SUSPENDED,
 )
@@ -207,14 +209,14 @@ class Mirror:
     def stage(self, schema: TableSchema) -> HiddenCopy:
         """Create an empty hidden table, which no `flush` publishes before `adopt`."""
         schema.validate()
-        if schema.with_references(()).has_rules:
+        if schema.with_references(()).has_rules and not schema.view:
             raise SpecError(f"followed table {schema.name!r} cannot have constraints or defaults; omit them")
         self._existing(self._link.backend.catalog(), schema.name)
         self._staged.add(copy := HiddenCopy(self._link, schema.with_ids(0)))
         return copy
 
     def adopt(self, copy: HiddenCopy) -> None:
-        """Follow a staged table. It replaces a followed or restored one of the same name."""
+        """Follow a staged table. It replaces a followed or restored one of the same name, or an own view."""
         self._forget_table(name := copy.schema.name)
         self._staged.remove(copy)
         self._copies[name], self.tables[name] = copy, copy.schema
@@ -238,6 +240,13 @@ class Mirror:
         self._forget_table(table_of(self.tables, table).name)
         del self.tables[table]
         self._dropped.add(table)
+
+    def replace_with_view(self, table: str, version: str, reason: str) -> None:
+        """Replace a table with a suspended view, which keeps its grants and the views over it."""
+        columns = tuple(replace(each, nullable=True) for each in table_of(self.tables, table).columns)
+        query = f"SELECT {', '.join(['NULL'] * len(columns))} WHERE false"
+        options = (SOURCE_VIEW, self._name), (SOURCE_VERSION, version), (SUSPENDED, reason)
+        self.adopt(self.stage(TableSchema(table, columns, "", view=query, options=options)))
 
     def stall(self, table: str) -> None:
         """Leave a table at the stored `position` until `adopt` or `drop`; it takes no changes meanwhile.
@@ -303,7 +312,8 @@ class Mirror:
 
     def _existing(self, catalog: Catalog, table: str) -> TableSchema | None:
         found = catalog.get(table)
-        if found and found.followed != self._name and (RESTORED, self._name) not in found.options:
+        own_marks = {(kind, self._name) for kind in (FOLLOWED, RESTORED, SOURCE_VIEW)}
+        if found and own_marks.isdisjoint(found.options):
             raise RefusedError(f"{Refused.TABLE_EXISTS(table=table)}; drop or rename it")
         return found
 
@@ -323,8 +333,15 @@ class Mirror:
             return replace(old, columns=old.columns + new.columns[len(old.columns) :], options=options)
         new = with_initial_access(located(new, catalog), catalog)
         granted = self._existing(catalog, copy.predecessor) or new
-        if old is None:
-            return replace(new, id=copy.stored.id, options=options, owner=granted.owner, acls=granted.acls)
+        if old is None or old.view or new.view:
+            return replace(
+                new,
+                id=copy.stored.id,
+                first_id=old.stable_id if old else -1,
+                options=new.options if new.view else options,
+                owner=granted.owner,
+                acls=granted.acls,
+            )
         old = replace(old, owner=granted.owner, acls=granted.acls)
         for name in set(old.column_names) - set(new.column_names):
             old = old.without_column(name)

@@ -180,13 +180,15 @@ class SchemaChange:
             pinned.ticket = replace(pinned.ticket, tables=tuple(private[x.id] for x in pinned.ticket.tables))
         return pinned
 
-    def pages(self, pinned: Pinned, table: str, outputs: Sequence[Expr]) -> Iterator[tuple[Column, ...]]:
-        """Yield the values of expressions for all rows of a table, a few megabytes at a time."""
+    def pages(
+        self, pinned: Pinned, table: str, outputs: Sequence[Expr], where: str | None = None
+    ) -> Iterator[tuple[Column, ...]]:
+        """Yield the values of expressions for the rows of a table, a few megabytes at a time."""
         if self.dispatcher.draft is not None:
             self.dispatcher.draft.require_stored(table)
         named = [each.alias(f"c{index}") for index, each in enumerate(outputs)]
         for part in pinned.parts(table):
-            for page in read_pinned(self.dispatcher, pinned.ticket, part, named, None, (), self.left_s):
+            for page in read_pinned(self.dispatcher, pinned.ticket, part, named, where, (), self.left_s):
                 if self.dispatcher.draft is not None:  # Other changes complete once they have their lock.
                     current_waits().check()
                 if self.left_s and len(page):

@@ -15,6 +15,8 @@ PARTED = """
     CREATE TABLE high PARTITION OF sales FOR VALUES FROM (10) TO (20);
     INSERT INTO sales VALUES (1, 1), (11, 2)
 """
+UNMERGED = PARTED.replace(" PRIMARY KEY", "") + "; ALTER TABLE low ADD PRIMARY KEY (id)"
+"""The key of one partition keeps the others from sharing its table."""
 
 
 def rows(url, query):

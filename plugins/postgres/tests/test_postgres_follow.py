@@ -128,9 +128,9 @@ def test_partitioned_tables(pair, via_root):
         INSERT INTO t VALUES (1, 1), (2, 2), (13, 3)""",
         f"TABLE t WITH (publish_via_partition_root = {via_root})",
     )
-    tables = "t" if via_root else "abc"
-    pair.check(*tables[:2])
-    assert pair.change("UPDATE t SET id = 11 WHERE id = 1; UPDATE t SET v = -v", *tables[:2]) == 0
+    tables = "tabc"
+    pair.check(*tables[:3])
+    assert pair.change("UPDATE t SET id = 11 WHERE id = 1; UPDATE t SET v = -v", *tables[:3]) == 0
     pair.change("ALTER TABLE t ATTACH PARTITION c DEFAULT", *tables)
     pair.change("TRUNCATE a", *tables)
     pair.change("ALTER TABLE t ADD w int DEFAULT 4", *tables)

@@ -6,7 +6,7 @@ import threading
 import psycopg
 import pytest
 from crescando_postgres.follow.driver import Address, Link
-from crescando_postgres.follow.publication import describe
+from crescando_postgres.follow.publication import read_definitions
 
 from tests.scale import scaled
 
@@ -81,7 +81,7 @@ def test_random_publications_are_described_while_every_table_is_locked(source, s
                 continue
             with connection.transaction():
                 connection.execute(f"LOCK {', '.join(names)}")
-                tables = describe(link, "p").values()
+                tables = [each for each in read_definitions(link, "p") if each.is_member]
             found = {str(x): ([each.name for each in x.columns], row_filter(connection, x)) for x in tables}
             assert found == listed(connection), definition
             if (n_compared := n_compared + 1) == 30:

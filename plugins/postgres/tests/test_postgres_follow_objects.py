@@ -2,7 +2,7 @@
 
 import psycopg
 import pytest
-from postgres_pair import PARTED, TABLES, rows, served
+from postgres_pair import PARTED, TABLES, UNMERGED, rows, served
 
 from tests.nodes.clusters import until
 
@@ -26,7 +26,7 @@ def test_the_parent_of_partitions_follows_them_and_keeps_its_grants(pair):
     pair.check("sales")
     served(pair, "CREATE ROLE reader; GRANT SELECT ON sales TO reader; CREATE VIEW own AS TABLE sales")
     script = "CREATE TABLE top PARTITION OF sales DEFAULT; INSERT INTO sales VALUES (30, 3)"
-    assert pair.change(script, "sales") == 1
+    assert pair.change(script, "sales") == 0
     pair.change("DROP TABLE low", "sales", own="TABLE sales")
     pair.change("ALTER TABLE sales DETACH PARTITION high", "sales", "high")
     served(pair, "SET ROLE reader; TABLE sales")
@@ -34,7 +34,8 @@ def test_the_parent_of_partitions_follows_them_and_keeps_its_grants(pair):
 
 def test_views_over_a_parent_survive_its_migrations_with_their_grants(pair):
     pair.start(
-        f"{PARTED}; ALTER TABLE sales ADD a int, ADD b int; CREATE VIEW total AS SELECT sum(v) FROM sales"
+        f"""{UNMERGED}; ALTER TABLE sales ADD a int, ADD b int;
+        CREATE VIEW total AS SELECT sum(v) FROM sales"""
     )
     pair.check("total")
     served(
@@ -56,12 +57,12 @@ def test_views_over_a_parent_survive_its_migrations_with_their_grants(pair):
         until(lambda: ("partitioned table", "public.sold") in omissions(pair), "the parent is suspended")
         with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match=r"public\.top"):
             connection.execute("TABLE summed", prepare=True)
-    pair.change("UPDATE top SET day = NULL", "sold", "summed")
+    pair.change("ALTER TABLE top REPLICA IDENTITY FULL; UPDATE top SET day = NULL", "sold", "summed")
     served(pair, "SET ROLE reader; TABLE sold; TABLE summed")
 
 
 def test_a_parent_takes_over_the_name_of_a_dropped_view(pair):
-    pair.start(f"{PARTED}; CREATE VIEW total AS SELECT sum(v) FROM sales")
+    pair.start(f"{UNMERGED}; CREATE VIEW total AS SELECT sum(v) FROM sales")
     pair.check("total")
     served(pair, "CREATE ROLE reader; GRANT SELECT ON sales, total TO reader; CREATE VIEW own AS TABLE sales")
     pair.change("ALTER TABLE sales RENAME TO old; CREATE VIEW sales AS TABLE old", "sales")
@@ -72,7 +73,7 @@ def test_a_parent_takes_over_the_name_of_a_dropped_view(pair):
 
 
 def test_a_parent_that_cannot_follow_its_new_name_is_suspended(pair):
-    pair.start(PARTED)
+    pair.start(UNMERGED)
     pair.check("sales")
     served(pair, "CREATE VIEW own AS TABLE sales")
     pair.change("CREATE SCHEMA archive; ALTER TABLE sales SET SCHEMA archive", "archive.sales")
@@ -81,11 +82,14 @@ def test_a_parent_that_cannot_follow_its_new_name_is_suspended(pair):
 
 
 def test_the_keys_of_a_parent_are_listed_as_missing(pair):
-    pair.start(f"{PARTED}; CREATE TABLE notes (sale int REFERENCES sales)")
+    script = f"""{PARTED}; CREATE TABLE notes (sale int REFERENCES sales);
+        CREATE UNIQUE INDEX own ON low (id, v); ALTER TABLE low ALTER v SET NOT NULL;
+        ALTER TABLE low REPLICA IDENTITY USING INDEX own"""
+    pair.start(script)
     pair.check("sales")
     found = omissions(pair)
+    assert "public.low has another key" in found.pop(("partitioning", "public.sales"))
     assert {name for _, name in found} == {"public.sales.sales_pkey", "public.notes.notes_sale_fkey"}
-    assert all("publish_via_partition_root" in each for each in found.values())
 
 
 def test_keys_are_catalog_entries(pair):

@@ -8,7 +8,7 @@ import pytest
 from crescando_postgres.follow import Follower, FollowError, driver, polling, replication
 from crescando_postgres.follow.timelines import UNKNOWN, has_forked
 from postgres_failover import Site
-from postgres_pair import PARTED, TABLES, WAIT_S, rows, served, warnings_of
+from postgres_pair import TABLES, UNMERGED, WAIT_S, rows, served, warnings_of
 
 import crescando
 from crescando.mirror import link
@@ -132,7 +132,7 @@ def test_a_local_view_returns_to_its_name_after_a_swap(pair, generated):
 
 
 def test_a_parent_that_lacks_a_partition_has_a_warning_and_lag(pair):
-    pair.start(PARTED, "TABLE sales")
+    pair.start(UNMERGED, "TABLE sales")
     pair.check("sales")
     with pair.source.connect() as job, job.transaction():
         job.execute("SELECT txid_current()")  # It delays the copy.

@@ -158,4 +158,4 @@ def test_a_new_partition_is_placed_like_its_siblings(pair):
         INSERT INTO sales SELECT generate_series(0, 9999)""")
     pair.check("low")
     pair.change("CREATE TABLE high PARTITION OF sales DEFAULT", "high")
-    assert pair.follower.status.placements == dict.fromkeys(["low", "high"], "partitioned by id")
+    assert pair.follower.status.placements == dict.fromkeys(["sales", "low", "high"], "partitioned by id")

@@ -9,9 +9,9 @@ from itertools import product
 from typing import Any
 
 import crescando
+from crescando.engine.functions.hashes import lookup3
 from crescando_postgres.advisory import AdvisoryLocks, Request
 from crescando_postgres.catalog import builtin
-from crescando_postgres.catalog.hashing import lookup3
 from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.session import Session
 from crescando_postgres.errors import PgError
@@ -172,7 +172,8 @@ def _unlock_all(session: Session) -> str:
 
 @_function("hashtext", "text -> int4")
 def _hash_text(_: Session, value: str) -> int:
-    return lookup3(value.encode())
+    hashed = lookup3(value.encode()) & 0xFFFFFFFF
+    return hashed - (hashed >> 31 << 32)
 
 
 @_function("pg_size_pretty", "int8 -> text")

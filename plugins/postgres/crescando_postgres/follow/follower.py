@@ -19,6 +19,7 @@ from crescando.errors import MemoryFullError
 from crescando.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
 from crescando_postgres.follow import source
 from crescando_postgres.follow.acknowledgments import lacks_standby
+from crescando_postgres.follow.contents import describe
 from crescando_postgres.follow.driver import Address, Link, Secret
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.placement import Advice
@@ -32,7 +33,6 @@ from crescando_postgres.follow.problems import (
     is_transient,
     retry_delay_s,
 )
-from crescando_postgres.follow.publication import describe
 from crescando_postgres.follow.records import Note
 from crescando_postgres.follow.replication import Replication
 from crescando_postgres.follow.source import Options, Slot
@@ -133,7 +133,11 @@ class Follower:
         """The state, the lag and any problem."""
         status, tables = self._tracker.status(), self._store.schemas().values()
         own = [each for each in tables if each.followed == status.publication and each.is_listed]
-        return dataclasses.replace(status, placements={x.name: x.placement for x in own if not x.view})
+        placements = {each.name: each.placement for each in own if not each.view}
+        for partition, table in self._tracker.partitions.items():
+            if table in placements:
+                placements[partition] = placements[table]
+        return dataclasses.replace(status, placements=placements)
 
     def wait(self, timeout: float | None = None) -> None:
         """Wait until this follower has applied all that the source has durably committed by now.
@@ -178,7 +182,10 @@ class Follower:
         if is_taken and not owns_slot:
             raise slot.taken(is_first_start=True)
         if unknown := options.as_text - {
-            f"{table}.{each.name}" for table in tables for each in table.columns
+            f"{name}.{each.name}"
+            for table in tables
+            for name in table.qualified_names
+            for each in table.columns
         }:
             raise FollowError(
                 f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN"

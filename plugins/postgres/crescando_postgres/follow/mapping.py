@@ -57,7 +57,9 @@ class Mapper:
 
     def is_text(self, table: Table, column: Column) -> bool:
         """Return whether the user has asked for a column as text."""
-        return f"{table}.{column.name}" in self._as_text
+        if not self._as_text:
+            return False
+        return any(f"{name}.{column.name}" in self._as_text for name in table.qualified_names)
 
     def is_converted(self, table: Table, column: Column) -> bool:
         """Return whether a column is stored as text, because of its type or by request."""

@@ -27,7 +27,7 @@ _ACTIONS: dict[str, Action] = {
     "d": "set default",
 }
 
-_OF_PARENT = "a partitioned table that arrives as a view has no keys; set publish_via_partition_root"
+_OF_PARENT = "a partitioned table that arrives as a view has no keys"
 
 
 class Objects:

@@ -1,4 +1,4 @@
-"""Recognize new partitions that are published through their root, if the log has all their rows."""
+"""Recognize the new partitions of a stored table whose rows are all in the log."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.problems import LockedError
 from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.source import probe
 
 # Attaching a table updates the rows of its columns, but never that of the system column ctid.
 _WAS_CREATED_AS_PARTITION = """EXISTS (
@@ -27,19 +28,23 @@ def earlier_forms(table: Table) -> Iterator[tuple[Set[int], Table]]:
             yield new, replace(table, links=links, files=files)
 
 
-def began_empty(link: Link, table: Table, partitions: Set[int]) -> bool:
-    """Return whether these partitions have had no row and no truncation that the log omits.
+def empty_beginnings(link: Link, table: Table, partitions: Set[int]) -> dict[int, int] | None:
+    """Return None if one of these partitions has had a row or a truncation that the log omits.
 
-    One that was attached must still be empty. Its rows could have been deleted since, which only a table
-    with a key tolerates.
+    Otherwise return, for each one that was attached, a position after which it was empty. It must still be
+    so. Its rows could have been deleted since, which only a table with a key tolerates.
     """
-    is_empty = "pg_relation_size(oid) = 0" if table.key else "false"
+    # The partitions of an attached table have been created as such, but not as those of this one.
+    is_empty = "relkind = 'r' AND pg_relation_size(oid) = 0" if table.key else "false"
+    position = probe(link)[0]
     try:
-        [[found]] = link.run_when_unlocked(f"""
-            SELECT count(*) FROM pg_class c
+        rows = link.run_when_unlocked(f"""
+            SELECT oid, {_WAS_CREATED_AS_PARTITION} FROM pg_class c
             WHERE oid = ANY (ARRAY{sorted(partitions)}::oid[]) AND CASE
                 WHEN relpersistence <> 'p' OR relkind = 'f' OR relfilenode NOT IN (0, oid) THEN false
                 WHEN {_WAS_CREATED_AS_PARTITION} THEN true ELSE {is_empty} END""")
     except LockedError:
-        return False
-    return int(found) == len(partitions)
+        return None
+    if len(rows) < len(partitions):
+        return None
+    return {int(oid): position for oid, was_created in rows if was_created != "t"}

@@ -39,10 +39,12 @@ class Advice:
 
     def check(self, tables: Collection[Table]) -> None:
         """Raise `FollowError` unless all of it can be followed."""
-        if unknown := self.references - set(map(str, tables)):
+        if unknown := self.references - {name for each in tables for name in each.qualified_names}:
             raise FollowError(f"--reference {min(unknown)} names no published table; write SCHEMA.TABLE")
         for name in self.columns:
-            named = [(x, y) for x in tables for y in x.columns if name in (y.name, f"{x}.{y.name}")]
+            named = [
+                (x, y) for x in tables for y in x.columns if name == y.name or _is_named(x, y.name, name)
+            ]
             if not named:
                 raise FollowError(
                     f"--partition-by {name} names no published column; write COLUMN or SCHEMA.TABLE.COLUMN"
@@ -53,17 +55,20 @@ class Advice:
                     "run ALTER TABLE ... SET NOT NULL on the source, or name another column"
                 )
 
+    def _is_reference(self, table: Table) -> bool:
+        return not self.references.isdisjoint(table.qualified_names)
+
     def _key(self, table: Table, *, is_large: bool) -> str | None:
         """Return the partition key that is asked for, if any."""
         usable = [each.name for each in table.columns if _can_partition(table, each)]
-        own = (name for wanted in self.columns for name in usable if wanted == f"{table}.{name}")
+        own = (name for wanted in self.columns for name in usable if _is_named(table, name, wanted))
         general = (name for name in self.columns if is_large and name in usable)
         return next(own, None) or next(general, None)
 
     def placed(self, schema: TableSchema, table: Table, *, is_small: bool, default: str = "") -> TableSchema:
         """Return a table with its placement. `default` is its partition key unless one is asked for."""
         key = self._key(table, is_large=not is_small)
-        if str(table) in self.references or (is_small and key is None):
+        if self._is_reference(table) or (is_small and key is None):
             return replace(schema, partition=ReferencePartition())
         key = key or next(
             (x.name for x in table.columns if x.name == default and _can_partition(table, x)), None
@@ -79,12 +84,16 @@ class Advice:
 
     def is_met(self, stored: TableSchema, table: Table) -> bool:
         """Return whether a followed table can keep its placement. Its size alone never changes that."""
-        if str(table) in self.references:
+        if self._is_reference(table):
             return stored.is_reference
         if (key := self._key(table, is_large=not stored.is_reference)) is not None:
             return not stored.is_reference and key == stored.partition_key
         column = next((each for each in table.columns if each.name == stored.partition_key), None)
         return column is None or column.is_required or column.name in table.key
+
+
+def _is_named(table: Table, column: str, wanted: str) -> bool:
+    return wanted.endswith(f".{column}") and wanted.removesuffix(f".{column}") in table.qualified_names
 
 
 def _can_partition(table: Table, column: Column) -> bool:

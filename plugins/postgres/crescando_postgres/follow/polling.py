@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from crescando_postgres.follow.acknowledgments import NAMES, role_of
+from crescando_postgres.follow.contents import read_contents
 from crescando_postgres.follow.driver import Link
-from crescando_postgres.follow.publication import Table, describe
+from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.status import Omission
 
 _OWN_RELATION = "{0} >= 16384 AND {0} NOT IN (SELECT oid FROM temporary)".format
 
@@ -56,11 +58,14 @@ class Poller:
         The source's time for the latest poll, without the network's and without reading definitions.
     is_synchronous : bool
         Whether ``synchronous_standby_names`` lists this follower by name.
+    omissions : list of Omission
+        Those of the latest `Contents`.
     """
 
     def __init__(self, link: Link, publication: str) -> None:
         self.link, self._publication, self._query = link, publication, _query(link.version)
         self.version, self.cost_s, self.is_synchronous = "", 0.0, False
+        self.omissions: list[Omission] = []
         self._tables: dict[int, Table] = {}
         self._is_confirmed = False
 
@@ -71,7 +76,7 @@ class Poller:
         if version != self.version or not self._is_confirmed:
             # A description is later than its version. It can have a table whose removal restores that
             # version, so only a second, equal one confirms it.
-            tables = describe(self.link, self._publication)
+            tables, self.omissions = read_contents(self.link, self._publication)
             self._is_confirmed = version == self.version and tables == self._tables
             self.version = version
             if tables != self._tables:

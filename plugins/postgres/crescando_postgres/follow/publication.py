@@ -76,6 +76,21 @@ class Column(Struct, frozen=True, array_like=True):
     is_required: bool = False
 
 
+class Partition(Struct, frozen=True):
+    """A partition whose changes the log has under its own OID, and which is stored in an ancestor.
+
+    `order` has its position of each of the ancestor's columns, or is empty if they are in the same order.
+    The other attributes are those of a `Table`.
+    """
+
+    oid: int
+    qualified_name: str
+    order: tuple[int, ...]
+    links: tuple[tuple[int, int], ...]
+    is_default: bool
+    has_identity_index: bool
+
+
 class Table(Struct, frozen=True):
     """A published table.
 
@@ -101,6 +116,16 @@ class Table(Struct, frozen=True):
         The name and the collation of each of the `generated` columns that has another one than the default.
     root : int
         The topmost ancestor of a partition, or else the table itself.
+    is_member : bool
+        Whether the log has changes under its OID.
+    is_covered : bool
+        Whether the publication includes a partitioned table itself, and therefore its future partitions.
+    is_default : bool
+        Whether it or an ancestor is a default partition, whose constraint changes with its siblings.
+    has_opaque_bounds : bool
+        Whether the store cannot compute the constraint of one of its partitions.
+    partitions : tuple of Partition
+        Those whose changes it takes, if it is not a member; see `merging`.
     """
 
     oid: int
@@ -124,9 +149,24 @@ class Table(Struct, frozen=True):
     has_identity_index: bool = False
     generated_collations: tuple[tuple[str, Collation], ...] = ()
     root: int = 0
+    is_member: bool = True
+    is_covered: bool = False
+    is_default: bool = False
+    has_opaque_bounds: bool = False
+    partitions: tuple[Partition, ...] = ()
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
+
+    @property
+    def qualified_names(self) -> list[str]:
+        """The names by which an option can refer to it: its own, and those of its `partitions`."""
+        return [str(self), *(each.qualified_name for each in self.partitions)]
+
+    @property
+    def is_logged_as_root(self) -> bool:
+        """Whether the log has the changes of its partitions under its own OID."""
+        return self.is_partitioned and self.is_member
 
     @property
     def sql(self) -> str:
@@ -249,8 +289,35 @@ _TREE = """ARRAY(
 
 _FIRST_USER_OID = 16384
 
+HASHED_FORMS = {
+    "int2": "{}::bigint",
+    "int4": "{}::bigint",
+    "int8": "{}::bigint",
+    "text": "{}::text",
+    "bpchar": "{}::text",
+    "bytea": "{}",
+    "uuid": "decode(replace({}::text, '-', ''), 'hex')",
+    "date": "({} - date '2000-01-01')::bigint",
+    "timestamp": "((extract(epoch FROM {}) - 946684800) * 1000000)::bigint",
+    "timestamptz": "((extract(epoch FROM {}) - 946684800) * 1000000)::bigint",
+}
+"""By the type of a hash partition key, an expression for the integer, string or bytes that are hashed."""
 
-def _members(schemas: str) -> str:
+HAS_OPAQUE_KEY = f"""(
+    EXISTS (SELECT FROM unnest(partclass::oid[]) class WHERE class >= {_FIRST_USER_OID})
+    OR coalesce(partexprs::text ~ ':(funcid|opno) [0-9]{{5}}', false)
+    OR partstrat = 'h' AND (
+        partexprs IS NOT NULL
+        OR EXISTS (SELECT FROM pg_collation WHERE oid = ANY (partcollation) AND NOT collisdeterministic)
+        OR EXISTS (
+            SELECT FROM pg_opclass o JOIN pg_type t ON t.oid = opcintype
+            WHERE o.oid = ANY (partclass) AND (
+                typname <> ALL ('{{{",".join(HASHED_FORMS)}}}')
+                OR typcategory = 'S' AND getdatabaseencoding() NOT IN ('UTF8', 'SQL_ASCII')))))"""
+"""Whether a row of ``pg_partitioned_table`` needs a function that the store lacks."""
+
+
+def _members(schemas: str, via_root: str = "p.pubviaroot") -> str:
     """Return a query for the OIDs under which the publication p, with these schemas, sends changes."""
     is_publishable = f"relkind IN ('r', 'p') AND relpersistence = 'p' AND oid >= {_FIRST_USER_OID}"
     # From version 19, a row can exclude a table, with its partitions, from a publication of all tables.
@@ -265,13 +332,13 @@ def _members(schemas: str) -> str:
             WHERE relnamespace = ANY ({schemas}) AND {is_publishable})
         SELECT oid FROM pg_class c WHERE p.puballtables AND {is_publishable}
             AND NOT EXISTS ({listed} AND {is_exception} AND prrelid = ANY ({_LINEAGE}))
-            AND CASE WHEN p.pubviaroot THEN NOT relispartition ELSE relkind = 'r' END
+            AND CASE WHEN {via_root} THEN NOT relispartition ELSE relkind = 'r' END
         UNION
-        SELECT oid FROM named c WHERE p.pubviaroot AND NOT ({_LINEAGE})[2:] && ARRAY(
+        SELECT oid FROM named c WHERE {via_root} AND NOT ({_LINEAGE})[2:] && ARRAY(
             SELECT oid FROM named WHERE relkind = 'p')
         UNION
         SELECT leaf FROM named c, unnest({_TREE}) leaf
-        WHERE NOT p.pubviaroot AND (SELECT relkind FROM pg_class WHERE oid = leaf) <> 'p'"""
+        WHERE NOT {via_root} AND (SELECT relkind FROM pg_class WHERE oid = leaf) <> 'p'"""
 
 
 def _query(version: int, publication: str) -> str:
@@ -321,9 +388,23 @@ def _query(version: int, publication: str) -> str:
                 SELECT FROM pg_class WHERE oid = ANY (tree[2:]) AND (relpersistence <> 'p' OR relkind = 'f')),
             'root', lineage[cardinality(lineage)]::int8,
             'has_identity_index', c.relreplident = 'i',
+            'is_member', c.oid = ANY (members),
+            'is_covered', c.relkind = 'p' AND c.oid = ANY (roots),
+            'is_default', c.relispartition AND EXISTS (
+                SELECT FROM pg_partitioned_table WHERE partdefid = ANY (lineage)),
+            'has_opaque_bounds', c.relkind = 'p' AND EXISTS (
+                SELECT FROM pg_partitioned_table
+                WHERE partrelid = ANY (lineage || tree) AND {HAS_OPAQUE_KEY}),
             'has_policy', row_security_active(c.oid))
-        FROM pg_publication p CROSS JOIN unnest(ARRAY({_members(schemas)})) member
-            JOIN pg_class c ON c.oid = member JOIN pg_namespace n ON n.oid = c.relnamespace
+        FROM pg_publication p
+            CROSS JOIN LATERAL (
+                SELECT ARRAY({_members(schemas)}) AS members, ARRAY({_members(schemas, "true")}) AS roots
+                OFFSET 0) published
+            CROSS JOIN LATERAL (
+                SELECT unnest(members) UNION
+                SELECT oid FROM pg_class WHERE relkind = 'p' AND relpersistence <> 't' AND NOT p.pubviaroot
+                ) described (relid)
+            JOIN pg_class c ON c.oid = described.relid JOIN pg_namespace n ON n.oid = c.relnamespace
             LEFT JOIN pg_publication_rel r
                 ON r.prpubid = p.oid AND r.prrelid = c.oid AND c.relnamespace <> ALL ({schemas}),
             LATERAL (SELECT {_LINEAGE} AS lineage, {_TREE} AS tree OFFSET 0) family
@@ -341,8 +422,8 @@ def read_domains(link: Link) -> list[tuple[str, str, Base]]:
     return msgspec.json.decode(found, type=list[tuple[str, str, Base]])
 
 
-def describe(link: Link, publication: str) -> dict[int, Table]:
-    """Return the published tables by OID."""
+def read_definitions(link: Link, publication: str) -> list[Table]:
+    """Return the members of a publication, and the other relations that can be stored for it."""
     # With one snapshot, a publication that is being replaced is not taken for an empty one.
     [[is_complete, tables]] = link.run_when_unlocked(f"""
         SELECT (SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM pg_publication
@@ -358,4 +439,4 @@ def describe(link: Link, publication: str) -> dict[int, Table]:
             f"publication {name} omits some kinds of changes; "
             f"run ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, truncate')"
         )
-    return {each.oid: each for each in msgspec.json.decode(tables, type=list[Table])}
+    return msgspec.json.decode(tables, type=list[Table])

@@ -41,6 +41,14 @@ class Dropped(Struct, frozen=True, array_like=True):
     modifier: int
 
 
+class Tree(Struct, frozen=True, array_like=True):
+    """The `links` and `files` of a merged table, and the OIDs of its partitions that are `is_default`."""
+
+    links: tuple[tuple[int, int], ...]
+    files: tuple[tuple[int, int], ...]
+    defaults: tuple[int, ...]
+
+
 class Record(Struct, frozen=True, array_like=True):
     """Digests of a table's definition. They cover its first columns, so that further ones can be added.
 
@@ -50,6 +58,7 @@ class Record(Struct, frozen=True, array_like=True):
     `parts` covers the types inside composite and range types; the records of release 0.4.0 lack it.
     `layouts` and `frame` cover each column and the rest of the table without any names, so that columns can
     be dropped; older records lack them. `dropped` has such columns while the log can have their values.
+    `tree` is set for a merged table, so that a new copy can be limited to the partitions that have changed.
     """
 
     name: str
@@ -65,6 +74,7 @@ class Record(Struct, frozen=True, array_like=True):
     layouts: tuple[Layout, ...] = ()
     frame: str = ""
     dropped: tuple[Dropped, ...] = ()
+    tree: Tree | None = None
 
     @staticmethod
     def of(
@@ -78,6 +88,8 @@ class Record(Struct, frozen=True, array_like=True):
         if earlier is not None:
             labels, last = [(oid, earlier._digested(oid, name)) for oid, name in labels], earlier.last_label
         links, files = _array(xmin for _, xmin in table.links), _array(sorted(x for _, x in table.files))
+        # The log has no column numbers, so a partition's own order is known only while no column changes.
+        orders = sorted({each.order for each in table.partitions if each.order})
         definition = digest(
             [(x.number, x.name, x.oid, x.modifier, mapper.is_text(table, x)) for x in columns],
             [(each.schema, each.name) for each in enums],
@@ -86,6 +98,7 @@ class Record(Struct, frozen=True, array_like=True):
             # The source does not publish the truncation of one partition.
             table.is_partitioned and files,
             *(each.base.fields for each in columns if each.base.fields),
+            *orders,
         )
         n_attributes = (
             table.n_attributes if columns == table.columns else table.columns[len(columns)].number - 1
@@ -93,6 +106,7 @@ class Record(Struct, frozen=True, array_like=True):
         versions = digest([each.version for each in columns])
         known = {oid: name for oid, name in labels if oid <= last}
         keys = [_numbers(table, each) for each in (table.key, *table.leaf_keys)]
+        defaults = tuple(each.oid for each in table.partitions if each.is_default)
         return Record(
             table.stored_name,
             len(columns),
@@ -104,7 +118,8 @@ class Record(Struct, frozen=True, array_like=True):
             tuple(each.number for each in columns),
             parts=digest([each.base.parts for each in columns]),
             layouts=tuple(_layout(each, mapper.is_text(table, each), known) for each in columns),
-            frame=digest(table.schema, keys[0], sorted(keys[1:]), table.membership + links, files),
+            frame=digest(table.schema, keys[0], sorted(keys[1:]), table.membership + links, files, *orders),
+            tree=None if table.is_member else Tree(table.links, table.files, defaults),
         )
 
     def numbers_in(self, table: Table) -> tuple[int, ...]:
@@ -133,7 +148,7 @@ class Record(Struct, frozen=True, array_like=True):
         if now.files != self.files:
             # A rewrite can compute new values without logging them, and erases the columns' missing values.
             return not added and now.versions == self.versions
-        return not added or (added[0].number > self.n_attributes and not table.is_partitioned)
+        return not added or (added[0].number > self.n_attributes and not table.is_logged_as_root)
 
     def kept_in(self, table: Table, mapper: Mapper) -> list[int] | None:
         """Return the positions of the columns that remain, if dropping the others suffices for the log."""
@@ -144,7 +159,7 @@ class Record(Struct, frozen=True, array_like=True):
         now, added = Record.of(table, mapper, len(kept), self), table.columns[len(kept) :]
         if now.numbers != tuple(self.numbers[at] for at in kept) or now.frame != self.frame:
             return None
-        if added and (added[0].number <= self.n_attributes or table.is_partitioned):
+        if added and (added[0].number <= self.n_attributes or table.is_logged_as_root):
             return None
         return kept if now.layouts == tuple(self.layouts[at] for at in kept) else None
 
@@ -167,6 +182,8 @@ class Note(Struct, array_like=True):
     `labels` has the enum labels of the tables by OID, which reveals a renamed one.
     `former_labels` has the names of a label before it was renamed in place, which the log can still have.
     `timelines` is the history of the log to which the position refers.
+    `joined` has the position from which the log applies to a partition, if that is later than for its table.
+    `last_unseen` is the highest OID of a table whose changes were skipped before the catalog showed it.
     """
 
     source: str
@@ -177,6 +194,8 @@ class Note(Struct, array_like=True):
     labels: dict[int, str] = {}
     former_labels: dict[int, list[str]] = {}
     timelines: list[tuple[int, int]] = []
+    joined: dict[int, int] = {}
+    last_unseen: int = 0
 
     @staticmethod
     def decode(note: str) -> Note:

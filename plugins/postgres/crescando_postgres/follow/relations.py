@@ -55,6 +55,10 @@ class Relation(Struct, frozen=True):
         The index that is the replica identity, if it is not the primary key's.
     generated : dict
         For each generated column, what changes with its expression.
+    bound : str
+        Changes with the bound of a partition.
+    is_partition : bool
+        Whether it is the view that stands for a partition; see `partition_views`.
     """
 
     oid: int
@@ -72,6 +76,9 @@ class Relation(Struct, frozen=True):
     options: tuple[str, ...] = ()
     identity: str = ""
     generated: dict[str, str] = {}
+    bound: str = ""
+    is_default: bool = False
+    is_partition: bool = False
 
     def __hash__(self) -> int:
         return hash((self.oid, self.name))
@@ -113,6 +120,8 @@ _QUERY = f"""
         'oid', c.oid::int8, 'schema', nspname, 'name', relname, 'kind', relkind,
         'version', coalesce(r.xmin::text, ''), 'has_policy', relrowsecurity,
         'options', CASE relkind WHEN 'v' THEN coalesce(reloptions, '{{}}') ELSE '{{}}' END,
+        'bound', coalesce(hashtextextended(relpartbound::text, 0)::text, ''),
+        'is_default', coalesce(relpartbound::text LIKE '%:is\\_default true%', false),
         'required', ARRAY(
             SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND attnotnull
             ORDER BY attnum),

@@ -3,12 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from crescando import TableSchema
+from crescando.errors import StatementError
 from crescando.mirror import HiddenCopy, Mirror
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.remainders import Remainder
+from crescando_postgres.follow.views import oid_of
+
+_AWAITED = "its partitioning has changed, and its new definition has yet to arrive"
+
+
+class Succession(NamedTuple):
+    """A table becomes a view with this `version`, which reads the published table with the OID `source`."""
+
+    source: int
+    version: str
 
 
 class Replacement:
@@ -17,12 +30,17 @@ class Replacement:
     A table that is copied again is among both. If it has a problem, it keeps its name and its rows, which can
     in turn exclude others. With ``stops_all``, any problem is raised instead.
 
+    ``successions`` has the leaving tables that become views instead of being dropped.
+
     Attributes
     ----------
     problems : dict of int to str
         By OID, the cause and the fix for each table that is left out.
     targets : dict
         The hidden table of each arriving one, after `stage`.
+    remainders : dict of int to Remainder
+        By OID, the arriving tables that keep some rows. The caller sets it before `stage`, which removes
+        those whose rows the store cannot select.
     """
 
     def __init__(
@@ -33,6 +51,7 @@ class Replacement:
         arriving: Sequence[Table],
         *,
         stops_all: bool,
+        successions: Mapping[int, Succession] = {},
     ) -> None:
         self._mirror, self._mapper, self._stops_all = mirror, mapper, stops_all
         self.leaving = dict(leaving)
@@ -40,6 +59,13 @@ class Replacement:
         self.targets: dict[Table, HiddenCopy] = {}
         self.oids = {*leaving, *(each.oid for each in arriving)}
         self._arriving = {each.oid: each for each in arriving}
+        self.remainders: dict[int, Remainder] = {}
+        self._successions = successions
+        views = {oid_of(version): name for name, version in mirror.entries.views().items()}
+        self._views = {
+            each.oid: each.stored_name for each in arriving if views.get(each.oid) == each.stored_name
+        }
+        """The arriving tables that have been views, as partitions or their parents."""
         self._check_tables()
         mapper.prepare(self.arriving, mirror)
         self._schemas = {each.oid: mapper.table(each) for each in self.arriving}
@@ -50,13 +76,23 @@ class Replacement:
         """The tables that are still to be copied."""
         return list(self._arriving.values())
 
+    @property
+    def needs_source(self) -> bool:
+        """Whether any rows must be read from the source."""
+        return any(oid not in self.remainders or self.remainders[oid].copied for oid in self._arriving)
+
     def stage(self, *, keeps_grants: bool = True) -> None:
         """Create the hidden tables. They take over the privileges of the same OID, or else of their name."""
         for table in self.arriving:
             target = self.targets[table] = self._mirror.stage(self._schemas[table.oid])
             if keeps_grants:
                 restored = table.stored_name if table.stored_name in self._mapper.restored else ""
-                target.predecessor = self.leaving.get(table.oid, restored)
+                target.predecessor = self.leaving.get(table.oid) or self._views.get(table.oid, restored)
+            if remainder := self.remainders.get(table.oid):
+                try:
+                    target.copy_rows_outside(remainder.removed)
+                except StatementError:
+                    del self.remainders[table.oid]
 
     def exclude(self, problems: Mapping[int, str]) -> None:
         """Leave out the tables whose copies have failed."""
@@ -66,12 +102,18 @@ class Replacement:
 
     def apply(self) -> list[str]:
         """Have the mirror's next flush publish the copies; return the names that it drops."""
-        dropped = sorted(set(self.leaving.values()) - {each.stored_name for each in self.arriving})
-        for name in dropped:
-            self._mirror.drop(name)
+        dropped, successors = [], {each.stored_name for each in self.arriving}
+        for oid, name in self.leaving.items():
+            if name in successors:
+                continue
+            if oid in self._successions:
+                self._mirror.replace_with_view(name, self._successions[oid].version, _AWAITED)
+            else:
+                self._mirror.drop(name)
+                dropped.append(name)
         while self.targets:
             self._mirror.adopt(self.targets.popitem()[1])
-        return dropped
+        return sorted(dropped)
 
     def discard(self) -> None:
         """Drop the hidden tables that were not applied."""
@@ -92,9 +134,12 @@ class Replacement:
             n_problems = len(self.problems)
             self._check_tables()
             self._check_views()
+            for oid, succession in self._successions.items():
+                if oid in self.leaving and succession.source in self.problems:
+                    self._exclude(oid, self.problems[succession.source])
 
     def _check_tables(self) -> None:
-        free, by_name = set(self.leaving.values()), dict[str, list[Table]]()
+        free, by_name = {*self.leaving.values(), *self._views.values()}, dict[str, list[Table]]()
         for table in self.arriving:
             namesakes = by_name.setdefault(table.stored_name, [])
             try:
@@ -106,7 +151,9 @@ class Replacement:
 
     def _check_views(self) -> None:
         successors: dict[str, TableSchema] = {x.stored_name: self._schemas[x.oid] for x in self.arriving}
-        for oid, name in list(self.leaving.items()):
+        for oid, name in (self.leaving | self._views).items():
+            if name not in successors and (oid in self._successions or oid in self._views):
+                continue
             if views := self._mirror.views_in_the_way(name, successors.get(name)):
                 change = "has dropped or changed a column of" if name in successors else "no longer publishes"
                 view = views[0].name

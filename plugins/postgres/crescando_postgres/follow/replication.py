@@ -14,7 +14,6 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Mapping, Set
 from contextlib import closing
-from functools import partial
 from math import inf
 from time import monotonic, process_time, thread_time, time
 from typing import NamedTuple, NoReturn
@@ -27,10 +26,12 @@ from crescando_postgres.follow.acknowledgments import Acknowledgments
 from crescando_postgres.follow.additions import Addition
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.giving_way import GAVE_WAY
+from crescando_postgres.follow.labels import enums_of, has_reused_name
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.objects import Objects
 from crescando_postgres.follow.partition_keys import read_keys
-from crescando_postgres.follow.partitions import began_empty
+from crescando_postgres.follow.partition_views import partitions_as_views
+from crescando_postgres.follow.partitions import empty_beginnings
 from crescando_postgres.follow.placement import read_sizes, small_families
 from crescando_postgres.follow.polling import Poller
 from crescando_postgres.follow.problems import (
@@ -42,8 +43,9 @@ from crescando_postgres.follow.problems import (
     retry_delay_s,
 )
 from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.relations import read_relations
-from crescando_postgres.follow.replacement import Replacement
+from crescando_postgres.follow.relations import Relation, read_relations
+from crescando_postgres.follow.remainders import Remainder, remainder_of
+from crescando_postgres.follow.replacement import Replacement, Succession
 from crescando_postgres.follow.snapshot import Copied, copy_tables
 from crescando_postgres.follow.source import Options, Slot, probe, writers
 from crescando_postgres.follow.source_settings import read_settings, zone_doubts
@@ -53,7 +55,7 @@ from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableEr
 from crescando_postgres.follow.tracker import FULL, REWRITTEN, Tracker, explained
 from crescando_postgres.follow.turns import Turns
 from crescando_postgres.follow.values import UnfitValueError
-from crescando_postgres.follow.views import Followed
+from crescando_postgres.follow.views import Followed, awaited_version, oid_of
 
 _log = logging.getLogger(__name__)
 
@@ -195,19 +197,25 @@ class Replication:
             tables.rename_enums()
             tables.rename_labels()
         self._mapper.prepare(tables.followed(), self._mirror)
-        old = set(tables.since) if needs_slot else self._change_in_place(suspects)
+        remainders: dict[int, Remainder] = {}
+        if needs_slot:
+            old, tables.note.joined = set(tables.since), {}
+        else:
+            old, remainders = self._change_in_place(suspects)
         if not (old or needs_slot):
             self._report()
             return
         copied = [each for each in tables.followed() if each.oid in old]
-        # A new table may be the replacement of a dropped or renamed one.
-        if needs_slot or set(tables.names(old).values()) - {each.stored_name for each in copied}:
+        # A new table may be the replacement of a dropped or renamed one, or of a partition's view.
+        vacated = set(tables.names(old).values()) - {each.stored_name for each in copied}
+        if needs_slot or vacated or not self._own_views().keys().isdisjoint(x.oid for x in tables.added()):
             old |= tables.note.stalled.keys()
             copied += tables.added()
         is_same_source = not tables.note.is_foreign
         stops_all = self._options.stops_all or not is_same_source
         replacement = self._replacement(tables.names(old), copied, stops_all=stops_all)
         self._tracker.state = "copying"
+        replacement.remainders = remainders
         replacement.stage(keeps_grants=is_same_source)
         if needs_slot:
             self._slot.drop()
@@ -216,7 +224,7 @@ class Replication:
             self._horizon = self._first_copy(replacement)
             if not self._mirror.position:
                 self._mirror.is_partial = GAVE_WAY in replacement.problems.values()
-        elif not replacement.arriving:
+        elif not replacement.needs_source:
             self._horizon = probe(self._link)[0]
         elif not self._copy_again(replacement, wait_s):
             return
@@ -228,11 +236,40 @@ class Replication:
             self._flush(self._horizon)
             self._update_objects(frozenset())
 
-    def _change_in_place(self, suspects: Set[int]) -> set[int]:
-        """Apply the DDL that is due, and return the tables that must be copied again or dropped."""
-        tables, is_empty = self._tables, partial(began_empty, self._link)
-        copied = tables.await_turns(tables.since.keys() & suspects, is_empty)
-        tables.redefine(copied, is_empty)
+    def _own_views(self) -> dict[int, str]:
+        """Return the names of the source's views in the store, by OID."""
+        return {oid_of(version): name for name, version in self._mirror.entries.views().items()}
+
+    def _began_empty(self, table: Table, partitions: Set[int]) -> bool:
+        """Return whether the log has all rows of some new partitions, and if so record from where."""
+        note = self._tables.note
+        if not table.is_member and min(partitions) <= note.last_unseen:
+            return False
+        if (beginnings := empty_beginnings(self._link, table, partitions)) is None:
+            return False
+        note.joined |= beginnings
+        return True
+
+    def _remainders(self, oids: Set[int]) -> dict[int, Remainder]:
+        """Return what each of these tables can keep, if only its partitions have changed."""
+        tables, views, found = self._tables, self._own_views(), {}
+        catalog = self._mapper.session.schemas()
+        partitions = {oid: catalog[name] for oid, name in views.items() if name in catalog}
+        for table in (each for each in tables.followed() if each.oid in oids):
+            if any(has_reused_name(each, tables.note) for each in enums_of(table, self._mapper).values()):
+                continue
+            record = tables.note.tables[table.oid]
+            if remainder := remainder_of(record, table, self._mapper, partitions, self._began_empty):
+                found[table.oid] = remainder
+        return found
+
+    def _change_in_place(self, suspects: Set[int]) -> tuple[set[int], dict[int, Remainder]]:
+        """Apply the DDL that is due. Return the tables to copy again or drop, and what some can keep."""
+        tables = self._tables
+        copied = tables.await_turns(tables.since.keys() & suspects, self._began_empty)
+        tables.redefine(copied, self._began_empty)
+        # This needs the views of dropped partitions, which are dropped next.
+        remainders = self._remainders(tables.outdated() - copied - tables.waiting.keys())
         if changing := (tables.outdated() - tables.dropping()) | copied:
             # A parent must first let go of dropped partitions and columns, or it would be dropped too.
             self._update_objects(changing & tables.published.keys())
@@ -242,7 +279,7 @@ class Replication:
         # Nothing is stored before the position of new copies, so the stream could not stop for a column.
         if unable := tables.waiting.keys() & old or (old and tables.dropping()):
             raise OutdatedError(*old, *unable, wait_s=COPY_WAIT_S)
-        return old
+        return old, remainders
 
     def _replacement(
         self, leaving: Mapping[int, str], arriving: list[Table], *, stops_all: bool
@@ -259,12 +296,24 @@ class Replication:
                 self._mapper.partition_keys = read_keys(
                     self._link, self._tables.published, self._mapper.small_tables
                 )
-        return Replacement(self._mirror, self._mapper, leaving, arriving, stops_all=stops_all)
+        successions = {
+            oid: Succession(source, awaited_version(oid, self._tables.note.tables[oid].numbers))
+            for oid, source in self._tables.becoming_views().items()
+        }
+        return Replacement(
+            self._mirror, self._mapper, leaving, arriving, stops_all=stops_all, successions=successions
+        )
 
     def _copied(self, replacement: Replacement, *, keeps_slot: bool, wait_s: int | None) -> int:
         targets = list(replacement.targets.items())
         position, problems = copy_tables(
-            self._options, targets, self._tracker, self._stop, keeps_slot=keeps_slot, wait_s=wait_s
+            self._options,
+            targets,
+            self._tracker,
+            self._stop,
+            keeps_slot=keeps_slot,
+            wait_s=wait_s,
+            partitions={oid: each.copied for oid, each in replacement.remainders.items()},
         )
         replacement.exclude(problems)
         return position
@@ -315,9 +364,13 @@ class Replication:
         """Have the next flush publish the copies, which were made at a position, and stall the others."""
         for name in replacement.apply():
             self._notices.append(f"table {name} was renamed or has left the publication, and is dropped")
-        if replacement.leaving and replacement.arriving:
-            self._notices.append(f"copied again: {', '.join(map(str, replacement.arriving))}")
+        whole = [each for each in replacement.arriving if each.oid not in replacement.remainders]
+        if replacement.leaving and whole:
+            self._notices.append(f"copied again: {', '.join(map(str, whole))}")
         self._tables.replace(replacement.leaving, replacement.arriving, position)
+        for table in replacement.arriving:
+            if remainder := replacement.remainders.get(table.oid):
+                self._tables.resume(table.oid, remainder.copied)
         self._next_objects_s = self._objects_s = -inf
         others = {oid: problem for oid, problem in self._problems.items() if oid not in replacement.oids}
         self._problems = others | replacement.problems
@@ -351,7 +404,8 @@ class Replication:
         tables, self._objects_s = self._tables, monotonic()
         relations = read_relations(self._link)
         self._objects_version = self._poller.version
-        behind, current, changing = set(tables.note.stalled), dict[int, Table](), dict[int, set[str]]()
+        behind = {*tables.note.stalled, *tables.becoming_views()}
+        current, changing = dict[int, Table](), dict[int, set[str]]()
         for table in tables.followed():
             if table.oid in outdated:
                 changing[table.oid] = tables.kept_columns(table)
@@ -365,13 +419,26 @@ class Replication:
         # A table that was created since the publication was read may be in it.
         new |= {oid for oid in relations if oid not in self._seen and oid not in tables.published}
         self._seen = set(relations)
+        relations |= self._partition_views(relations, current.keys())
         followed = Followed(current, changing, behind, new, tables.published)
         omissions = self._objects.update(
             relations, followed, self._problems.keys() - tables.note.tables.keys()
         )
-        self._tracker.omissions = (*omissions, *self._doubts)
+        self._tracker.omissions = (*omissions, *self._poller.omissions, *self._doubts)
         self._tracker.incomplete_since = self._objects.gaps.since
         self._next_objects_s = self._objects_s + (monotonic() - self._objects_s) / OBJECTS_SHARE
+
+    def _partition_views(self, relations: Mapping[int, Relation], current: Set[int]) -> dict[int, Relation]:
+        """Return the views of partitions. Only a current table has the rows of one that is new."""
+        tables, existing = self._tables, self._own_views()
+        stored = [each for each in tables.published.values() if each.oid in tables.note.tables]
+        views = {
+            oid: view
+            for oid, view in partitions_as_views(relations, stored).items()
+            if oid in existing or view.needs[0] in current
+        }
+        self._tracker.partitions = {x.stored_name: relations[x.needs[0]].stored_name for x in views.values()}
+        return views
 
     def _read_settings(self) -> None:
         settings, doubts = read_settings(self._link)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import secrets
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import NamedTuple
@@ -23,10 +23,11 @@ from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.incoming import BLOCK_BYTES
 from crescando_postgres.copy.splitting import splitter
 from crescando_postgres.copy.tables import LEASE_S, quoted_names
+from crescando_postgres.follow.contents import describe
 from crescando_postgres.follow.driver import Link, replication_link
 from crescando_postgres.follow.giving_way import GAVE_WAY, GaveWayError, giving_way
 from crescando_postgres.follow.problems import FollowError, SourceError, TransientError
-from crescando_postgres.follow.publication import Table, describe
+from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.source import Options, position_of
 from crescando_postgres.follow.tracker import Tracker, explained
 from crescando_postgres.follow.values import TEXT_FORMAT, UnfitValueError, convert
@@ -50,8 +51,9 @@ def copy_tables(
     keeps_slot: bool = False,
     wait_s: int | None = None,
     exporter: Link | None = None,
+    partitions: Mapping[int, Collection[int]] = {},
 ) -> Copied:
-    """Fill empty tables from one snapshot.
+    """Fill tables from one snapshot. ``partitions`` limits some of them, by OID, to the rows of those.
 
     Raises `LockedError` if a table is locked, or a transaction delays the snapshot by more than ``wait_s``.
     Given a replication connection as ``exporter``, the slot is a temporary one that lasts as long as that.
@@ -80,7 +82,8 @@ def copy_tables(
                 for table, target in targets:
                     link.run("RELEASE copying; SAVEPOINT copying")
                     try:
-                        _fill(link, table, target, tracker, partial(advance, table))
+                        batches = _read(link, table, target.schema.columns, partitions.get(table.oid))
+                        _fill(batches, target, tracker, partial(advance, table))
                         del problems[table.oid]
                     except (FollowError, MemoryFullError) as error:
                         if options.stops_all or isinstance(error, TransientError):
@@ -94,11 +97,11 @@ def copy_tables(
 
 
 def _fill(
-    link: Link, table: Table, target: HiddenCopy, tracker: Tracker, advance: Callable[[int], None]
+    batches: Iterator[pa.Table], target: HiddenCopy, tracker: Tracker, advance: Callable[[int], None]
 ) -> None:
     load, part = target.begin_load()
     try:
-        for rows in _read(link, table, target.schema.columns):
+        for rows in batches:
             part.write(rows, nan_is_null=False)
             tracker.copied_rows += len(rows)
             advance(len(rows))
@@ -149,13 +152,25 @@ def _relation(table: Table) -> str:
     return table.sql if table.is_partitioned else f"ONLY {table.sql}"
 
 
-def _read(link: Link, table: Table, columns: Sequence[crescando.ColumnDef]) -> Iterator[pa.Table]:
-    names = [each.name for each in columns]
-    condition = "true"
-    if table.filter_oid is not None:
-        [[condition]] = link.run(
-            f"SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel WHERE oid = {table.filter_oid}"
-        )
+def _condition(link: Link, table: Table, partitions: Collection[int] | None) -> str:
+    if partitions is not None:
+        # Unlike a test of tableoid, the constraints let the source skip the other partitions.
+        rows = link.run(f"""
+            SELECT coalesce(pg_get_partition_constraintdef(oid), 'true')
+            FROM unnest(ARRAY{sorted(partitions)}::oid[]) oid""")
+        return " OR ".join(f"({constraint})" for [constraint] in rows) or "false"
+    if table.filter_oid is None:
+        return "true"
+    [[condition]] = link.run(
+        f"SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel WHERE oid = {table.filter_oid}"
+    )
+    return condition
+
+
+def _read(
+    link: Link, table: Table, columns: Sequence[crescando.ColumnDef], partitions: Collection[int] | None
+) -> Iterator[pa.Table]:
+    names, condition = [each.name for each in columns], _condition(link, table, partitions)
     link.run(f"COPY (SELECT {quoted_names(names)} FROM {_relation(table)} WHERE {condition}) TO STDOUT")
     lines, data = splitter(TEXT_FORMAT, names), bytearray()
     try:

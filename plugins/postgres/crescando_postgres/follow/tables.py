@@ -74,8 +74,9 @@ class Tables:
     ) -> None:
         self._mirror, self._mapper, self._describe, self._turns = mirror, mapper, describe, turns
         self.note = Note.decode(mirror.note)
-        self.published = self._described = describe()
+        self.note.joined = {oid: start for oid, start in self.note.joined.items() if start > mirror.position}
         self.waiting: dict[int, Table] = {}
+        self._publish(describe())
         self.since = {oid: mirror.position for oid in self.note.tables if oid not in self.note.stalled}
         self.postponed: set[int] = set()
         self.may_be_outdated = self.has_changed = False
@@ -89,6 +90,8 @@ class Tables:
         self._announced: list[int] = []
         """The tables of the Relation messages since the last change."""
         self._written_partitions: dict[int, set[int]] = {}
+        self._skipped: set[int] = set()
+        """The tables that have had changes since the last `refresh`, which did not show them."""
 
     def added(self) -> list[Table]:
         """Return the published tables that are not followed, or are stalled."""
@@ -215,7 +218,21 @@ class Tables:
     def _publish(self, described: dict[int, Table]) -> None:
         renaming = (self.waiting[oid] for oid in self.waiting.keys() - self.dropping())
         self._described = described
-        self.published = described | {x.oid: with_names(x, self._stored_names(x)) for x in renaming}
+        self.published: dict[int, Table] = described | {
+            each.oid: with_names(each, self._stored_names(each)) for each in renaming
+        }
+        self._owners = {each.oid: table.oid for table in described.values() for each in table.partitions}
+        """By the OID of a partition, the merged table that takes its changes."""
+
+    def becoming_views(self) -> dict[int, int]:
+        """Return the stored tables that have become partitions or parents of published ones, with those."""
+        relatives = {
+            oid: table.oid
+            for table in self.published.values()
+            for oid in (table.root, *dict(table.links), *dict(table.files))
+        }
+        unpublished = self.note.tables.keys() - self.published.keys()
+        return {} if self.note.is_foreign else {oid: relatives[oid] for oid in unpublished & relatives.keys()}
 
     def redefine(self, copied: Set[int], began_empty: Callable[[Table, Set[int]], bool]) -> None:
         """Apply new names, lengths, collations and partitions. It must precede all changes of the mirror.
@@ -267,7 +284,11 @@ class Tables:
     ) -> list[ColumnDef] | None:
         for partitions, before in earlier_forms(table):
             if columns := redefined(self.note.tables[table.oid], stored, before, self._mapper):
-                return None if partitions and not began_empty(table, partitions) else columns
+                if not partitions:
+                    return columns
+                # A new partition can have another value for the older rows of an added column.
+                has_same_columns = len(columns) == len(table.columns)
+                return columns if has_same_columns and began_empty(table, partitions) else None
         return None
 
     def _redefine(self, table: Table, columns: list[ColumnDef], collation: str, record: Record) -> None:
@@ -310,7 +331,11 @@ class Tables:
             changed = (self.outdated() | self._reinterpreted()) - self.postponed - self.dropping()
             if changed or self._mapper.prerequisites(self.followed()):
                 raise OutdatedError(wait_s=COPY_WAIT_S)
-        self.may_be_outdated = False
+        unseen = self._skipped - self.published.keys() - self._owners.keys()
+        if max(unseen, default=0) > self.note.last_unseen:
+            self.note.last_unseen = max(unseen)
+            self._mirror.note = self.note.encode()
+        self.may_be_outdated, self._skipped = False, set()
 
     def replace(self, old: Iterable[int], copied: Iterable[Table], position: int) -> None:
         """Forget tables, and record those that were copied at a position."""
@@ -326,6 +351,11 @@ class Tables:
             self._record_labels(table)
         self._mirror.note, self.has_changed = self.note.encode(), True
 
+    def resume(self, oid: int, copied: Iterable[int]) -> None:
+        """After `replace`, record that only some partitions were copied, and the others kept their rows."""
+        self.note.joined |= dict.fromkeys(copied, self.since[oid])
+        self.since[oid], self._mirror.note = self._mirror.position, self.note.encode()
+
     def settle(self, table: Table) -> None:
         """Adopt a definition, once all rows have arrived that were written under earlier ones."""
         self._extend(table, len(table.columns), is_settled=True)
@@ -338,7 +368,8 @@ class Tables:
         for column in table.columns[old.n_columns : n_columns]:
             value = None if column.missing is None else column.missing.encode()
             self._mirror.add_column(old.name, self._mapper.column(table, column), value)
-            self._verified.pop(table.oid, None)
+            for oid in (table.oid, *(each.oid for each in table.partitions)):
+                self._verified.pop(oid, None)
         has_new_labels = self._record_labels(table)
         new = Record.of(table, self._mapper) if is_settled else old.succeeded(table, self._mapper, n_columns)
         if new != old or has_new_labels:
@@ -364,16 +395,14 @@ class Tables:
         if announced and kind not in (pgoutput.RELATION, pgoutput.TYPE):
             self._announced = []
         if kind in (pgoutput.UPDATE, pgoutput.INSERT, pgoutput.DELETE):
-            (oid,) = pgoutput.table_oid(message)
-            if oid in self.postponed:
-                raise OutdatedError(oid)  # Skipping the row would publish a part of its transaction.
-            if oid not in self.since or position < self.since[oid]:
+            (logged,) = pgoutput.table_oid(message)
+            if (oid := self._target(logged, position)) is None:
                 return
             # Before the first row of a partition, its own message follows that of its root.
             if announced and announced[-2:-1] == [oid]:
                 self._written_partitions.setdefault(oid, set()).add(announced[-1])
-            name = self._verified.get(oid) or self._verify(oid, position)
-            if kind != pgoutput.INSERT and oid in self._unidentified:
+            name = self._verified.get(logged) or self._verify(logged, oid, position)
+            if kind != pgoutput.INSERT and logged in self._unidentified:
                 raise TableError(
                     oid,
                     f"the source does not send the generated key of table {self.published[oid]}, so its "
@@ -382,7 +411,7 @@ class Tables:
             old, row = (
                 pgoutput.update(message) if kind == pgoutput.UPDATE else (None, pgoutput.row(message)[0])
             )
-            for adapted in self._adapters[oid]:
+            for adapted in self._adapters[logged]:
                 old, row = old and adapted(old), adapted(row)
             if kind == pgoutput.UPDATE:
                 self._mirror.update(name, old, row)
@@ -400,12 +429,40 @@ class Tables:
             self._verified.pop(oid, None)
             announced.append(oid)
         elif kind == pgoutput.TRUNCATE:
-            for oid in pgoutput.truncated(message):
-                if oid in self.since and position >= self.since[oid]:
-                    self._mirror.truncate(self.note.tables[oid].name)
+            for logged in pgoutput.truncated(message):
+                self._truncate(logged, position)
 
-    def _verify(self, oid: int, position: int) -> str:
-        (columns, key, is_full), record = self._relations[oid], self.note.tables[oid]
+    def _target(self, logged: int, position: int) -> int | None:
+        """Return the table that takes a change which the log has under an OID, or None to skip it."""
+        oid = self._owners.get(logged, logged)
+        if self.postponed and (oid in self.postponed or self._was_postponed_partition(logged)):
+            raise OutdatedError(oid)  # Skipping the change would publish a part of its transaction.
+        if oid not in self.since:
+            self._skipped.add(logged)
+            return None
+        if position < self.since[oid] or (logged != oid and position < self.note.joined.get(logged, 0)):
+            return None
+        return oid
+
+    def _was_postponed_partition(self, logged: int) -> bool:
+        trees = (self.note.tables[oid].tree for oid in self.postponed & self.note.tables.keys())
+        return any(logged in dict(tree.files) for tree in trees if tree)
+
+    def _truncate(self, logged: int, position: int) -> None:
+        if (oid := self._target(logged, position)) == logged:
+            self._mirror.truncate(self.note.tables[logged].name)
+        elif oid is not None:
+            self.refresh()  # If the catalog shows the partition's new file, only that is copied again.
+            raise OutdatedError(oid)
+
+    def _verify(self, logged: int, oid: int, position: int) -> str:
+        (columns, key, is_full), record = self._relations[logged], self.note.tables[oid]
+        partition = next((each for each in self.published[oid].partitions if each.oid == logged), None)
+        order = list(partition.order) if partition else []
+        if order:
+            if len(order) != len(columns):
+                raise OutdatedError(oid)
+            columns = [columns[at] for at in order]
         written, is_dropping = self._written_partitions.pop(oid, set()), oid in self.dropping()
         # A column that was added since the last reading could be taken for a dropped one.
         is_doubtful = is_dropping or record.dropped or self._lacks_partition(oid, written)
@@ -423,19 +480,21 @@ class Tables:
         indexed = {each.number for each in table.columns if each.name in table.index}
         own_key = {name for (name, _, _), number in zip(columns, numbers, strict=True) if number in indexed}
         # Without its index, the identity may have had duplicates.
-        if (key and key != own_key) or (table.has_identity_index and table.key and not key):
+        if (key and key != own_key) or ((partition or table).has_identity_index and table.key and not key):
             raise OutdatedError(oid)
         self._extend(table, len(kept), is_settled=False)
-        adapters = self._adapters[oid] = []
+        adapters = self._adapters[logged] = []
+        if order:
+            adapters.append(partial(_projected, order))
         if len(kept) < len(columns):
             adapters.append(partial(_projected, kept))
         if relabelled := relabeller(table, self._mapper, self.note):
             adapters.append(relabelled)
         if table.index and not table.key and not is_full:
-            self._unidentified.add(oid)
+            self._unidentified.add(logged)
         else:
-            self._unidentified.discard(oid)
-        self._verified[oid] = record.name
+            self._unidentified.discard(logged)
+        self._verified[logged] = record.name
         return record.name
 
     def _require_stored_columns(self, table: Table, numbers: list[int], position: int) -> None:
@@ -453,7 +512,7 @@ class Tables:
 
     def _lacks_partition(self, oid: int, written: Set[int]) -> bool:
         table = self.published[oid]
-        return table.is_partitioned and not written <= {own for own, _ in table.files}
+        return table.is_logged_as_root and not written <= {own for own, _ in table.files}
 
 
 def _projected(positions: list[int], row: pgoutput.Row) -> pgoutput.Row:

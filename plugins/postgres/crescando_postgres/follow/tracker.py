@@ -43,6 +43,8 @@ class Tracker:
         self.wake = threading.Event()
         """Ends the pause before a retry."""
         self.omissions: tuple[Omission, ...] = ()
+        self.partitions: dict[str, str] = {}
+        """By the name of each partition that is a view, that of the table with its rows."""
         self.slot_problem: str | None = None
         """Why the source cannot free its log. The tables are current nevertheless."""
         self.incomplete_since = inf

@@ -17,11 +17,12 @@ from time import monotonic
 import crescando
 from crescando.mirror import Mirror, PinnedMirror, mirrors
 from crescando_postgres.follow import pgoutput, source
+from crescando_postgres.follow.contents import describe
 from crescando_postgres.follow.driver import Address, Link, Secret
 from crescando_postgres.follow.follower import OTHER_SOURCE, followed_note
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.problems import FollowError, TransientError
-from crescando_postgres.follow.publication import Table, describe
+from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import Note
 from crescando_postgres.follow.replacement import Replacement
 from crescando_postgres.follow.snapshot import copy_tables

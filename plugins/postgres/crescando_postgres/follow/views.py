@@ -28,6 +28,7 @@ from crescando_postgres.follow.collations import Collations
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.functions import Functions
 from crescando_postgres.follow.generated import GeneratedColumns
+from crescando_postgres.follow.partition_views import partition_query
 from crescando_postgres.follow.problems import LockedError, is_transient
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import digest
@@ -47,6 +48,16 @@ class _Version(Struct, frozen=True, array_like=True):
 
     def encode(self) -> str:
         return msgspec.json.encode(self).decode()
+
+
+def oid_of(version: str) -> int:
+    """Return the source's OID of a view with a recorded version."""
+    return msgspec.json.decode(version, type=_Version).oid
+
+
+def awaited_version(oid: int, numbers: tuple[int, ...]) -> str:
+    """Return the version of a placeholder, which any definition replaces."""
+    return _Version(oid, numbers, "").encode()
 
 
 class Followed(NamedTuple):
@@ -96,7 +107,9 @@ class Views:
         available, frozen = {*tables.current, *tables.outdated}, set(tables.behind)
         wanted = {x: y for x, y in relations.items() if y.kind in ("v", "p") and x not in available | frozen}
         wanted = self._generated_views(relations, tables) | wanted
-        kept, reasons = set[str](), dict[Relation, str]()
+        # A detached partition replaces its view when it arrives as a table.
+        kept = {tables.published[oid].stored_name for oid in tables.new if oid in tables.published}
+        reasons = dict[Relation, str]()
         self._free_names(wanted, relations.keys())
         for view in _in_order(wanted):
             is_parent = view.kind == "p"
@@ -106,7 +119,7 @@ class Views:
                 self._follow_names(view)
                 if view.oid < 0 and -view.oid not in self.generated.known:
                     raise LockedError(view.name)
-                lets_go = is_parent or (view.oid < 0 and self._has_readers(view))
+                lets_go = is_parent or view.is_partition or (view.oid < 0 and self._has_readers(view))
                 if not frozen.isdisjoint(needs) or (awaits_copy and not lets_go):
                     frozen.add(view.oid)
                     if view.stored_name not in self._own:
@@ -192,7 +205,7 @@ class Views:
         catalog = self._store.schemas()
         stored = {x.oid: catalog[x.stored_name].column_names for x in sources if x.stored_name in catalog}
         columns = dict(zip(view.numbers, view.columns, strict=True))
-        if view.kind == "p":
+        if view.kind == "p" or view.is_partition:
             shared = set(view.columns)
             for each in (x for x in sources if x.oid in stored):
                 with_generated = generated_view(catalog, catalog[each.stored_name])
@@ -224,6 +237,8 @@ class Views:
             raise _OmittedError(reason)
         if view.oid < 0:
             query, path = view.version, ""
+        elif view.is_partition:
+            query, path = partition_query(self._link, view, sources[0], columns.values()), ""
         elif view.kind == "v":
             query, path = query_of(self._link, view)
             path = self.functions.search_path if view.oid in self.functions.reads else path
@@ -247,7 +262,7 @@ class Views:
                 draft,
                 view.stored_name,
                 version.encode(),
-                is_parent=view.kind == "p",
+                is_parent=view.kind == "p" or view.is_partition,
                 key=key,
                 is_invoker=is_invoker or bool(of_functions),
                 read_as_owner=of_owner if of_functions and not is_invoker else (),

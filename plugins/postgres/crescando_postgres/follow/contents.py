@@ -1,0 +1,31 @@
+"""Decide which tables the store keeps for a publication."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.merging import merge_partitions
+from crescando_postgres.follow.publication import Table, read_definitions
+from crescando_postgres.follow.status import Omission
+
+
+class Contents(NamedTuple):
+    """The tables to store, by OID, and why others are not stored as tables."""
+
+    tables: dict[int, Table]
+    omissions: list[Omission]
+
+
+def read_contents(link: Link, publication: str) -> Contents:
+    """Return the present contents of a publication."""
+    definitions = read_definitions(link, publication)
+    members = {each.oid: each for each in definitions if each.is_member}
+    parents = [each for each in definitions if each.is_partitioned and not each.is_member]
+    tables, omissions = merge_partitions(members, parents)
+    return Contents(dict(sorted(tables.items())), omissions)
+
+
+def describe(link: Link, publication: str) -> dict[int, Table]:
+    """Return the tables of `read_contents`."""
+    return read_contents(link, publication).tables

@@ -1,0 +1,76 @@
+"""A partition of a stored table is a view of the rows that satisfy its partition constraint."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from crescando_postgres.copy.tables import quoted_names
+from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.problems import LockedError
+from crescando_postgres.follow.publication import HAS_OPAQUE_KEY, HASHED_FORMS, Table
+from crescando_postgres.follow.records import digest
+from crescando_postgres.follow.relations import Relation
+
+# For each hash-partitioned ancestor: its OID, and the quoted name and hashed type of its key's columns.
+_HASH_KEYS = f"""(
+    SELECT coalesce(json_object_agg(partrelid::int8, ARRAY(
+        SELECT json_build_array(quote_ident(attname), typname)
+        FROM unnest(partattrs::int2[], partclass::oid[]) WITH ORDINALITY k (number, class, n)
+            JOIN pg_attribute ON attrelid = partrelid AND attnum = number
+            JOIN pg_opclass o ON o.oid = class JOIN pg_type t ON t.oid = opcintype
+        ORDER BY n)), '{{}}')
+    FROM pg_partition_ancestors(c.oid) JOIN pg_partitioned_table ON partrelid = relid
+    WHERE partstrat = 'h' AND NOT {HAS_OPAQUE_KEY})"""
+
+
+def partitions_as_views(relations: Mapping[int, Relation], tables: Iterable[Table]) -> dict[int, Relation]:
+    """Return a view for each partition of some stored tables, at any depth."""
+    views = {}
+    for table in tables:
+        if table.is_partitioned and table.oid in relations:
+            known = {oid for oid, _ in table.files}
+            for partition, version in _descendants(relations[table.oid], "", relations):
+                if partition.oid in known:
+                    views[partition.oid] = replace(
+                        partition, kind="v", version=version, needs=(table.oid,), is_partition=True
+                    )
+    return views
+
+
+def _descendants(
+    parent: Relation, version: str, relations: Mapping[int, Relation]
+) -> Iterator[tuple[Relation, str]]:
+    """Yield each partition with a digest of the bounds that determine its constraint."""
+    children = [relations[oid] for oid in parent.needs if oid in relations]
+    for child in children:
+        bounds = [each.bound for each in children] if child.is_default else [child.bound]
+        own = digest(version, parent.oid, bounds)
+        yield child, own
+        yield from _descendants(child, own, relations)
+
+
+def partition_query(link: Link, partition: Relation, table: Relation, columns: Collection[str]) -> str:
+    """Return the query of a partition's view. It briefly locks the partition, or raises `LockedError`."""
+    rows = link.run(f"""
+        SELECT coalesce(pg_get_partition_constraintdef(oid), 'true'), {_HASH_KEYS}
+        FROM pg_class c WHERE oid = {partition.oid} AND relispartition""")
+    if not rows:
+        raise LockedError(f"partition {partition} is being removed on the source")
+    [[condition, hash_keys]] = rows
+    for parent, key in msgspec.json.decode(hash_keys, type=dict[int, list[tuple[str, str]]]).items():
+        condition = _with_own_hash(condition, parent, key)
+    return f"SELECT {quoted_names(list(columns))} FROM {table.sql} WHERE {condition}"
+
+
+def _with_own_hash(condition: str, parent: int, key: Sequence[tuple[str, str]]) -> str:
+    """Replace a call of ``satisfies_hash_partition``, which needs the source's catalog."""
+    hashed = "0::bigint"
+    for column, type_name in key:
+        hashed = f"partition_hash({hashed}, {HASHED_FORMS[type_name].format(column)})"
+    arguments = re.escape(", ".join(column for column, _ in key))
+    call = rf"satisfies_hash_partition\('{parent}'::oid, (\d+), (\d+), {arguments}\)"
+    return re.sub(call, lambda found: f"(partition_remainder({hashed}, {found[1]}) = {found[2]})", condition)
