@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterable, Sequence, Set
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
 from itertools import chain
 
 from msgspec.structs import replace
@@ -12,9 +13,12 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import begin_insertion, fill
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.data.intake import convert_rows
+from crescando.client.execution.inserts import load_requests
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.client.table import Table
-from crescando.errors import ConflictError
+from crescando.engine.statement.shape import Kind
+from crescando.errors import ClosedError, ConflictError
 from crescando.expressions.expression import col
 from crescando.mirror.changes import Changes, KeyedChanges
 from crescando.mirror.link import WHAT, Link
@@ -27,24 +31,67 @@ from crescando.transactions.sender import Sender
 from crescando.types import HIDDEN
 
 
+@dataclass(eq=False)
+class _SharedDraft:
+    """The draft of some copies. `live` has those that have not been discarded."""
+
+    link: Link
+    owner: int
+    live: set[HiddenCopy] = field(default_factory=set)
+
+    def release(self, copies: Set[HiddenCopy]) -> None:
+        ended, self.live = self.live & copies, self.live - copies
+        if ended and not self.live:
+            self.link.discard(self.owner)
+        elif ended:
+            catalog = self.link.backend.catalog()
+            ids = sorted(catalog[each.table.name].id for each in ended if each.table.name in catalog)
+            with suppress(ClosedError):
+                self.link.backend.stage(self.owner, released=ids)
+
+
+def create_copies(link: Link, schemas: Sequence[TableSchema]) -> list[HiddenCopy]:
+    """Create hidden tables in one draft, since each change of the catalog takes time for all its entries.
+
+    The commit that publishes one of them drops those that it does not publish.
+    """
+    draft = _SharedDraft(link, link.new_draft())
+    copies = [HiddenCopy(draft, each) for each in schemas]
+    draft.live = set(copies)
+    try:
+        if copies:
+            link.result(link.backend.stage(draft.owner, tables=[_storage_of(each) for each in copies]))
+    except BaseException:
+        discard_copies(copies)
+        raise
+    return copies
+
+
+def _storage_of(copy: HiddenCopy) -> TableSchema:
+    schema = copy.schema
+    keys = schema.partition_key, schema.primary_key, schema.partition
+    return TableSchema(copy.table.name, schema.columns, *keys, NEW, view=schema.view)
+
+
+def discard_copies(copies: Iterable[HiddenCopy]) -> None:
+    """Begin to drop hidden tables, unless they have been published."""
+    ended = set(copies)
+    for draft in sorted({each.draft for each in ended}, key=lambda each: each.owner):
+        draft.release(ended)
+
+
 class HiddenCopy:
-    """The storage for a future table `schema`. It has a draft of its own, so it locks nothing.
+    """The storage for a future table `schema`, from `create_copies`. Its draft locks nothing else.
 
     Any thread may load rows into `table`. It is dropped with its session, and at a restart.
     """
 
-    def __init__(self, link: Link, schema: TableSchema) -> None:
-        self._link, self.schema, self.owner = link, schema, link.new_draft()
+    def __init__(self, draft: _SharedDraft, schema: TableSchema) -> None:
+        self._link, self.draft, self.schema, self.owner = draft.link, draft, schema, draft.owner
         self.predecessor = schema.name
         """The followed table whose owner and privileges it takes over, if one has this name."""
-        name = f"{HIDDEN}{link.dispatcher.nonce().hex()}${schema.name}"
-        self.table = Table(link.dispatcher, name)
-        keys = schema.partition_key, schema.primary_key, schema.partition
-        try:
-            self._stage(TableSchema(name, schema.columns, *keys, NEW, view=schema.view))
-        except BaseException:
-            self.discard()
-            raise
+        dispatcher = draft.link.dispatcher
+        self.table = Table(dispatcher, f"{HIDDEN}{dispatcher.nonce().hex()}${schema.name}")
 
     @property
     def stored(self) -> TableSchema:
@@ -53,12 +100,20 @@ class HiddenCopy:
             raise ConflictError(f"the store has discarded the new copy of table {self.schema.name!r}; retry")
         return found
 
-    def _stage(self, hidden: TableSchema) -> None:
-        self._link.result(self._link.backend.stage(self.owner, tables=[hidden]))
-
     def discard(self) -> None:
         """Drop the table, unless it has been published."""
-        self._link.discard(self.owner)
+        discard_copies([self])
+
+    def insert(self, rows: object) -> None:
+        """Write a few megabytes of whole rows. Unlike a load, this does not change the configuration."""
+        link, stored = self._link, self.stored
+        typed, backend = convert_rows(stored, rows, nan_is_null=False), link.backend
+        requests = load_requests(
+            Kind.INSERT, stored, typed, (), backend.request_bytes_max, borders=backend.borders
+        )
+        with closing(Sender(link.dispatcher)) as sender:
+            for each in requests:
+                link.write(each, sender)
 
     def begin_load(self) -> tuple[Load, StagedPart]:
         """Begin a bulk load of whole rows, and return it with its only part."""
@@ -95,7 +150,8 @@ class HiddenCopy:
         """Write changes, in as many operations as they need."""
         link, stored = self._link, self.stored
         if added := changes.schema.columns[len(stored.columns) :]:
-            self._stage(replace(stored, columns=stored.columns + added))
+            widened = replace(stored, columns=stored.columns + added)
+            link.result(link.backend.stage(self.owner, tables=[widened]))
         needs_old_rows = isinstance(changes, KeyedChanges) and changes.reads_stored_rows
         with closing(Sender(link.dispatcher)) as reader:
             if needs_old_rows:

@@ -45,6 +45,21 @@ class Change(NamedTuple):
     writes: Sequence[Request] = ()
 
 
+class Described(NamedTuple):
+    """The `SOURCE_DESCRIPTION` of a table or view, and its keys, of which none is enforced."""
+
+    name: str
+    description: str
+    key_name: str = ""
+    constraints: tuple[Constraint, ...] = ()
+
+    def applied_to(self, catalog: Catalog) -> TableSchema:
+        """Return the new definition of the entry."""
+        old = table_of(catalog, self.name)
+        options = tuple({**dict(old.options), SOURCE_DESCRIPTION: self.description}.items())
+        return replace(old, options=options, primary_key_name=self.key_name, constraints=self.constraints)
+
+
 class Entries:
     """Each method commits at once, or raises `RefusedError` without any effect."""
 
@@ -200,17 +215,18 @@ class Entries:
             raise RefusedError(f"view {view!r} cannot read {name!r}")
         return Change([with_gap(new, None)])
 
-    def describe(self, name: str, description: str, key_name: str, constraints: Sequence[Constraint]) -> None:
-        """Set the `SOURCE_DESCRIPTION` of a table or view, and its keys, of which none is enforced."""
-
-        def change_of(catalog: Catalog) -> Change:
-            old = table_of(catalog, name)
-            options = tuple({**dict(old.options), SOURCE_DESCRIPTION: description}.items())
-            return Change(
-                [replace(old, options=options, primary_key_name=key_name, constraints=tuple(constraints))]
-            )
-
-        self.commit(change_of)
+    def describe(self, described: Sequence[Described]) -> dict[str, RefusedError]:
+        """Record what the source has about tables and views. Return the errors of refused ones, by name."""
+        if not described:
+            return {}
+        try:
+            self.commit(lambda catalog: Change([each.applied_to(catalog) for each in described]))
+        except RefusedError as error:
+            if len(described) == 1:
+                return {described[0].name: error}
+            middle = len(described) // 2
+            return self.describe(described[:middle]) | self.describe(described[middle:])
+        return {}
 
 
 def _expendable(catalog: Catalog, name: str, new: TableSchema | None) -> list[TableSchema]:

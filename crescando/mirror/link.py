@@ -66,9 +66,9 @@ class Link:
         """Return the rows of a read."""
         return physical_rows(self._completed(request, sender or self.sender).result())
 
-    def write(self, request: Request) -> None:
+    def write(self, request: Request, sender: Sender | None = None) -> None:
         """Execute a write or a commit."""
-        position_of(self._completed(request, self.sender))
+        position_of(self._completed(request, sender or self.sender))
 
     def retrying(self, attempt: Callable[[Catalog], Any]) -> None:
         """Call `attempt` with the current catalog until no lock or other DDL is in its way."""

@@ -9,7 +9,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Self
 
@@ -37,7 +37,7 @@ from crescando.client.execution.locks import table_of
 from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.mirror.changes import Changes, DivergedError, RawRow
-from crescando.mirror.copies import HiddenCopy
+from crescando.mirror.copies import HiddenCopy, create_copies, discard_copies
 from crescando.mirror.definitions import broken_views, is_expendable, respelled_views
 from crescando.mirror.entries import Change, Entries
 from crescando.mirror.labels import relabelling
@@ -192,7 +192,7 @@ class Mirror:
         try:
             if (copy := self._copies.get(table)) is None:
                 stored = table_of(self._link.backend.catalog(), table)
-                copy = self._copies[table] = HiddenCopy(self._link, stored)
+                copy = self._copies[table] = create_copies(self._link, [stored])[0]
                 # The copy has a second version of every row, which outweighs any buffer.
                 self._rewritten_bytes[table] += self._bytes_max
                 if not changes.is_truncated:
@@ -208,12 +208,26 @@ class Mirror:
 
     def stage(self, schema: TableSchema) -> HiddenCopy:
         """Create an empty hidden table, which no `flush` publishes before `adopt`."""
-        schema.validate()
-        if schema.with_references(()).has_rules and not schema.view:
-            raise SpecError(f"followed table {schema.name!r} cannot have constraints or defaults; omit them")
-        self._existing(self._link.backend.catalog(), schema.name)
-        self._staged.add(copy := HiddenCopy(self._link, schema.with_ids(0)))
-        return copy
+        return self.stage_all([schema])[0]
+
+    def stage_all(self, schemas: Sequence[TableSchema]) -> list[HiddenCopy]:
+        """Like `stage`, in one change of the catalog. Adopt the tables for one `flush`, or `discard` them."""
+        catalog = self._link.backend.catalog()
+        for schema in schemas:
+            schema.validate()
+            if schema.with_references(()).has_rules and not schema.view:
+                raise SpecError(
+                    f"followed table {schema.name!r} cannot have constraints or defaults; omit them"
+                )
+            self._existing(catalog, schema.name)
+        copies = create_copies(self._link, [each.with_ids(0) for each in schemas])
+        self._staged.update(copies)
+        return copies
+
+    def discard(self, copies: Collection[HiddenCopy]) -> None:
+        """Drop staged tables."""
+        self._staged.difference_update(copies)
+        discard_copies(copies)
 
     def adopt(self, copy: HiddenCopy) -> None:
         """Follow a staged table. It replaces a followed or restored one of the same name, or an own view."""
@@ -241,12 +255,16 @@ class Mirror:
         del self.tables[table]
         self._dropped.add(table)
 
-    def replace_with_view(self, table: str, version: str, reason: str) -> None:
-        """Replace a table with a suspended view, which keeps its grants and the views over it."""
-        columns = tuple(replace(each, nullable=True) for each in table_of(self.tables, table).columns)
-        query = f"SELECT {', '.join(['NULL'] * len(columns))} WHERE false"
-        options = (SOURCE_VIEW, self._name), (SOURCE_VERSION, version), (SUSPENDED, reason)
-        self.adopt(self.stage(TableSchema(table, columns, "", view=query, options=options)))
+    def replace_with_views(self, versions: Mapping[str, str], reason: str) -> None:
+        """Replace tables with suspended views of these versions, which keep their grants and readers."""
+        views = []
+        for table, version in versions.items():
+            columns = tuple(replace(each, nullable=True) for each in table_of(self.tables, table).columns)
+            query = f"SELECT {', '.join(['NULL'] * len(columns))} WHERE false"
+            options = (SOURCE_VIEW, self._name), (SOURCE_VERSION, version), (SUSPENDED, reason)
+            views.append(TableSchema(table, columns, "", view=query, options=options))
+        for copy in self.stage_all(views):
+            self.adopt(copy)
 
     def stall(self, table: str) -> None:
         """Leave a table at the stored `position` until `adopt` or `drop`; it takes no changes meanwhile.
@@ -262,7 +280,7 @@ class Mirror:
         """Like `stall`, but also remove the rows. Reads of the table are refused until it is replaced."""
         self.stall(table)
         if SUSPENDED not in dict(self.tables[table].options):
-            self._copies[table] = HiddenCopy(self._link, self.tables[table])
+            self._copies[table] = create_copies(self._link, [self.tables[table]])[0]
             self._freeing.add(table)
 
     def record_time(self, time_s: float) -> None:
@@ -412,7 +430,8 @@ class Mirror:
                 old.append(catalog[view.name])
                 new.append(view)
         dropped = sorted({each.id for each in old} - {each.id for each in new})
-        with self._link.locking([own, *old], [each.owner for each in self._copies.values()]) as owner:
+        drafts = sorted({each.owner for each in self._copies.values()})
+        with self._link.locking([own, *old], drafts) as owner:
             self._row.verify()
             self._row.publish(owner, own, state, new, dropped, writes)
         self.tables = self._own_tables()
@@ -425,8 +444,7 @@ class Mirror:
     def close(self) -> None:
         """Discard what has not been flushed. The tables stay read-only."""
         self._is_closed = True
-        for copy in (*self._copies.values(), *self._staged):
-            copy.discard()
+        discard_copies([*self._copies.values(), *self._staged])
         self._copies, self._staged = {}, set()
 
     def __enter__(self) -> Self:

@@ -18,7 +18,7 @@ from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
-from crescando.mirror.copies import HiddenCopy
+from crescando.mirror.copies import create_copies
 from crescando.mirror.link import Link
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
@@ -78,7 +78,8 @@ class StateRow:
 
     def _create(self) -> None:
         link, self.state = self._link, State()
-        copy = HiddenCopy(link, TableSchema(MIRROR_ENTRY + self._name, _COLUMNS, "key", ("key",)).with_ids(0))
+        schema = TableSchema(MIRROR_ENTRY + self._name, _COLUMNS, "key", ("key",)).with_ids(0)
+        [copy] = create_copies(link, [schema])
         try:
             self.publish(copy.owner, replace(copy.stored, name=copy.schema.name), self.state, [], [], [])
         except BaseException:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Set
-from contextlib import suppress
 
 from crescando import Session, TableSchema
 from crescando.catalog.constraints import Action, Constraint, ForeignKey, Unique
 from crescando.catalog.sources import generated_view
-from crescando.errors import RefusedError
 from crescando.mirror import Mirror
+from crescando.mirror.entries import Described
 from crescando_postgres.follow.description import Description
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.gaps import Gaps
@@ -37,6 +36,8 @@ class Objects:
         self._store, self._mirror, self._mapper = store, mirror, mapper
         self.views = Views(store, mirror, link, slot, mapper.collations)
         self.gaps = Gaps(store, mirror, link)
+        self._described: dict[Relation, Described] = {}
+        """What the next `_commit_descriptions` records."""
 
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
@@ -44,6 +45,7 @@ class Objects:
         for each in relations.values():
             if each.identity and each.oid in tables.current:  # A view can rely on the primary key.
                 self._record_keys(each, tables.current, frozenset())
+        self._commit_descriptions()
         reasons, current = self.views.update(relations, tables), tables.current
         self.gaps.update(relations, current.values(), {*tables.new, *failed})
         found = [Omission(KINDS[x.kind], str(x), reason) for x, reason in reasons.items() if x.oid >= 0]
@@ -69,13 +71,12 @@ class Objects:
                 found.append(Omission(KINDS[each.kind], str(each), "PostgreSQL does not publish its rows"))
             elif each.kind == "r" and each.oid not in published:
                 found.append(Omission("table", str(each), "the publication has no changes under this name"))
-        return found + self.views.functions.omissions()
+        return found + self._commit_descriptions() + self.views.functions.omissions()
 
     def _describe_view(self, view: Relation) -> list[Omission]:
         description = Description(comments=view.comments)
         if description != Description.of(self._store.schemas()[view.stored_name]):
-            with suppress(RefusedError):  # The next update tries again.
-                self._mirror.entries.describe(view.stored_name, description.encode(), "", ())
+            self._described[view] = Described(view.stored_name, description.encode())
         reason = "a reader's conditions may be evaluated, and fail, on rows that the view hides"
         return [Omission("view option", f"{view}.security_barrier", reason)] * view.has_option(
             "security_barrier"
@@ -109,11 +110,18 @@ class Objects:
         )
         has_keys = tuple(constraints) == stored.constraints and key_name in ("", stored.key_name)
         if not has_keys or description != Description.of(stored):
-            try:
-                self._mirror.entries.describe(name, description.encode(), key_name, constraints)
-            except RefusedError as error:
-                omitted.append(Omission("constraint", str(relation), f"the store refuses its keys: {error}"))
+            self._described[relation] = Described(name, description.encode(), key_name, tuple(constraints))
         return omitted
+
+    def _commit_descriptions(self) -> list[Omission]:
+        """The next update tries again with those that are refused."""
+        described, self._described = self._described, {}
+        errors = self._mirror.entries.describe(list(described.values()))
+        return [
+            Omission("constraint", str(relation), f"the store refuses its keys: {errors[each.name]}")
+            for relation, each in described.items()
+            if each.name in errors and relation.kind != "v"
+        ]
 
     def _omissions_of(self, relation: Relation, table: Table) -> Iterator[Omission]:
         if relation.has_policy:

@@ -83,8 +83,9 @@ class Replacement:
 
     def stage(self, *, keeps_grants: bool = True) -> None:
         """Create the hidden tables. They take over the privileges of the same OID, or else of their name."""
-        for table in self.arriving:
-            target = self.targets[table] = self._mirror.stage(self._schemas[table.oid])
+        copies = self._mirror.stage_all([self._schemas[oid] for oid in self._arriving])
+        self.targets = dict(zip(self.arriving, copies, strict=True))
+        for table, target in self.targets.items():
             if keeps_grants:
                 restored = table.stored_name if table.stored_name in self._mapper.restored else ""
                 target.predecessor = self.leaving.get(table.oid) or self._views.get(table.oid, restored)
@@ -99,34 +100,35 @@ class Replacement:
         for oid, problem in problems.items():
             self._exclude(oid, problem)
         self._settle()
+        excluded = [table for table in self.targets if table.oid not in self._arriving]
+        self._mirror.discard([self.targets.pop(table) for table in excluded])
 
     def apply(self) -> list[str]:
         """Have the mirror's next flush publish the copies; return the names that it drops."""
-        dropped, successors = [], {each.stored_name for each in self.arriving}
-        for oid, name in self.leaving.items():
-            if name in successors:
-                continue
-            if oid in self._successions:
-                self._mirror.replace_with_view(name, self._successions[oid].version, _AWAITED)
-            else:
-                self._mirror.drop(name)
-                dropped.append(name)
+        successors = {each.stored_name for each in self.arriving}
+        vacated = {oid: name for oid, name in self.leaving.items() if name not in successors}
+        views = {
+            name: self._successions[oid].version for oid, name in vacated.items() if oid in self._successions
+        }
+        self._mirror.replace_with_views(views, _AWAITED)
+        dropped = sorted(set(vacated.values()) - views.keys())
+        for name in dropped:
+            self._mirror.drop(name)
         while self.targets:
             self._mirror.adopt(self.targets.popitem()[1])
-        return sorted(dropped)
+        return dropped
 
     def discard(self) -> None:
         """Drop the hidden tables that were not applied."""
-        while self.targets:
-            self.targets.popitem()[1].discard()
+        self._mirror.discard(list(self.targets.values()))
+        self.targets = {}
 
     def _exclude(self, oid: int, problem: str) -> None:
         if self._stops_all:
             raise FollowError(problem)
         self.problems.setdefault(oid, problem)
         self.leaving.pop(oid, None)
-        if (table := self._arriving.pop(oid, None)) in self.targets:
-            self.targets.pop(table).discard()
+        self._arriving.pop(oid, None)
 
     def _settle(self) -> None:
         n_problems = -1

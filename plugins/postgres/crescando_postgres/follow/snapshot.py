@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
+from itertools import chain, islice
 from typing import NamedTuple
 
 import pyarrow as pa
@@ -33,6 +34,9 @@ from crescando_postgres.follow.tracker import Tracker, explained
 from crescando_postgres.follow.values import TEXT_FORMAT, UnfitValueError, convert
 
 _CHANGED = "a table was altered or truncated as its copy began; the copy restarts"
+
+_INSERTED_BATCHES = 1
+"""A table with more batches is loaded. That is faster per row, but its steps take time for all tables."""
 
 
 class Copied(NamedTuple):
@@ -83,7 +87,7 @@ def copy_tables(
                     link.run("RELEASE copying; SAVEPOINT copying")
                     try:
                         batches = _read(link, table, target.schema.columns, partitions.get(table.oid))
-                        _fill(batches, target, tracker, partial(advance, table))
+                        _fill(_counted(batches, tracker, partial(advance, table)), target)
                         del problems[table.oid]
                     except (FollowError, MemoryFullError) as error:
                         if options.stops_all or isinstance(error, TransientError):
@@ -96,15 +100,25 @@ def copy_tables(
     return Copied(position, problems)
 
 
-def _fill(
-    batches: Iterator[pa.Table], target: HiddenCopy, tracker: Tracker, advance: Callable[[int], None]
-) -> None:
+def _counted(
+    batches: Iterator[pa.Table], tracker: Tracker, advance: Callable[[int], None]
+) -> Iterator[pa.Table]:
+    for rows in batches:
+        yield rows
+        tracker.copied_rows += len(rows)
+        advance(len(rows))
+
+
+def _fill(batches: Iterator[pa.Table], target: HiddenCopy) -> None:
+    first = list(islice(batches, _INSERTED_BATCHES + 1))
+    if len(first) <= _INSERTED_BATCHES:
+        for rows in first:
+            target.insert(rows)
+        return
     load, part = target.begin_load()
     try:
-        for rows in batches:
+        for rows in chain(first, batches):
             part.write(rows, nan_is_null=False)
-            tracker.copied_rows += len(rows)
-            advance(len(rows))
         load.commit([part.finish()], LEASE_S)
     except BaseException:
         with suppress(CrescandoError):
