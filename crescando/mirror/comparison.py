@@ -32,7 +32,7 @@ class Difference(NamedTuple):
 
 
 class PinnedMirror:
-    """The tables of a mirror at one `position`, until `close`."""
+    """The tables of a mirror and its `note` at one `position`, until `close`."""
 
     def __init__(self, store: Session, name: str) -> None:
         self._link = link = Link(store)
@@ -40,7 +40,7 @@ class PinnedMirror:
         if (snapshot := link.sender.snapshot) is None:
             raise RefusedError("the store's engine has no snapshots, which a comparison needs")
         self.tables = snapshot.schemas
-        self.position = state_of(link, table_of(self.tables, MIRROR_ENTRY + name)).position
+        self.position, self.note = state_of(link, table_of(self.tables, MIRROR_ENTRY + name))
 
     def difference(self, expected: PinnedMirror, table: str, n_rows: int) -> Difference:
         """Compare a table of about `n_rows` rows with one that has the same columns."""

@@ -29,6 +29,7 @@ from crescando.catalog.names import (
     SUSPENDED,
 )
 from crescando.catalog.namespaces import located
+from crescando.catalog.sources import gap_of
 from crescando.catalog.user_types import TYPE_ENTRY, EnumType
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import rooms
@@ -342,6 +343,8 @@ class Mirror:
         options += tuple(
             each for each in (old.options if old else ()) if each[0] in (SOURCE_DESCRIPTION, GAP)
         )
+        if old and table in self._copies and (gap := gap_of(old)) and gap.since:  # The copy ends that lag.
+            options = tuple(each for each in options if each[0] != GAP)
         if table in self._freeing:
             options += (STALLED, str(self.position)), (SUSPENDED, _FREED)
         if (copy := self._copies.get(table)) is None:

@@ -125,7 +125,7 @@ def test_what_does_not_arrive_is_listed(pair):
     pair.start(
         f"""{TABLES} ALTER TABLE t ADD p point, ADD FOREIGN KEY (v) REFERENCES u NOT VALID;
         ALTER TABLE t ENABLE ROW LEVEL SECURITY;
-        CREATE VIEW other AS TABLE u; CREATE MATERIALIZED VIEW stored AS TABLE t;
+        CREATE VIEW other AS TABLE u; CREATE MATERIALIZED VIEW stored AS TABLE u;
         CREATE FUNCTION f(int) RETURNS int SECURITY DEFINER RETURN 1;
         CREATE VIEW called AS SELECT f(id) FROM t""",
         "TABLE t",
@@ -136,7 +136,7 @@ def test_what_does_not_arrive_is_listed(pair):
         ("view", "public.other"): "public.u",
         ("view", "public.called"): "function",
         ("function", "public.f(integer)"): "SECURITY DEFINER",
-        ("materialized view", "public.stored"): "does not publish",
+        ("materialized view", "public.stored"): "public.u",
         ("row security", "public.t"): "all its rows",
         ("constraint", "public.t.t_v_fkey"): "not followed",
         ("type", "public.t.p"): "point",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.materialized import admit_views
 from crescando_postgres.follow.merging import merge_partitions
 from crescando_postgres.follow.publication import Table, read_definitions
 from crescando_postgres.follow.status import Omission
@@ -23,7 +24,8 @@ def read_contents(link: Link, publication: str) -> Contents:
     members = {each.oid: each for each in definitions if each.is_member}
     parents = [each for each in definitions if each.is_partitioned and not each.is_member]
     tables, omissions = merge_partitions(members, parents)
-    return Contents(dict(sorted(tables.items())), omissions)
+    views, omitted_views = admit_views((each for each in definitions if each.is_materialized), members)
+    return Contents(dict(sorted((tables | views).items())), omissions + omitted_views)
 
 
 def describe(link: Link, publication: str) -> dict[int, Table]:

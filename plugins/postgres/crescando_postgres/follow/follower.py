@@ -191,7 +191,7 @@ class Follower:
                 f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN"
             )
         self._mapper.advice.check(tables)
-        self._mapper.check(tables, frozenset())
+        self._mapper.check((each for each in tables if not each.is_materialized), frozenset())
         with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
             if not mirror.note:
                 mirror.note, mirror.settings = note.encode(), settings

@@ -18,12 +18,16 @@ from crescando_postgres.follow.relations import Relation, leaves, read_relations
 
 
 class Gaps:
-    """The `Gap` of each entry that one mirror affects. `since` is the earliest time of any."""
+    """The `Gap` of each entry that one mirror affects. `since` is the earliest time of any.
+
+    The caller sets `refreshed` to the materialized views that await a new copy, by OID.
+    """
 
     def __init__(self, store: Session, mirror: Mirror, link: Link) -> None:
         self._store, self._entries, self._link = store, mirror.entries, link
         self._awaited: set[int] = set()
         self.since = inf
+        self.refreshed: set[int] = set()
 
     def await_partitions(self, new: Iterable[Table]) -> None:
         """Mark the parents of the partitions among some new tables."""
@@ -41,6 +45,8 @@ class Gaps:
         for table in tables:
             reason = "lacks the rows of its child tables; combine them in a view"
             gaps[table.stored_name] = Gap(reason, 0) if table.has_children else None
+            if table.oid in self.refreshed:
+                gaps[table.stored_name] = Gap("is behind its source until its refresh is copied", time())
         names = {each.stored_name for each in relations.values()}
         for view, former in self._entries.reunite_views().items():
             taken = sorted({each.removesuffix(GENERATED_VIEW) for each in former} & names)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from time import time
@@ -14,6 +15,9 @@ from crescando.catalog.sources import OWN_SETTINGS, database_named, gap_of, sour
 from crescando.schema import sources_of
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.freshness import HINT, MAX_LAG
+from crescando_postgres.follow.status import statuses
+
+_MISSING_RELATION = re.compile(r'relation "(.+)" does not exist', re.DOTALL)
 
 
 def session_defaults(catalog: Mapping[str, crescando.TableSchema], name: str) -> tuple[str, dict[str, str]]:
@@ -65,6 +69,27 @@ def sources_read(
             if gap.since:
                 behind.append((f"{subject} lacks rows of its source", gap.since))
     return Sources(publications, tuple(behind), warnings)
+
+
+@contextmanager
+def naming_omissions(store: crescando.Session) -> Iterator[None]:
+    """Add a hint to the error for an unknown relation, if the source has it or may have it."""
+    try:
+        yield
+    except PgError as error:
+        if error.sqlstate == "42P01" and (missing := _MISSING_RELATION.fullmatch(error.message)):
+            error.hint = error.hint or _omission_hint(store, missing[1])
+        raise
+
+
+def _omission_hint(store: crescando.Session, name: str) -> str:
+    active = [each for each in statuses(store) if each.state != "standby"]
+    for kind, qualified, _ in (omission for each in active for omission in each.omissions):
+        if kind.endswith(("table", "view")) and name in (qualified, qualified.partition(".")[2]):
+            return f"The source's {kind} {qualified} has not arrived. The view crescando_omissions shows why."
+    if not active and any(each.kind == "mirror" for each in store.schemas().values()):
+        return "The view crescando_omissions of the follower's server lists what does not arrive."
+    return ""
 
 
 def is_copying(store: crescando.Session) -> bool:

@@ -67,7 +67,7 @@ class Objects:
                 found += self._omissions_of(each, current[each.oid])
             elif each.oid in parents and each not in reasons:
                 found += (Omission("constraint", f"{each}.{key.name}", _OF_PARENT) for key in each.keys)
-            elif each.kind in ("m", "f"):
+            elif each.kind == "f":
                 found.append(Omission(KINDS[each.kind], str(each), "PostgreSQL does not publish its rows"))
             elif each.kind == "r" and each.oid not in published:
                 found.append(Omission("table", str(each), "the publication has no changes under this name"))

@@ -126,6 +126,11 @@ class Table(Struct, frozen=True):
         Whether the store cannot compute the constraint of one of its partitions.
     partitions : tuple of Partition
         Those whose changes it takes, if it is not a member; see `merging`.
+    refresh : str
+        Set for a materialized view. It changes with each refresh, since even a concurrent one updates the
+        view's row of ``pg_class``.
+    reads : tuple
+        What a materialized view reads at any depth: the OID and the name of a table, and a column or "".
     """
 
     oid: int
@@ -154,6 +159,10 @@ class Table(Struct, frozen=True):
     is_default: bool = False
     has_opaque_bounds: bool = False
     partitions: tuple[Partition, ...] = ()
+    has_column_list: bool = False
+    refresh: str = ""
+    is_populated: bool = True
+    reads: tuple[tuple[int, str, str], ...] = ()
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -162,6 +171,16 @@ class Table(Struct, frozen=True):
     def qualified_names(self) -> list[str]:
         """The names by which an option can refer to it: its own, and those of its `partitions`."""
         return [str(self), *(each.qualified_name for each in self.partitions)]
+
+    @property
+    def is_materialized(self) -> bool:
+        """Whether it is a materialized view."""
+        return bool(self.refresh)
+
+    @property
+    def is_merged(self) -> bool:
+        """Whether it takes the changes that the log has under the OIDs of its partitions."""
+        return self.is_partitioned and not self.is_member
 
     @property
     def is_logged_as_root(self) -> bool:
@@ -289,6 +308,23 @@ _TREE = """ARRAY(
 
 _FIRST_USER_OID = 16384
 
+# A reference to a whole row has no dependencies on columns, so it counts for all columns of all tables.
+_READS = f"""ARRAY(
+    WITH RECURSIVE used (relid, name) AS (
+        SELECT c.oid, ''::name WHERE c.relkind = 'm'
+        UNION
+        SELECT next.* FROM used, LATERAL (
+            SELECT refobjid, coalesce(attname, '')
+            FROM pg_rewrite w JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND objid = w.oid
+                LEFT JOIN pg_attribute ON attrelid = refobjid AND attnum > 0 AND NOT attisdropped
+                    AND (attnum = refobjsubid OR ev_action::text LIKE '%:varattno 0 %')
+            WHERE ev_class = used.relid AND rulename = '_RETURN' AND refclassid = 'pg_class'::regclass
+            UNION ALL
+            SELECT inhrelid, used.name FROM pg_inherits WHERE inhparent = used.relid) next)
+    SELECT json_build_array(oid::int8, oid::regclass::text, used.name)
+    FROM used JOIN pg_class ON oid = used.relid
+    WHERE relkind IN ('r', 'f', 'S') OR oid < {_FIRST_USER_OID} ORDER BY oid, used.name)"""
+
 HASHED_FORMS = {
     "int2": "{}::bigint",
     "int4": "{}::bigint",
@@ -395,6 +431,9 @@ def _query(version: int, publication: str) -> str:
             'has_opaque_bounds', c.relkind = 'p' AND EXISTS (
                 SELECT FROM pg_partitioned_table
                 WHERE partrelid = ANY (lineage || tree) AND {HAS_OPAQUE_KEY}),
+            'has_column_list', {"r.prattrs IS NOT NULL" if has_filters else "false"},
+            'refresh', CASE c.relkind WHEN 'm' THEN c.xmin::text ELSE '' END,
+            'is_populated', c.relispopulated, 'reads', {_READS},
             'has_policy', row_security_active(c.oid))
         FROM pg_publication p
             CROSS JOIN LATERAL (
@@ -403,7 +442,7 @@ def _query(version: int, publication: str) -> str:
             CROSS JOIN LATERAL (
                 SELECT unnest(members) UNION
                 SELECT oid FROM pg_class WHERE relkind = 'p' AND relpersistence <> 't' AND NOT p.pubviaroot
-                ) described (relid)
+                UNION SELECT oid FROM pg_class WHERE relkind = 'm') described (relid)
             JOIN pg_class c ON c.oid = described.relid JOIN pg_namespace n ON n.oid = c.relnamespace
             LEFT JOIN pg_publication_rel r
                 ON r.prpubid = p.oid AND r.prrelid = c.oid AND c.relnamespace <> ALL ({schemas}),

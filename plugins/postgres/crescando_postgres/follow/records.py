@@ -119,7 +119,7 @@ class Record(Struct, frozen=True, array_like=True):
             parts=digest([each.base.parts for each in columns]),
             layouts=tuple(_layout(each, mapper.is_text(table, each), known) for each in columns),
             frame=digest(table.schema, keys[0], sorted(keys[1:]), table.membership + links, files, *orders),
-            tree=None if table.is_member else Tree(table.links, table.files, defaults),
+            tree=Tree(table.links, table.files, defaults) if table.is_merged else None,
         )
 
     def numbers_in(self, table: Table) -> tuple[int, ...]:
@@ -184,6 +184,7 @@ class Note(Struct, array_like=True):
     `timelines` is the history of the log to which the position refers.
     `joined` has the position from which the log applies to a partition, if that is later than for its table.
     `last_unseen` is the highest OID of a table whose changes were skipped before the catalog showed it.
+    `refreshes` has the `Table.refresh` of each materialized view before its copy.
     """
 
     source: str
@@ -196,6 +197,7 @@ class Note(Struct, array_like=True):
     timelines: list[tuple[int, int]] = []
     joined: dict[int, int] = {}
     last_unseen: int = 0
+    refreshes: dict[int, str] = {}
 
     @staticmethod
     def decode(note: str) -> Note:

@@ -33,7 +33,7 @@ def remainder_of(
     began_empty: Callable[[Table, Set[int]], bool],
 ) -> Remainder | None:
     """Return None if the whole table must be copied. ``views`` are those of the store, by OID."""
-    if (tree := record.tree) is None or table.is_member:
+    if (tree := record.tree) is None or not table.is_merged:
         return None
     before = replace(table, links=tree.links, files=tree.files)
     if replace(Record.of(before, mapper), tree=tree) != record:

@@ -28,6 +28,7 @@ from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.giving_way import GAVE_WAY
 from crescando_postgres.follow.labels import enums_of, has_reused_name
 from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.materialized import name_conflicts
 from crescando_postgres.follow.objects import Objects
 from crescando_postgres.follow.partition_keys import read_keys
 from crescando_postgres.follow.partition_views import partitions_as_views
@@ -146,6 +147,7 @@ class Replication:
         self._seen = set(read_relations(link))
         self._settings_version = self._objects_version = ""
         self._turns = turns
+        self._conflicts: dict[int, Omission] = {}
         self._tables = Tables(mirror, mapper, self._describe, turns)
         self._objects = Objects(mapper.session, mirror, mapper, link, options.slot)
         self._next_objects_s = self._objects_s = -inf
@@ -243,7 +245,7 @@ class Replication:
     def _began_empty(self, table: Table, partitions: Set[int]) -> bool:
         """Return whether the log has all rows of some new partitions, and if so record from where."""
         note = self._tables.note
-        if not table.is_member and min(partitions) <= note.last_unseen:
+        if table.is_merged and min(partitions) <= note.last_unseen:
             return False
         if (beginnings := empty_beginnings(self._link, table, partitions)) is None:
             return False
@@ -377,10 +379,13 @@ class Replication:
         self._stall()
 
     def _stall(self) -> None:
+        # The log does not change a materialized view, so its old contents still combine with other tables.
+        refreshed = {each.oid for each in self._tables.refreshed()}
+        unaffected = refreshed and refreshed - self._tables.outdated()
         for oid, problem in self._problems.items():
             if problem in (FULL, REWRITTEN) and oid in self._tables.note.tables:
                 self._tables.free(oid, problem)  # The next attempt may fit without the old copy.
-            else:
+            elif oid not in unaffected:
                 self._tables.stall(oid, problem)
 
     def _report(self, started_s: float = -inf) -> None:
@@ -421,10 +426,16 @@ class Replication:
         self._seen = set(relations)
         relations |= self._partition_views(relations, current.keys())
         followed = Followed(current, changing, behind, new, tables.published)
+        self._objects.gaps.refreshed = {each.oid for each in tables.refreshed()}
         omissions = self._objects.update(
             relations, followed, self._problems.keys() - tables.note.tables.keys()
         )
-        self._tracker.omissions = (*omissions, *self._poller.omissions, *self._doubts)
+        self._tracker.omissions = (
+            *omissions,
+            *self._poller.omissions,
+            *self._conflicts.values(),
+            *self._doubts,
+        )
         self._tracker.incomplete_since = self._objects.gaps.since
         self._next_objects_s = self._objects_s + (monotonic() - self._objects_s) / OBJECTS_SHARE
 
@@ -582,7 +593,7 @@ class Replication:
         if has_progressed and monotonic() > self._recorded_s + RECORD_S and tracker.known_s > -inf:
             self._recorded_s = monotonic()
             self._mirror.record_time(time() - (self._recorded_s - tracker.known_s))
-        is_incomplete = bool(tables.added() or tables.note.stalled)
+        is_incomplete = bool(tables.added() or tables.note.stalled or tables.refreshed())
         if settled_s is not None:
             self._report()
         if has_progressed:
@@ -640,7 +651,9 @@ class Replication:
         while self._altering and self._altering & writers(self._link) and monotonic() < end_s:
             self._link.wait(0.02)
         self._altering.clear()
-        tables = self._poller.tables()
+        tables, catalog = self._poller.tables(), self._mapper.session.schemas()
+        self._conflicts = name_conflicts(tables.values(), catalog, self._options.publication)
+        tables = {oid: each for oid, each in tables.items() if oid not in self._conflicts}
         for doubt in self._mapper.collations.check(self._link, tables.values()):
             self._mapper.notice(doubt)
         return tables
@@ -656,7 +669,9 @@ class Replication:
 
     def _begin_addition(self) -> None:
         tables, self._added_s = self._tables, self._described_s
-        leaving, added = tables.names(tables.note.stalled), tables.added()
+        refreshed = tables.refreshed()
+        leaving = tables.names([*tables.note.stalled, *(each.oid for each in refreshed)])
+        added = tables.added() + refreshed
         try:
             replacement = self._replacement(leaving, added, stops_all=False)
         except FollowError as error:

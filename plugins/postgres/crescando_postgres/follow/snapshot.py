@@ -15,6 +15,7 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 import pyarrow as pa
+from msgspec.structs import replace
 
 import crescando
 from crescando.catalog.constraints import quoted
@@ -27,7 +28,7 @@ from crescando_postgres.copy.tables import LEASE_S, quoted_names
 from crescando_postgres.follow.contents import describe
 from crescando_postgres.follow.driver import Link, replication_link
 from crescando_postgres.follow.giving_way import GAVE_WAY, GaveWayError, giving_way
-from crescando_postgres.follow.problems import FollowError, SourceError, TransientError
+from crescando_postgres.follow.problems import FollowError, LockedError, SourceError, TransientError
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.source import Options, position_of
 from crescando_postgres.follow.tracker import Tracker, explained
@@ -76,15 +77,19 @@ def copy_tables(
             position = _open_snapshot(link, exporter, slot, wait_s)
             # A rewritten table looks empty to an older snapshot. The locks prevent a rewrite, and the
             # comparison finds an earlier one.
-            _lock(link, tables)
+            _lock(link, [each for each in tables if not each.is_materialized])
             current = describe(exporter, options.publication)
-        if any(current.get(each.oid) != each for each in tables):
+        if not all(_is_same(current.get(each.oid), each) for each in tables):
             raise TransientError(_CHANGED)
         problems = dict.fromkeys((each.oid for each in tables), GAVE_WAY)
         try:
             with _bar(link, tables, shows_progress) as advance:
                 for table, target in targets:
                     link.run("RELEASE copying; SAVEPOINT copying")
+                    if table.is_materialized and not _lock_materialized(link, table):
+                        if requires_all:
+                            raise TransientError(_CHANGED)
+                        continue
                     try:
                         batches = _read(link, table, target.schema.columns, partitions.get(table.oid))
                         _fill(_counted(batches, tracker, partial(advance, table)), target)
@@ -94,10 +99,32 @@ def copy_tables(
                             raise
                         problems[table.oid] = explained(error)
                         _abandon(link)
+                    if table.is_materialized:
+                        link.run("ROLLBACK TO copying")
         except GaveWayError:
             if requires_all or len(problems) == len(tables):
                 raise
     return Copied(position, problems)
+
+
+def _is_same(current: Table | None, table: Table) -> bool:
+    """A refresh is no reason to restart, or frequent ones would prevent any copy."""
+    return current is not None and replace(current, refresh=table.refresh) == table
+
+
+def _lock_materialized(link: Link, view: Table) -> bool:
+    """Lock a materialized view until the savepoint is rolled back, if it has the contents of the snapshot.
+
+    A lock for the whole copy would make that give way to each refresh.
+    """
+    with suppress(LockedError, SourceError):
+        if link.run(f"""
+            SELECT FROM {view.sql} LIMIT 0;
+            SELECT FROM pg_class WHERE oid = {view.oid} AND oid = {literal(view.sql)}::regclass
+                AND relfilenode = pg_relation_filenode(oid)"""):
+            return True
+    link.run("ROLLBACK TO copying")
+    return False
 
 
 def _counted(
@@ -229,9 +256,10 @@ def _bar(link: Link, tables: Sequence[Table], is_wanted: bool) -> Iterator[Calla
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
     # A table that was never analyzed has no estimate; assume rows of 100 bytes.
+    locked = [each for each in tables if not each.is_materialized]
     [[estimate]] = link.run(f"""
         SELECT coalesce(sum(CASE WHEN reltuples > 0 THEN reltuples ELSE pg_relation_size(oid) / 100 END), 0)
-        FROM unnest({_oids(tables)}) root
+        FROM unnest({_oids(locked)}) root
             LEFT JOIN pg_partition_tree(root) ON isleaf JOIN pg_class ON oid = coalesce(relid, root)""")
     parts = TextColumn("{task.description}", markup=False), BarColumn(), "{task.completed:,} rows"
     with Progress(*parts, TimeRemainingColumn(), console=Console(stderr=True), redirect_stdout=False) as bar:

@@ -101,6 +101,14 @@ class Tables:
         """Return the other published tables."""
         return [table for oid, table in self.published.items() if oid in self.since]
 
+    def refreshed(self) -> list[Table]:
+        """Return the followed materialized views that may have other contents on the source."""
+        return [
+            self.published[oid]
+            for oid, refresh in self.note.refreshes.items()
+            if oid in self.since and oid in self.published and self.published[oid].refresh != refresh
+        ]
+
     def outdated(self) -> set[int]:
         """Return the followed tables that must be copied again or dropped."""
         return {
@@ -343,8 +351,11 @@ class Tables:
             del self.note.tables[oid]
             self.since.pop(oid, None)
             self.note.stalled.pop(oid, None)
+            self.note.refreshes.pop(oid, None)
         for table in copied:
             self.note.tables[table.oid], self.since[table.oid] = Record.of(table, self._mapper), position
+            if table.is_materialized:
+                self.note.refreshes[table.oid] = table.refresh
             for enum in enums_of(table, self._mapper).values():
                 for oid, _ in enum.labels if is_ambiguous(enum, self.note) else ():
                     self.note.former_labels.pop(oid, None)

@@ -21,6 +21,7 @@ from crescando_postgres.follow.contents import describe
 from crescando_postgres.follow.driver import Address, Link, Secret
 from crescando_postgres.follow.follower import OTHER_SOURCE, followed_note
 from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.materialized import name_conflicts
 from crescando_postgres.follow.problems import FollowError, TransientError
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import Note
@@ -87,7 +88,8 @@ def verify(
             Comparison(note.tables[oid].name, f"it is behind its source: {problem}")
             for oid, problem in note.stalled.items()
         ]
-        compared = [each for each in published.values() if each.oid not in note.stalled]
+        omitted = name_conflicts(published.values(), store.schemas(), publication)
+        compared = [x for x in published.values() if x.oid not in note.stalled and x.oid not in omitted]
         for batch in _batches(store, compared):
             found += _compare_patiently(store, options, link, batch)
     return sorted(found, key=lambda each: each.table)
@@ -159,9 +161,7 @@ class _Comparer:
                     raise OutdatedError
                 mirror.flush(actual.position)
                 with closing(PinnedMirror(self._scratch, publication)) as expected:
-                    found = [
-                        _compared(x.stored_name, actual, expected, batch[x.oid]) for x in copies.arriving
-                    ]
+                    found = [_compared(each, actual, expected, batch[each.oid]) for each in copies.arriving]
         return found + [
             Comparison(x.stored_name, copies.problems[x.oid]) for x in wanted if x.oid in copies.problems
         ]
@@ -198,11 +198,12 @@ def _wait_until(store: crescando.Session, publication: str, link: Link, position
         link.wait()
 
 
-def _compared(name: str, actual: PinnedMirror, expected: PinnedMirror, n_rows: int) -> Comparison:
+def _compared(table: Table, actual: PinnedMirror, expected: PinnedMirror, n_rows: int) -> Comparison:
+    name = table.stored_name
     stored = actual.tables.get(name)
     if stored is None or not stored.followed:
         return Comparison(name, "it has not arrived; see the follower's status")
-    if stored.stalled_at:
+    if stored.stalled_at or Note.decode(actual.note).refreshes.get(table.oid, "") != table.refresh:
         return Comparison(name, "it is behind its source; see the follower's status")
     ours, theirs = ([(x.name, x.type) for x in each.tables[name].columns] for each in (actual, expected))
     if ours != theirs:

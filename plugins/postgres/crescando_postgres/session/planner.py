@@ -24,7 +24,7 @@ from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.follow.freshness import Freshness
-from crescando_postgres.follow.gate import awaiting_copy
+from crescando_postgres.follow.gate import awaiting_copy, naming_omissions
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.databases import Databases
 from crescando_postgres.session.interrupts import Interrupts
@@ -102,7 +102,7 @@ class Planner:
             self._settings.use(self._settings.path.with_temporary())
         except PgError:
             if await self.refresh() is schemas:
-                with awaiting_copy(schemas):
+                with awaiting_copy(schemas), naming_omissions(self._shared.backends.store):
                     raise
         return await self.translate(text, declared)
 
