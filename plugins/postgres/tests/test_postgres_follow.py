@@ -25,11 +25,11 @@ def paused_copy(pair, monkeypatch):
     """Stops the copy of table u after its snapshot, until the second event is set."""
     began, resume, read = threading.Event(), threading.Event(), snapshot._read
 
-    def paused(link, table, columns):
+    def paused(link, table, *arguments):
         while table.name == "u" and not resume.is_set():
             began.set()
             link.wait(0.01)
-        return read(link, table, columns)
+        return read(link, table, *arguments)
 
     monkeypatch.setattr(snapshot, "_read", paused)
     return began, resume

@@ -140,14 +140,14 @@ def test_the_lag_is_not_zero_before_the_catalog_confirms_it(pair, monkeypatch):
     beat_arrives(pair)  # A table's first change makes the follower read the catalog.
     monkeypatch.setattr(replication, "CATALOG_S", 1000)
     pair.check()
-    pair.source.execute("TRUNCATE low")
-    truncated_s = time.monotonic()
+    pair.source.execute("ALTER TABLE tree ADD w int")
+    altered_s = time.monotonic()
     beat_arrives(pair)
     until(lambda: pair.follower.status.lag_bytes == 0 or beat_arrives(pair), "the stream is complete")
-    assert len(pair.local("SELECT id FROM tree")) == 2
+    assert "w" not in pair.store.schemas()["tree"].column_names
     assert pair.follower.status.lag_s > 0
     monkeypatch.setattr(tracker, "_SILENCE_S", 0)
-    assert time.monotonic() - truncated_s <= pair.follower.status.lag_s
+    assert time.monotonic() - altered_s <= pair.follower.status.lag_s
 
 
 def test_the_catalog_is_read_only_when_streamed_ddl_is_visible(fresh_server, monkeypatch):

@@ -128,7 +128,7 @@ def test_the_meaning_survives_partitioning_a_transaction_a_backup_and_the_end_of
             before = answer(reader, "TABLE firsts")
             pair.change("UPDATE towns SET name = upper(name)", "firsts")
             assert answer(reader, "TABLE firsts") == before
-            assert [each.problem for each in verify(store, source.url, "p")] == [None] * 4
+            assert [each.problem for each in verify(store, source.url, "p")] == [None] * 3
             backup(store, tmp_path / "backup")
         unfollow(store, source.url, "p")
         expected = [rows(source.url, f"TABLE {each}") for each in ("firsts", "all_")]

@@ -2,6 +2,7 @@
 
 import random
 import threading
+import time
 
 import pytest
 from crescando_postgres.follow import contents, verify
@@ -47,10 +48,11 @@ def test_partitions_change_without_a_copy_of_the_others(pair):
 def test_partitions_of_every_strategy_have_their_rows(pair, via_root):
     keys = "n", "big, word", "token", "day, at"
     script = """CREATE TABLE t (
-            kind int, n int, big bigint, word varchar(30), token uuid, day date, at timestamptz)
+            kind int, n int, big bigint, word varchar(30), token uuid, day date, at timestamptz,
+            label text COLLATE "en-x-icu")
         PARTITION BY LIST (kind);
-        CREATE TABLE rest PARTITION OF t DEFAULT PARTITION BY RANGE (lower(word), n);
-        CREATE TABLE early PARTITION OF rest FOR VALUES FROM (MINVALUE, MINVALUE) TO ('8', 0);
+        CREATE TABLE rest PARTITION OF t DEFAULT PARTITION BY RANGE (label, abs(n));
+        CREATE TABLE early PARTITION OF rest FOR VALUES FROM (MINVALUE, MINVALUE) TO ('c', 0);
         CREATE TABLE late PARTITION OF rest DEFAULT;"""
     for kind, key in enumerate(keys):
         script += f"CREATE TABLE h{kind} PARTITION OF t FOR VALUES IN ({kind}) PARTITION BY HASH ({key});"
@@ -59,7 +61,8 @@ def test_partitions_of_every_strategy_have_their_rows(pair, via_root):
             script += f"CREATE TABLE h{kind}_{remainder} PARTITION OF h{kind} FOR VALUES {bound};"
     script += """INSERT INTO t SELECT nullif(i % 6, 5), nullif(i - 100, 20), (i - 90) * 123456789012,
         nullif(left(md5(i::text), i % 29), ''), md5(i::text)::uuid, date '1999-10-01' + i,
-        timestamptz '1999-12-01Z' + i * interval '9 h 0.123457 s' FROM generate_series(1, 240) i"""
+        timestamptz '1999-12-01Z' + i * interval '9 h 0.123457 s', chr(65 + i % 7)
+        FROM generate_series(1, 240) i"""
     pair.start(script, f"TABLE t WITH (publish_via_partition_root = {via_root})")
     pair.check("t", "rest", "early", "late", "h0", *(f"h{kind}_1" for kind in range(len(keys))))
     assert stored_tables(pair) == {"t"}
@@ -130,15 +133,17 @@ def test_readers_see_only_states_of_the_source_while_partitions_change(pair, see
     pair.check("t")
 
     def read():
-        while not done.wait(0.01):
+        while not done.wait(0.005):
             sums.add(repr(rows(pair.server.url, "SELECT sum(v) FROM t")[1]))
 
     reader = threading.Thread(target=read)
     reader.start()
     try:
         for number in range(14):
-            pair.source.execute(random_change(rng, slots, number))
-            if rng.random() < 0.5:
+            pair.source.execute(script := random_change(rng, slots, number))
+            # Neither the log nor the catalog shows a filled partition that is attached and removed at once.
+            if rng.random() < 0.4 or "ATTACH" in script:
+                time.sleep(0.05)  # Unlike a check, this does not cause a poll.
                 pair.check("t", *slots.values())
         pair.check("t", *slots.values())
         until(lambda: sums, "the reader has a result")

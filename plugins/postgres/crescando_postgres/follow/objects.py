@@ -7,8 +7,7 @@ from collections.abc import Iterator, Mapping, Set
 from crescando import Session, TableSchema
 from crescando.catalog.constraints import Action, Constraint, ForeignKey, Unique
 from crescando.catalog.sources import generated_view
-from crescando.mirror import Mirror
-from crescando.mirror.entries import Described
+from crescando.mirror import Described, Mirror
 from crescando_postgres.follow.description import Description
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.gaps import Gaps

@@ -26,6 +26,13 @@ _HASH_KEYS = f"""(
     FROM pg_partition_ancestors(c.oid) JOIN pg_partitioned_table ON partrelid = relid
     WHERE partstrat = 'h' AND NOT {HAS_OPAQUE_KEY})"""
 
+# The collations of the ancestors' keys, if these are also those of their columns.
+_IMPLIED_COLLATIONS = f"""to_json(ARRAY(
+    SELECT own::regcollation::text
+    FROM pg_partition_ancestors(c.oid) JOIN pg_partitioned_table ON partrelid = relid,
+        unnest(partcollation::oid[]) own
+    WHERE own NOT IN (0, 100, 950) GROUP BY own HAVING NOT bool_or({HAS_OPAQUE_KEY})))"""
+
 
 def partitions_as_views(relations: Mapping[int, Relation], tables: Iterable[Table]) -> dict[int, Relation]:
     """Return a view for each partition of some stored tables, at any depth."""
@@ -56,11 +63,13 @@ def _descendants(
 def partition_query(link: Link, partition: Relation, table: Relation, columns: Collection[str]) -> str:
     """Return the query of a partition's view. It briefly locks the partition, or raises `LockedError`."""
     rows = link.run(f"""
-        SELECT coalesce(pg_get_partition_constraintdef(oid), 'true'), {_HASH_KEYS}
+        SELECT coalesce(pg_get_partition_constraintdef(oid), 'true'), {_HASH_KEYS}, {_IMPLIED_COLLATIONS}
         FROM pg_class c WHERE oid = {partition.oid} AND relispartition""")
     if not rows:
         raise LockedError(f"partition {partition} is being removed on the source")
-    [[condition, hash_keys]] = rows
+    [[condition, hash_keys, collations]] = rows
+    for collation in msgspec.json.decode(collations, type=list[str]):
+        condition = re.sub(rf" COLLATE {re.escape(collation)}(?![\w.])", "", condition)
     for parent, key in msgspec.json.decode(hash_keys, type=dict[int, list[tuple[str, str]]]).items():
         condition = _with_own_hash(condition, parent, key)
     return f"SELECT {quoted_names(list(columns))} FROM {table.sql} WHERE {condition}"

@@ -341,6 +341,10 @@ HASHED_FORMS = {
 
 HAS_OPAQUE_KEY = f"""(
     EXISTS (SELECT FROM unnest(partclass::oid[]) class WHERE class >= {_FIRST_USER_OID})
+    OR EXISTS (
+        SELECT FROM unnest(partattrs::int2[], partcollation::oid[]) k (number, own)
+        WHERE own NOT IN (0, 100, 950) AND own IS DISTINCT FROM (
+            SELECT attcollation FROM pg_attribute WHERE attrelid = partrelid AND attnum = number))
     OR coalesce(partexprs::text ~ ':(funcid|opno) [0-9]{{5}}', false)
     OR partstrat = 'h' AND (
         partexprs IS NOT NULL
@@ -350,7 +354,7 @@ HAS_OPAQUE_KEY = f"""(
             WHERE o.oid = ANY (partclass) AND (
                 typname <> ALL ('{{{",".join(HASHED_FORMS)}}}')
                 OR typcategory = 'S' AND getdatabaseencoding() NOT IN ('UTF8', 'SQL_ASCII')))))"""
-"""Whether a row of ``pg_partitioned_table`` needs a function that the store lacks."""
+"""Whether a row of ``pg_partitioned_table`` needs a function or a COLLATE clause that the store lacks."""
 
 
 def _members(schemas: str, via_root: str = "p.pubviaroot") -> str:

@@ -158,7 +158,7 @@ class Replacement:
                 continue
             if views := self._mirror.views_in_the_way(name, successors.get(name)):
                 change = "has dropped or changed a column of" if name in successors else "no longer publishes"
-                view = views[0].name
-                self._exclude(
-                    oid, f"the source {change} table {name}, which view {view} needs; drop that view"
-                )
+                cause = f"the source {change} table {name}"
+                if oid in self._views:
+                    cause = f"the table that replaces view {name} does not store one of its columns"
+                self._exclude(oid, f"{cause}, which view {views[0].name} needs; drop that view")

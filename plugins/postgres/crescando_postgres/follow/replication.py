@@ -32,7 +32,7 @@ from crescando_postgres.follow.materialized import name_conflicts
 from crescando_postgres.follow.objects import Objects
 from crescando_postgres.follow.partition_keys import read_keys
 from crescando_postgres.follow.partition_views import partitions_as_views
-from crescando_postgres.follow.partitions import empty_beginnings
+from crescando_postgres.follow.partitions import empty_beginnings, have_other_partitions
 from crescando_postgres.follow.placement import read_sizes, small_families
 from crescando_postgres.follow.polling import Poller
 from crescando_postgres.follow.problems import (
@@ -627,6 +627,7 @@ class Replication:
             tables.may_be_outdated
             or now_s > self._next_catalog_s
             or self._tracker.wanted_s > self._described_s
+            or (self._n_transactions and have_other_partitions(self._link, tables.followed()))
         ):
             tables.refresh()
             if self._settings_version != self._poller.version:
@@ -639,6 +640,9 @@ class Replication:
             return
         self._probed_s = monotonic()
         self._tracker.end, source_s = probe(self._link)
+        # The states before its removal are incomplete. A table that is waiting must still get its turn.
+        if tables.may_lack_partition and not tables.waiting:
+            self._horizon, tables.may_lack_partition = max(self._horizon, self._tracker.end), False
         if published is not None and not (self._postponement or tables.waiting):
             self._tracker.verified_s, self._tracker.verified_end = now_s, self._tracker.end
         self._probes.append(_Probe(now_s, self._tracker.end, published))

@@ -10,7 +10,6 @@ import sys
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -91,8 +90,7 @@ def copy_tables(
                             raise TransientError(_CHANGED)
                         continue
                     try:
-                        batches = _read(link, table, target.schema.columns, partitions.get(table.oid))
-                        _fill(_counted(batches, tracker, partial(advance, table)), target)
+                        _fill(link, table, target, partitions.get(table.oid), tracker, advance)
                         del problems[table.oid]
                     except (FollowError, MemoryFullError) as error:
                         if options.stops_all or isinstance(error, TransientError):
@@ -127,25 +125,30 @@ def _lock_materialized(link: Link, view: Table) -> bool:
     return False
 
 
-def _counted(
-    batches: Iterator[pa.Table], tracker: Tracker, advance: Callable[[int], None]
-) -> Iterator[pa.Table]:
-    for rows in batches:
-        yield rows
+def _fill(
+    link: Link,
+    table: Table,
+    target: HiddenCopy,
+    partitions: Collection[int] | None,
+    tracker: Tracker,
+    advance: Callable[[Table, int], None],
+) -> None:
+    def count(rows: pa.Table) -> None:
         tracker.copied_rows += len(rows)
-        advance(len(rows))
+        advance(table, len(rows))
 
-
-def _fill(batches: Iterator[pa.Table], target: HiddenCopy) -> None:
+    batches = _read(link, table, target.schema.columns, partitions)
     first = list(islice(batches, _INSERTED_BATCHES + 1))
     if len(first) <= _INSERTED_BATCHES:
         for rows in first:
             target.insert(rows)
+            count(rows)
         return
     load, part = target.begin_load()
     try:
         for rows in chain(first, batches):
             part.write(rows, nan_is_null=False)
+            count(rows)
         load.commit([part.finish()], LEASE_S)
     except BaseException:
         with suppress(CrescandoError):

@@ -65,6 +65,8 @@ class Tables:
         Unless a column is dropped, `published` has the stored names meanwhile.
     may_be_outdated : bool
         Whether `refresh` must precede the next flush.
+    may_lack_partition : bool
+        Whether skipped changes may be those of a partition that was removed before the latest `refresh`.
     has_changed : bool
         Whether definitions or copies wait for a flush.
     """
@@ -91,7 +93,9 @@ class Tables:
         """The tables of the Relation messages since the last change."""
         self._written_partitions: dict[int, set[int]] = {}
         self._skipped: set[int] = set()
-        """The tables that have had changes since the last `refresh`, which did not show them."""
+        """The tables whose changes were skipped since the last `refresh`."""
+        self._ever_skipped: set[int] = set()
+        self.may_lack_partition = False
 
     def added(self) -> list[Table]:
         """Return the published tables that are not followed, or are stalled."""
@@ -343,6 +347,9 @@ class Tables:
         if max(unseen, default=0) > self.note.last_unseen:
             self.note.last_unseen = max(unseen)
             self._mirror.note = self.note.encode()
+        if self._skipped - self._ever_skipped - self.note.tables.keys() - self._owners.keys():
+            self.may_lack_partition = any(each.is_merged for each in self.published.values())
+        self._ever_skipped |= self._skipped
         self.may_be_outdated, self._skipped = False, set()
 
     def replace(self, old: Iterable[int], copied: Iterable[Table], position: int) -> None:
