@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import rules
-from crescando.sql.postgres.bound_values import Derivation, Inputs, Value, is_same, rendered
+from crescando.sql.postgres.bound_values import Derivation, Inputs, Literal, Value, is_same, rendered
 from crescando.sql.postgres.known_values import Inexact, known_value
 from crescando.sql.postgres.stages import mapped
 from crescando.sql.postgres.types import BOOL, FLOAT4, FLOAT8, RECORD, TIMESTAMPTZ, UNKNOWN, Type
@@ -93,6 +93,24 @@ def case_parts(
         _settle(results[-1], earlier, inputs)
         _require_known_type(results)
     return [each.value.node for each in tests], [each.value for each in results]
+
+
+def taken_branch(tests: Sequence[Node]) -> int | None:
+    """Return the branch of CASE that words select, and pin them. Numbers and dates vary too often."""
+    literals, taken = list[Literal](), len(tests)
+    for index, test in enumerate(tests):
+        known = known_value(test)
+        literals += known.literals
+        if isinstance(known.value, Inexact):
+            return None
+        if known.value:
+            taken = index
+            break
+    if any(each.start >= 0 and each.text[:1].isdigit() for each in literals):
+        return None
+    for each in literals:
+        each.pinned()
+    return taken
 
 
 def coalesced(branches: Sequence[Branch], inputs: Inputs) -> list[Value]:

@@ -477,6 +477,11 @@ class Expressions(ABC):
 
         is_weak = other.is_name_weak or not other.name
         value = operators.chosen([other, *results], "CASE", build)
+        # A function often selects a formula by an argument, and the others would widen its numbers.
+        is_reducible = self.frame and value.type.category == "number" and not branches.combines_rows(node)
+        if is_reducible and (taken := branches.taken_branch(tests)) is not None:
+            kind = NUMERIC if value.type.name == "numeric" else value.type
+            value = replace(converted([*results, other][taken], kind), literal=None)
         return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak)
 
 

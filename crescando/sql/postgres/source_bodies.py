@@ -9,8 +9,9 @@ from crescando.catalog.source_functions import SourceFunction
 from crescando.errors import PostgresError
 from crescando.sql.postgres.bound_values import Value
 from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import Scope
+from crescando.sql.postgres.scope import FIELD, Scope
 from crescando.sql.postgres.stages import reads_rows
+from crescando.sql.postgres.types import RECORD
 from crescando.sql.tree import QUERIES, Node, identifier
 
 
@@ -121,15 +122,23 @@ class Frame(NamedTuple):
 
     def argument(self, column: Node, scope: Scope) -> Value | None:
         """Return the argument that a column node stands for. A column or table of the body hides it."""
-        name, qualifier, levels = column.name, column.table, scope.levels()
-        if qualifier not in ("", self.function.name) or column.db:
-            return None
-        for level in levels:
+        name, qualifier = column.name, column.table
+        for level in scope.levels():
             columns = level.tables.get(qualifier, ()) if qualifier else level.columns
             if any(each.name == name for each in columns) or (not qualifier and name in level.tables):
                 return None
+        if column.db not in ("", self.function.name):
+            return None
+        if column.db or qualifier not in ("", self.function.name):
+            name = f"{qualifier}{FIELD}{name}"
+        parameter, _, field = name.partition(FIELD)
         for index, value in enumerate(self.arguments):
-            if name in parameter_names(self.function, index):
-                self.scope.n_references += reads_rows(value.node)
-                return value
+            if parameter in parameter_names(self.function, index):
+                self.scope.n_references += is_variable(value)
+                return next((x for x in value.items if x.name == field), None) if field else value
         return None
+
+
+def is_variable(argument: Value) -> bool:
+    """Return whether an argument can differ between the rows of its caller."""
+    return argument.type == RECORD or reads_rows(argument.node)

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from abc import ABC
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from functools import cache, lru_cache
+from contextlib import contextmanager, suppress
+from functools import cache, lru_cache, partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from crescando.catalog.names import DATABASE, MIRROR_ENTRY
-from crescando.catalog.source_functions import BUILT_IN_SCHEMA, SourceFunction, functions_of
+from crescando.catalog.source_functions import BUILT_IN_SCHEMA, Parameter, SourceFunction, functions_of
+from crescando.catalog.sources import generated_view
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
@@ -25,7 +26,7 @@ from crescando.sql.postgres.branches import combines_rows
 from crescando.sql.postgres.expressions import Expressions
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import Query, Scope, numbered, select_list, selected_from
+from crescando.sql.postgres.scope import Query, Scope, columns_of, numbered, select_list, selected_from
 from crescando.sql.postgres.sets import unnested
 from crescando.sql.postgres.shared_draws import drawn_once, is_volatile, new_number, shared_draws
 from crescando.sql.postgres.source_bodies import (
@@ -33,15 +34,17 @@ from crescando.sql.postgres.source_bodies import (
     Frame,
     OmittedFunctionError,
     cannot_run,
+    is_variable,
     parameter_names,
     parse_body,
     parse_default,
 )
 from crescando.sql.postgres.source_overloads import POLYMORPHIC, AmbiguousCallError, Match, chosen_overload
 from crescando.sql.postgres.stages import Stage, children_of, is_lost, reads_rows, volatile_argument
-from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN, Type
+from crescando.sql.postgres.types import BOOL, BPCHAR, INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, converted, range_checked, scalar
-from crescando.sql.tree import QUERIES, Node, connected, function, literal
+from crescando.sql.search_path import Name
+from crescando.sql.tree import BINARY, QUERIES, Node, connected, function, literal
 
 NESTED_CALLS_MAX = 200
 """The calls within one call of a statement, at any depth."""
@@ -133,6 +136,8 @@ class SourceCalls(Expressions, ABC):
         if target.args.get("is_defined"):
             return self.cast_to_named(value, target)
         meaning = meanings.typed(value.meaning) if meanings.has_meaning(target.value) else None
+        if target.value == value.type.base == BPCHAR:  # Only the length restores the padding.
+            return replace(value, type=value.type._replace(only_pads=value.type.length > 0), meaning=meaning)
         return replace(converted(value, target.value), meaning=meaning)
 
     def _completed(self, match: Match, arguments: Sequence[Value], start: int) -> list[Value]:
@@ -142,7 +147,8 @@ class SourceCalls(Expressions, ABC):
             given = [x for x, position in zip(arguments, match.positions, strict=True) if position == index]
             kind = match.polymorphic.get(parameter.type_name) or self._type_named(parameter.type_name)
             if kind == RECORD and parameter.type_name not in POLYMORPHIC:
-                raise OmittedFunctionError(called, f"it takes a value of type {parameter.type_name}")
+                found.append(self._row_argument(called, parameter, given))
+                continue
             if not given:
                 default = parse_default(parameter.default, start)
                 with self._entered(called, (), default):
@@ -160,6 +166,26 @@ class SourceCalls(Expressions, ABC):
             written = value.literal if value.type.is_integer else None
             found.append(replace(_computed(value, parameter.name), literal=written))
         return found
+
+    def _row_type(self, type_name: str) -> TableSchema | None:
+        """Return the table or view whose row type a signature names."""
+        with suppress(PostgresError):
+            target = _parsed_type(type_name)
+            found = None if target.args["is_array"] else self.names.relation(Name.of(target))
+            if found and (view := generated_view(self.schemas, found)):
+                return self.schema_of(view.name)
+            return found
+        return None
+
+    def _row_argument(self, called: SourceFunction, parameter: Parameter, given: Sequence[Value]) -> Value:
+        """Accept the whole row of a table. Its columns need no conversion, and no single evaluation."""
+        if not (table := self._row_type(parameter.type_name)):
+            raise OmittedFunctionError(called, f"it takes a value of type {parameter.type_name}")
+        fields = given[0].items if len(given) == 1 and given[0].type == RECORD else ()
+        if [(x.node.key, x.name) for x in fields] != [("column", each) for each in table.column_names]:
+            hint = f"Pass the whole row of {parameter.type_name}."
+            raise unsupported(f"this row as an argument of {called.name}", hint)
+        return given[0]
 
     # Bodies
 
@@ -249,11 +275,16 @@ class SourceCalls(Expressions, ABC):
     def source_value(self, call: SourceCall) -> Value:
         """Bind a call in an expression."""
         called, body = call.function, parse_body(call.function, call.start)
-        if called.returns_row:
-            raise unsupported(f"{called.name}, which returns a row, in this place", "Call it in FROM.")
+        if called.returns_row and called.returns_set:
+            raise unsupported(
+                f"{called.name}, which returns several columns and rows, here", "Call it in FROM."
+            )
+        is_scalar = not (called.returns_set or called.returns_row)
+        expression = (
+            body.expression if is_scalar and not combines_rows(body.expression or body.tree) else None
+        )
+        has_subquery = not expression or body.has_subquery
         arguments = list(map(drawn_once, call.arguments))
-        is_expression = not called.returns_set and body.expression and not combines_rows(body.expression)
-        has_subquery = not is_expression or body.has_subquery
         staged = [
             (has_subquery and _can_be_captured(each.node))
             or (body.count_uses(parameter_names(called, n)) > 1 and _size(each.node) > _COPIED_NODES_MAX)
@@ -263,32 +294,47 @@ class SourceCalls(Expressions, ABC):
             arguments = [self._marked(each, called) for each in arguments]
         stage = Stage(f"arguments {len(self.scope.levels())}")
         inner = [_from_stage(x, stage) if y else x for x, y in zip(arguments, staged, strict=True)]
-        call, n_draws = call._replace(arguments=inner), self.n_draws
-        if is_expression and body.expression:
-            with self._entered(called, inner, body):
-                value = self._result(call, 0, self.expression(body.expression))
-                value = scalar(value) if value.is_listed else value
-        elif called.returns_set:
+
+        def completed(value: Value) -> Value:
+            if called.is_strict and (are_present := _none_is_null(inner, value.node)):
+                value = _only_if(are_present, value)
+            if any(staged):
+                query = Node("select", expressions=select_list([value]), **stage.source(stage.query({})))
+                value = value.reference(value.name, Node("subquery", this=query))
+            self.size += _size(value.node) // 10
+            return _with_unused(value, arguments)
+
+        values = list(map(completed, self._body_values(call._replace(arguments=inner), body, expression)))
+        if called.returns_row:
+            *fields, is_found = values
+            return replace(Value.of(RECORD, called.name, fields), absence=_is_null(is_found.node))
+        meaning = self._meaning(values[0], called.outputs[0].type_name)
+        value = unnested(values[0]) if called.returns_set else values[0]
+        return replace(value, name=called.name, is_name_weak=False, meaning=meaning)
+
+    def _body_values(self, call: SourceCall, body: Body, expression: Node | None) -> list[Value]:
+        """Bind a body as one value, a set as an array, or a row as its fields and a flag for having one."""
+        called, n_draws = call.function, self.n_draws
+        if expression:
+            with self._entered(called, call.arguments, body):
+                value = self._result(call, 0, self.expression(expression))
+                values = [scalar(value) if value.is_listed else value]
+        else:
             tree, outputs = self._query(call, body)
             columns = numbered(outputs)
-            value = arrays.of_rows(Query(columns, lambda final: selected_from(tree, columns, final)))
-        else:
-            tree, [output] = self._query(call, body)
-            value = replace(output, node=Node("subquery", this=tree))
-        has_rows = any(each.labels for each in self.scope.levels())
-        subqueries = filter(_is_query, value.node.parts())
-        if has_rows and self.n_draws > n_draws and any(map(is_volatile, subqueries)):
-            raise OmittedFunctionError(called, "its query is volatile, so it cannot run for each row")
-        if called.is_strict and (are_present := _none_is_null(inner)):
-            value = _only_if(are_present, value)
-        if any(staged):
-            query_node = Node("select", expressions=select_list([value]), **stage.source(stage.query({})))
-            value = replace(value.reference(), node=Node("subquery", this=query_node))
-        value = _with_unused(value, arguments)
-        self.size += _size(value.node) // 10
-        meaning = self._meaning(value, called.outputs[0].type_name)
-        value = unnested(value) if called.returns_set else value
-        return replace(value, name=called.name, is_name_weak=False, meaning=meaning)
+            rows = partial(selected_from, tree, columns)
+            if called.returns_set:
+                values = [arrays.of_rows(Query(columns, rows))]
+            elif called.returns_row:
+                fields = (*columns, Value(literal(True), BOOL, "found"))
+                values = [x.reference(x.name, Node("subquery", this=rows([x]))) for x in fields]
+            else:
+                values = [replace(outputs[0], node=Node("subquery", this=tree))]
+        is_repeated = called.returns_row or any(each.labels for each in self.scope.levels())
+        subqueries = filter(_is_query, values[0].node.parts())
+        if is_repeated and self.n_draws > n_draws and any(map(is_volatile, subqueries)):
+            raise OmittedFunctionError(called, "its query is volatile, so it can be called only in FROM")
+        return values
 
     def _marked(self, argument: Value, called: SourceFunction) -> Value:
         """Mark an argument that goes into a subquery, so that `stages` can have the caller compute it."""
@@ -323,7 +369,7 @@ class SourceCalls(Expressions, ABC):
         result = selected_from(tree, columns, outputs)
         are_present = _none_is_null(inner) if called.is_strict else None
         rows = result.args["from_"].this
-        if any(reads_rows(each.node) for each in inner):
+        if any(map(is_variable, inner)):
             rows = Node("lateral", this=Node("subquery", this=tree), alias=rows.args["alias"])
         # A function that returns no set has one row in any case, which is null if its query has none.
         if any(staged) or not called.returns_set:
@@ -334,7 +380,7 @@ class SourceCalls(Expressions, ABC):
         elif are_present:
             result.args["where"] = Node("where", this=are_present)
         item = Node("subquery", this=result)
-        is_correlated = any(reads_rows(each.node) for each in call.arguments)
+        is_correlated = any(map(is_variable, call.arguments))
         return Node("lateral", call.start, this=item) if is_correlated else item, outputs
 
     def check_function(self, called: SourceFunction) -> None:
@@ -345,6 +391,10 @@ class SourceCalls(Expressions, ABC):
         kinds = [self._type_named(each.type_name) for each in called.parameters]
         self.scope = Scope(is_query=True)
         columns = self.scope.add("caller", [Value.of(kind, f"column{n}") for n, kind in enumerate(kinds)])
+        for index, parameter in enumerate(called.parameters):
+            if kinds[index] == RECORD and (table := self._row_type(parameter.type_name)):
+                self.scope.add(f"row {index}", columns_of(table, self.collation))
+                columns[index] = self.scope.row(f"row {index}", 0)
         match = Match(called, list(range(len(columns))), False, {})
         self._query(SourceCall(called, self._completed(match, columns, 0), {}, 0), body)
 
@@ -394,11 +444,26 @@ def _from_stage(argument: Value, stage: Stage) -> Value:
     return argument.reference(argument.name, stage.add(range_checked(argument).node))
 
 
-def _none_is_null(arguments: Sequence[Value]) -> Node | None:
-    """Return the condition for calling a strict function, or None if it is known to hold."""
-    uncertain = [x for x in arguments if not x.is_listed and (x.bare or x.node).key != "slot"]
-    tests = [Node("not", this=_is_null(scalar(each).node)) for each in uncertain]
-    return connected("and", tests) if tests else None
+def _none_is_null(arguments: Sequence[Value], result: Node = NULL.node) -> Node | None:
+    """Return the condition for calling a strict function, without what its `result` is known to imply."""
+    tests, decisive = [], _null_sources(result)
+    for each in arguments:
+        if each.type == RECORD:
+            tests += [each.absence] if each.absence and each.absence.key != "literal" else []
+        elif not (each.is_listed or (each.bare or each.node).key == "slot" or each.node in decisive):
+            tests.append(_is_null(scalar(each).node))
+    return Node("not", this=connected("or", tests)) if tests else None
+
+
+def _null_sources(result: Node) -> set[Node]:
+    """Return parts of an expression that make it NULL if they are."""
+    found, pending = {result}, [result]
+    while pending:
+        node = pending.pop()
+        if node.key in (*BINARY, "cast", "paren", "neg") or (node.key == "function" and node.this == "widen"):
+            pending += set(children_of(node)) - found
+            found.update(pending)
+    return found
 
 
 def _is_null(node: Node) -> Node:

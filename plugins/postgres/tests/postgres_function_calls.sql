@@ -38,3 +38,5 @@ SELECT * FROM difference(random());
 SELECT * FROM miles ORDER BY id;
 SELECT * FROM best ORDER BY id;
 SELECT DISTINCT x FROM noise;
+SELECT title(c), mileage(c) FROM drives d LEFT JOIN cars c ON c.id = d.car ORDER BY d.id;
+SELECT (car_of(car)).name, (totals(car)).n, to_json(car_of(car)), (around(id)).low FROM drives ORDER BY id;

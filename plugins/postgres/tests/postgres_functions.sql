@@ -27,6 +27,9 @@ CREATE FUNCTION bucket(t timestamptz, unit text, zone text = 'UTC') RETURNS time
     RETURN date_trunc(unit, t AT TIME ZONE zone);
 CREATE FUNCTION is_high(m mood) RETURNS bool RETURN m > 'low';
 CREATE FUNCTION next_one(x positive) RETURNS positive RETURN x + 1;
+CREATE FUNCTION title(c cars) RETURNS text STRICT RETURN coalesce(c.name, '?') || c.id;
+CREATE FUNCTION mileage(cars) RETURNS numeric LANGUAGE sql
+    AS 'SELECT sum(km) * length(title($1)) FROM drives cars WHERE car = $1.id';
 CREATE FUNCTION difference(x float8) RETURNS float8 RETURN x - x;
 
 CREATE FUNCTION name_of(id int) RETURNS text LANGUAGE sql AS 'SELECT name FROM cars WHERE id = name_of.id';
