@@ -6,6 +6,7 @@ dependencies for a body that is a string; they are found by its names.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -28,6 +29,8 @@ from crescando_postgres.follow.procedures import Procedures
 from crescando_postgres.follow.records import digest
 from crescando_postgres.follow.relations import Relation
 from crescando_postgres.follow.status import Omission
+
+_log = logging.getLogger(__name__)
 
 
 class _Names(NamedTuple):
@@ -138,6 +141,9 @@ def _tried(function: SourceFunction, catalog: Mapping[str, TableSchema]) -> _Tri
         problem = f"the store cannot run its query: {error}"
     except RecursionError:
         problem = "its query is nested too deeply"
+    except Exception as error:  # noqa: BLE001  No function may stop the follower.
+        _log.exception("cannot check the function %s", function)
+        problem = f"internal error: {type(error).__name__}; see the log"
     return _Trial(problem, binder.used)
 
 
