@@ -230,7 +230,8 @@ class PostgresExecutor:
 
     def _perform(self, run: StatementRun, text: str, parameters: Parameters, catalog: Catalog) -> Any:
         translated, source, values = self._dialect.bind(text, parameters, catalog)
-        if translated.needs_refresh and translated.kind != "ddl" and not translated.is_current(run.catalog()):
+        needs_refresh = translated.needs_refresh or translated.calls_source
+        if needs_refresh and translated.kind != "ddl" and not translated.is_current(run.catalog()):
             raise TableChangedError
         run.planned_for = translated.used
         return presented(self._executor.perform(run, source, values), translated.outputs)

@@ -92,6 +92,8 @@ class Translated:
     """Why its result can differ from that on the source of its tables."""
     mirrors: Sequence[TableSchema] = ()
     """The entries in which its calls were looked up. Only their `options` matter."""
+    calls_source: bool = False
+    """Whether it contains a function of `mirrors`. It then needs a refresh, except in their own client."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -134,6 +136,7 @@ class Translated:
             absent=self.absent,
             warnings=self.warnings,
             mirrors=self.mirrors,
+            calls_source=self.calls_source,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -281,12 +284,12 @@ class Statement:
             SESSION_KEY in template.keys,
             self.kind == "ddl"
             or (self.kind == "query" and names_unread_type(binder.used))
-            or bool(binder.source_calls)
             or binder.names.has_skipped_schema(),
             absent=absent,
             new_owner=self.reader.new_owner,
             warnings=tuple(filter(None, map(doubt_about, sorted(binder.collations_used - {""})))),
             mirrors=binder.mirrors or (),
+            calls_source=bool(binder.source_calls),
         )
         return translated, None if self.kind == "ddl" else template
 

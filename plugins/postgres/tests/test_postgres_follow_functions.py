@@ -187,3 +187,15 @@ def test_statements_and_views_follow_the_changes_of_a_function(shared):
     shared.change("ALTER FUNCTION base SECURITY INVOKER", "shown")
     shared.change("DROP FUNCTION derived CASCADE")
     assert not differences(shared, [*queries, "SELECT * FROM shown"])
+
+
+def test_another_server_notices_the_change_of_a_function(shared):
+    with (
+        shared.store.session("second") as other,
+        ServerThread(other) as server,
+        psycopg.connect(server.url, autocommit=True) as connection,
+    ):
+        for value in (1, 2, 3):
+            shared.change(f"CREATE OR REPLACE FUNCTION edition() RETURNS int RETURN {value}")
+            query = "SELECT edition() FROM cars WHERE id = 1"
+            assert connection.execute(query, prepare=True).fetchall() == [(value,)]

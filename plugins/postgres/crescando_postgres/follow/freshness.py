@@ -43,6 +43,11 @@ class Freshness:
             return tracker.lag_s(), tracker.has_problem
         return time() - self._times.get(publication, -inf), False
 
+    def are_followed_here(self, mirrors: Iterable[crescando.TableSchema]) -> bool:
+        """Return whether only this client changes some mirrors, so that its catalog has their changes."""
+        trackers = [active.get((id(self._store), each.followed)) for each in mirrors]
+        return all(each is not None and not each.has_problem for each in trackers)
+
     def are_fresh(self, publications: Iterable[str], bound_s: float) -> bool:
         """Return whether a statement is known to need neither a warning nor a wait."""
         for each in publications:

@@ -19,6 +19,7 @@ from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.diagnosis import concerns_value
+from crescando.sql.postgres.statements import Translated
 from crescando.sql.printer import quoted_name
 from crescando.sql.tree import Node, Parsed
 from crescando_postgres import catalog, messages
@@ -196,6 +197,8 @@ class Executor:
             transaction.open()
         if translated.needs_refresh or translated.reads_session or translated.derived:
             return self._complete(plan, parameters, replan, None)
+        if translated.calls_source and self._needs_refresh(translated):
+            return self._complete(plan, parameters, replan, None)
         if self.settings.path.role and monotonic() > self._shared.lease.end_s:
             return self._complete(plan, parameters, replan, None)
         if plan.sources.publications and not self._is_fresh(plan.sources):
@@ -219,7 +222,7 @@ class Executor:
         `started` is the handle or the error of the first attempt, if that has been made.
         """
         translated = plan.translated
-        if translated.needs_refresh and await self.planner.refresh() is not plan.schemas:
+        if self._needs_refresh(translated) and await self.planner.refresh() is not plan.schemas:
             plan, parameters = await self._renewed(plan, parameters, replan)
         if started is None and self.settings.path.role and monotonic() > self._shared.lease.end_s:
             await self.interrupts.run(self._shared.lease.renew())
@@ -255,6 +258,11 @@ class Executor:
                     raise report from None
             plan, parameters = await self._renewed(plan, parameters, replan)
         raise concurrent_ddl()
+
+    def _needs_refresh(self, translated: Translated) -> bool:
+        return translated.needs_refresh or (
+            translated.calls_source and not self._shared.freshness.are_followed_here(translated.mirrors)
+        )
 
     def _is_fresh(self, sources: Sources) -> bool:
         bound_s = self.settings.max_lag_s
