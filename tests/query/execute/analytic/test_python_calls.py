@@ -1,4 +1,4 @@
-"""Ordinary expressions call no Python function per row or group, in storage or in DuckDB's callbacks."""
+"""Ordinary expressions call no Python function per row or group, on any executor."""
 
 import json
 import sys
@@ -15,6 +15,7 @@ import pytest
 import crescando
 from crescando.query.execute.analytic import callbacks, database
 from tests.engine.compiled import using
+from tests.query.execute.test_interpreter import interpreted
 from tests.sql.paths import in_duckdb
 
 FEW, MANY = 300, 1_500
@@ -55,6 +56,8 @@ AGGREGATES = [
     "stddev(n), variance(p), stddev_pop(id)",
     "sum(DISTINCT n), avg(DISTINCT n)",
     "sum(p) / sum(sum(p)) OVER (), sum(sum(n)) OVER (ORDER BY id / 3)",
+]
+COLLECTING = [
     "json_agg(r ORDER BY at), json_agg(n), json_agg(at), jsonb_agg(json_build_object('id', id, 'f', f))",
     "array_to_json(array_agg(r)), to_json((array_agg(ROW(id, ROW(n, doc))))[1])",
     "json_object_agg(id, n), jsonb_object_agg(doc ->> 'name', doc)",
@@ -143,9 +146,19 @@ class TestCalls:
     def test_rows(self, calls_per_row, path, outputs):
         assert calls_per_row(path, f"SELECT {outputs} FROM $t r") < 0.25
 
-    @pytest.mark.parametrize("outputs", AGGREGATES)
+    @pytest.mark.parametrize("outputs", AGGREGATES + COLLECTING)
     def test_groups(self, calls_per_row, path, outputs):
         assert calls_per_row(path, f"SELECT {outputs} FROM $t r GROUP BY id / 3") < 0.25
 
     def test_a_function_without_a_vectorised_form_is_detected(self, calls_per_row, path):
         assert calls_per_row(path, "SELECT to_hex(id) FROM $t") > 0.9
+
+
+def in_the_interpreter(store, query):
+    assert interpreted(store, query)[1], query
+
+
+@pytest.mark.parametrize("outputs", COLLECTING)
+def test_groups_in_the_interpreter(calls_per_row, outputs):
+    rows = "(SELECT * FROM $t ORDER BY id LIMIT 9999) r"
+    assert calls_per_row(in_the_interpreter, f"SELECT {outputs} FROM {rows} GROUP BY id / 3") < 0.25
