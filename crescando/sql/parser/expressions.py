@@ -130,7 +130,8 @@ class Expressions(Cursor, ABC):
         """Read the subscripts and field names after an operand."""
         while (start := self.peek().start) and (key := self.accept("[", ".")):
             if key == ".":
-                self.refuse("*")
+                if self.accept("*"):
+                    return Node("fields", start, this=node)
                 node = Node("field", start, self.identifier(is_label=True).name, this=node)
             else:
                 node = Node("subscript", start, this=node, expressions=self.subscript())

@@ -248,6 +248,8 @@ class Expressions(ABC):
                 return replace(value, name=operands[0].name, is_name_weak=operands[0].is_name_weak)
             case "field":
                 return self._field(node.this.unnest(), node.value)
+            case "fields":
+                raise unsupported("(...).* outside the select list of a query", "List the fields.")
             case "array" if "query" in node.args:
                 return arrays.of_rows(self.query(node.args["query"].this))
             case "array":

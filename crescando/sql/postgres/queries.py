@@ -10,7 +10,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import meanings, row_addresses, rules, sequences
+from crescando.sql.postgres import meanings, row_addresses, rows, rules, sequences
 from crescando.sql.postgres.bound_values import Meaning, is_draw, is_same
 from crescando.sql.postgres.functions import duration
 from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
@@ -113,7 +113,7 @@ class Queries(Sources):
                 tree = with_late_calls(tree, scope, body.computed, partial(_with_groups, body, scope, None))
             else:
                 tree = _with_groups(body, scope, [each.node for each in outputs], tree)
-            return with_late_sets(tree) if has_late_sets(node) else tree
+            return with_late_sets(tree) if has_late_sets(node, scope) else tree
 
         outputs = [replace(each, is_required=False) if each.is_required else each for each in body.outputs]
         return replace(body, outputs=outputs, build=build)
@@ -230,7 +230,12 @@ class Queries(Sources):
                 clauses["joins"] = [with_presence(each, scope) for each in bound["joins"]]
             if not documents:
                 is_expanded = (
-                    sets or scope.marked or scope.has_draws or computed or spellings or has_late_sets(node)
+                    sets
+                    or scope.marked
+                    or scope.has_draws
+                    or computed
+                    or spellings
+                    or has_late_sets(node, scope)
                 )
                 is_expanded = is_expanded or scope.argument_mark > 0
                 return Node("select", expressions=select_list(final, () if is_expanded else stars), **clauses)
@@ -303,10 +308,14 @@ class Queries(Sources):
         outputs: list[Value] = []
         stars, fields = [], list[Value]()
         for node in nodes:
+            if node.key == "fields" and (self.frame or not self.inputs.is_stored):
+                outputs += self._fields(node)
+                continue
             if not node.is_star:
                 value = self.expression(node.unalias())
                 name = node.alias if node.key == "alias" else value.name
-                is_call = node.unalias().unnest().key == "function"
+                written = node.unalias().unnest()
+                is_call = written.key == "function" and written not in self.source_calls
                 if value.type == RECORD and is_call:  # The other outputs must keep their positions.
                     value, *others = (replace(x, name=f"{name}{FIELD}{x.name}") for x in value.items)
                     name, fields = value.name, fields + others
@@ -329,6 +338,14 @@ class Queries(Sources):
             if self.collation:
                 self.collations_used |= meanings.collations_needed(columns)
         return outputs + fields, stars
+
+    def _fields(self, node: Node) -> Sequence[Value]:
+        """Bind ``(row).*``."""
+        if meanings.is_composite(row := rows.expanded(self.expression(node.this))):
+            raise meanings.refusal(meanings.source_type(row), "selecting a field")
+        if row.type != RECORD:
+            raise PostgresError("42809", f"type {row.type} is not composite", position=position_of(node))
+        return row.items
 
     def _written_keys(self, items: Sequence[Node], select: Node) -> list[Node]:
         """Return the unbound expressions that items of GROUP BY list or name."""

@@ -97,6 +97,8 @@ class Scope:
     has_outer_aggregate: bool = False
     """Whether it contains an aggregate that belongs to an enclosing query."""
     is_select: bool = False
+    has_source_set: bool = False
+    """Whether an expression calls a function of a source that returns a set."""
     caller: Scope | None = None
     """In the outermost scope of a function's body, the scope of the call."""
     argument_mark: int = 0

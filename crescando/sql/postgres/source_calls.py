@@ -7,7 +7,7 @@ bound with the caller's `used`, so the privileges on its tables are checked like
 from __future__ import annotations
 
 from abc import ABC
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, lru_cache, partial
 from typing import NamedTuple
@@ -254,13 +254,21 @@ class SourceCalls(Expressions, ABC):
                 raise PostgresError("42P13", message)
             tree, outputs = query.converted(lambda index, value: scalar(self._result(call, index, value)))
         is_one_group = query.scope and query.scope.has_aggregate and not query.is_grouped
-        if needs_limit and is_one_group and not written and not _calls_set(body.tree):
+        if needs_limit and is_one_group and not written and not self._calls_set(body.tree.walk()):
             tree.args.pop("limit", None)  # A limit would make it harder to decorrelate.
         columns = [
             replace(each.reference(declared.name), meaning=self._meaning(each, declared.type_name))
             for each, declared in zip(outputs, called.outputs, strict=True)
         ]
         return tree, columns
+
+    def _calls_set(self, nodes: Iterable[Node]) -> bool:
+        """Return whether one of some parsed nodes may call a function that returns a set."""
+        names = {each.this for each in nodes if each.key == "function"}
+        overloads = (
+            x for each in self.mirrors or () for name in names for x in functions_of(each).get(name, ())
+        )
+        return not names.isdisjoint(rules.SETS) or any(each.returns_set for each in overloads)
 
     def _meaning(self, output: Value, type_name: str) -> Meaning | None:
         """Return the meaning of a result, in which the collations of the body do not appear."""
@@ -275,14 +283,10 @@ class SourceCalls(Expressions, ABC):
     def source_value(self, call: SourceCall) -> Value:
         """Bind a call in an expression."""
         called, body = call.function, parse_body(call.function, call.start)
-        if called.returns_row and called.returns_set:
-            raise unsupported(
-                f"{called.name}, which returns several columns and rows, here", "Call it in FROM."
-            )
         is_scalar = not (called.returns_set or called.returns_row)
-        expression = (
-            body.expression if is_scalar and not combines_rows(body.expression or body.tree) else None
-        )
+        expression = body.expression if is_scalar else None
+        if expression and (combines_rows(expression) or self._calls_set(expression.walk(_is_query))):
+            expression = None
         has_subquery = not expression or body.has_subquery
         arguments = list(map(drawn_once, call.arguments))
         staged = [
@@ -305,10 +309,11 @@ class SourceCalls(Expressions, ABC):
             return _with_unused(value, arguments)
 
         values = list(map(completed, self._body_values(call._replace(arguments=inner), body, expression)))
-        if called.returns_row:
+        if called.returns_row and not called.returns_set:
             *fields, is_found = values
             return replace(Value.of(RECORD, called.name, fields), absence=_is_null(is_found.node))
-        meaning = self._meaning(values[0], called.outputs[0].type_name)
+        meaning = None if called.returns_row else self._meaning(values[0], called.outputs[0].type_name)
+        self.scope.has_source_set |= called.returns_set
         value = unnested(values[0]) if called.returns_set else values[0]
         return replace(value, name=called.name, is_name_weak=False, meaning=meaning)
 
@@ -324,7 +329,8 @@ class SourceCalls(Expressions, ABC):
             columns = numbered(outputs)
             rows = partial(selected_from, tree, columns)
             if called.returns_set:
-                values = [arrays.of_rows(Query(columns, rows))]
+                element = Value.of(RECORD, called.name, columns) if called.returns_row else columns[0]
+                values = [arrays.of_rows(Query([element], rows))]
             elif called.returns_row:
                 fields = (*columns, Value(literal(True), BOOL, "found"))
                 values = [x.reference(x.name, Node("subquery", this=rows([x]))) for x in fields]
@@ -411,10 +417,6 @@ def _computed(value: Value, name: str) -> Value:
 
 def _is_query(node: Node) -> bool:
     return node.key in QUERIES
-
-
-def _calls_set(tree: Node) -> bool:
-    return any(each.key == "function" and each.this in rules.SETS for each in tree.walk())
 
 
 def _at_most_one(limit: Node | None) -> Node:

@@ -75,7 +75,7 @@ class Sources(Calls, ABC):
             raise PostgresError("0A000", "set-returning functions are not allowed in CASE")
         if group := select.args.get("group"):
             calls = set_calls([self._grouped(each, select.expressions) for each in group.expressions])
-        elif has_late_sets(select) and not _may_sort_by_set(select):
+        elif has_late_sets(select, self.scope) and not _may_sort_by_set(select):
             return []
         else:
             calls = [x for outer in set_calls(select.expressions) for x in set_calls(outer.expressions)]
@@ -374,10 +374,12 @@ def _depth(call: Node) -> int:
     return depth
 
 
-def has_late_sets(select: Node) -> bool:
+def has_late_sets(select: Node, scope: Scope) -> bool:
     """Return whether a query has set-returning outputs, DISTINCT ON and ORDER BY."""
     distinct = select.args.get("distinct")
-    return bool(distinct and distinct.args["on"] and "order" in select.args and set_calls(select.expressions))
+    if not (distinct and distinct.args["on"] and "order" in select.args):
+        return False
+    return scope.has_source_set or bool(set_calls(select.expressions))
 
 
 def _may_sort_by_set(select: Node) -> bool:

@@ -40,3 +40,7 @@ SELECT * FROM best ORDER BY id;
 SELECT DISTINCT x FROM noise;
 SELECT title(c), mileage(c) FROM drives d LEFT JOIN cars c ON c.id = d.car ORDER BY d.id;
 SELECT (car_of(car)).name, (totals(car)).n, to_json(car_of(car)), (around(id)).low FROM drives ORDER BY id;
+SELECT (totals(id)).*, car_of(id + 1)::text, (c).* FROM cars c ORDER BY 3;
+SELECT (longest(id)).*, (jsonb_each('{"a": 1}')).* FROM cars ORDER BY 1;
+SELECT first_of(id - 1) FROM cars ORDER BY id;
+SELECT * FROM (SELECT DISTINCT ON (car) car, up_to(car) FROM drives ORDER BY car, id) s ORDER BY 1, 2;

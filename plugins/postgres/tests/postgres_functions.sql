@@ -50,6 +50,7 @@ CREATE FUNCTION drives_of(int) RETURNS SETOF drives LANGUAGE sql
 CREATE FUNCTION longest(of_car int, n int DEFAULT 2) RETURNS TABLE (id bigint, km text) STRICT
     BEGIN ATOMIC SELECT d.id, d.km FROM drives d WHERE car = of_car ORDER BY d.km DESC, d.id LIMIT n; END;
 CREATE FUNCTION up_to(n int) RETURNS SETOF int LANGUAGE sql AS 'SELECT generate_series(1, n)';
+CREATE FUNCTION first_of(n int) RETURNS int LANGUAGE sql AS 'SELECT up_to(n) * 2';
 CREATE FUNCTION totals(of_car int, OUT n int, OUT numeric) STRICT LANGUAGE sql
     AS 'SELECT count(*), sum(km) FROM drives WHERE car = of_car';
 CREATE FUNCTION car_of(int) RETURNS cars LANGUAGE sql AS 'SELECT c FROM cars c WHERE id = $1';
