@@ -8,12 +8,13 @@ its `state`. What is new, or too large for one commit, goes to hidden `copies` f
 from crescando.mirror.changes import UNCHANGED, DivergedError, RawRow
 from crescando.mirror.comparison import PinnedMirror
 from crescando.mirror.copies import HiddenCopy
-from crescando.mirror.entries import Described
+from crescando.mirror.entries import ArrivingView, Described, define_view
 from crescando.mirror.sink import Mirror
 from crescando.mirror.state import State, SupersededError, end_mirror, is_copying, mirror_times, mirrors
 
 __all__ = [
     "UNCHANGED",
+    "ArrivingView",
     "Described",
     "DivergedError",
     "HiddenCopy",
@@ -22,6 +23,7 @@ __all__ = [
     "RawRow",
     "State",
     "SupersededError",
+    "define_view",
     "end_mirror",
     "is_copying",
     "mirror_times",

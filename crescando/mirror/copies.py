@@ -26,9 +26,7 @@ from crescando.mirror.writes import Convert, Writes
 from crescando.schema import TableSchema
 from crescando.sql.parser import parse
 from crescando.sql.printer import printed
-from crescando.transactions.drafts.catalog import NEW
 from crescando.transactions.sender import Sender
-from crescando.types import HIDDEN
 
 
 @dataclass(eq=False)
@@ -56,21 +54,16 @@ def create_copies(link: Link, schemas: Sequence[TableSchema]) -> list[HiddenCopy
     The commit that publishes one of them drops those that it does not publish.
     """
     draft = _SharedDraft(link, link.new_draft())
-    copies = [HiddenCopy(draft, each) for each in schemas]
+    hidden = [link.storage_for(each) for each in schemas]
+    copies = [HiddenCopy(draft, schema, own.name) for schema, own in zip(schemas, hidden, strict=True)]
     draft.live = set(copies)
     try:
         if copies:
-            link.result(link.backend.stage(draft.owner, tables=[_storage_of(each) for each in copies]))
+            link.result(link.backend.stage(draft.owner, tables=hidden))
     except BaseException:
         discard_copies(copies)
         raise
     return copies
-
-
-def _storage_of(copy: HiddenCopy) -> TableSchema:
-    schema = copy.schema
-    keys = schema.partition_key, schema.primary_key, schema.partition
-    return TableSchema(copy.table.name, schema.columns, *keys, NEW, view=schema.view)
 
 
 def discard_copies(copies: Iterable[HiddenCopy]) -> None:
@@ -86,12 +79,11 @@ class HiddenCopy:
     Any thread may load rows into `table`. It is dropped with its session, and at a restart.
     """
 
-    def __init__(self, draft: _SharedDraft, schema: TableSchema) -> None:
+    def __init__(self, draft: _SharedDraft, schema: TableSchema, hidden_name: str) -> None:
         self._link, self.draft, self.schema, self.owner = draft.link, draft, schema, draft.owner
         self.predecessor = schema.name
         """The followed table whose owner and privileges it takes over, if one has this name."""
-        dispatcher = draft.link.dispatcher
-        self.table = Table(dispatcher, f"{HIDDEN}{dispatcher.nonce().hex()}${schema.name}")
+        self.table = Table(draft.link.dispatcher, hidden_name)
 
     @property
     def stored(self) -> TableSchema:

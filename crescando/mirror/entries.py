@@ -6,7 +6,8 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from itertools import chain
+from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -34,15 +35,21 @@ from crescando.mirror.state import State, StateRow
 from crescando.mirror.successors import former_sources, reunited
 from crescando.protocol.requests import Request
 from crescando.query.ddl.user_types import with_type_replaced
+from crescando.query.dialects import POSTGRES
 from crescando.schema import ColumnDef, TableSchema, sources_of
+from crescando.session.store import Session
+
+if TYPE_CHECKING:
+    from crescando.query.postgres.executor import PostgresExecutor
 
 
 class Change(NamedTuple):
-    """New definitions of entries, the entries to drop, and writes to the changed ones."""
+    """New definitions of entries, the entries to drop, writes to the changed ones, and new views."""
 
     changed: Sequence[TableSchema] = ()
     dropped: Sequence[TableSchema] = ()
     writes: Sequence[Request] = ()
+    added: Sequence[TableSchema] = ()
 
 
 class Described(NamedTuple):
@@ -60,6 +67,50 @@ class Described(NamedTuple):
         return replace(old, options=options, primary_key_name=self.key_name, constraints=self.constraints)
 
 
+def define_view(session: Session, statement: str) -> TableSchema:
+    """Return the entry that a CREATE VIEW in PostgreSQL's dialect would add in a session."""
+    return cast("PostgresExecutor", session._executors.of(POSTGRES)).define_view(statement)
+
+
+class ArrivingView(NamedTuple):
+    """A view of the source.
+
+    Attributes
+    ----------
+    definition : TableSchema
+        The result of `define_view`, under any name in the view's schema.
+    is_table : bool
+        Whether it stands for a table of the source, whose grants cover new columns and partitions.
+    read_as_owner : sequence of str
+        See `READ_AS_OWNER`.
+    collations : mapping
+        They replace those that the query gives to some columns.
+    """
+
+    name: str
+    definition: TableSchema
+    version: str
+    is_table: bool
+    key: Sequence[str]
+    is_invoker: bool
+    read_as_owner: Sequence[str]
+    collations: Mapping[str, str]
+
+    def entry(self, mirror: str) -> TableSchema:
+        """Return its catalog entry in a mirror."""
+        view, options = self.definition.with_ids(0), {SOURCE_VIEW: mirror, SOURCE_VERSION: self.version}
+        if self.read_as_owner:
+            options[READ_AS_OWNER] = json.dumps(list(self.read_as_owner))
+        if self.key:
+            options[SOURCE_KEY] = " ".join(str(view.column_names.index(each)) for each in self.key)
+        columns = tuple(replace(x, collation=self.collations.get(x.name, x.collation)) for x in view.columns)
+        invoker = [INVOKER] if self.is_invoker else []
+        return replace(view, name=self.name, columns=columns, options=(*options.items(), *invoker))
+
+
+_Item = TypeVar("_Item", ArrivingView, Described)
+
+
 class Entries:
     """Each method commits at once, or raises `RefusedError` without any effect."""
 
@@ -71,10 +122,15 @@ class Entries:
 
         def attempt(catalog: Catalog) -> None:
             own, state = self._row.table(catalog), self._row.state
-            changed, dropped, writes = change_of(catalog)
+            changed, dropped, writes, added = change_of(catalog)
             ids = {each.id for each in (*changed, *dropped)}
-            with self._link.locking([own, *(each for each in catalog.values() if each.id in ids)]) as owner:
+            locked = [own, *(each for each in catalog.values() if each.id in ids)]
+            hidden = [self._link.storage_for(each) for each in added]
+            with self._link.locking(locked, hidden=hidden) as owner:
                 self._row.verify()
+                staged = self._link.backend.catalog()
+                new_ids = [table_of(staged, each.name).id for each in hidden]
+                changed = [*changed, *(replace(x, id=key) for x, key in zip(added, new_ids, strict=True))]
                 state = state if note is None else State(state.position, note)
                 self._row.publish(owner, own, state, changed, sorted({each.id for each in dropped}), writes)
 
@@ -93,45 +149,23 @@ class Entries:
         }
         return {x: own[SOURCE_VERSION] for x, own in options.items() if own.get(SOURCE_VIEW) == self._name}
 
-    def adopt_view(
-        self,
-        draft: str,
-        name: str,
-        version: str,
-        *,
-        is_parent: bool,
-        key: Sequence[str] = (),
-        is_invoker: bool = False,
-        read_as_owner: Sequence[str] = (),
-        collations: Mapping[str, str] = {},
-    ) -> None:
-        """Rename the view `draft`, which replaces the mirror's own view of that name.
+    def adopt_views(self, views: Sequence[ArrivingView]) -> dict[str, RefusedError]:
+        """Add views, none of which reads another. Return the errors of refused ones, by name.
 
-        It keeps that view's grants unless it reads more. Those on a parent of partitions cover new ones.
-        `collations` replace those that the query gives to some columns. For `read_as_owner`, see
-        `READ_AS_OWNER`.
+        Each replaces the mirror's own view of its name, and keeps that view's grants unless it reads more.
         """
+        return self._commit_all(views, self._adoption)
 
-        def change_of(catalog: Catalog) -> Change:
-            new, options = table_of(catalog, draft), {SOURCE_VIEW: self._name, SOURCE_VERSION: version}
-            if read_as_owner:
-                options[READ_AS_OWNER] = json.dumps(list(read_as_owner))
-            if key:
-                options[SOURCE_KEY] = " ".join(str(new.column_names.index(each)) for each in key)
-            columns = tuple(replace(x, collation=collations.get(x.name, x.collation)) for x in new.columns)
-            new = replace(
-                new, name=name, columns=columns, options=(*options.items(), *[INVOKER] * is_invoker)
-            )
-            if (old := catalog.get(name)) is None:
-                return Change([_without_wider_grants(new, catalog)])
-            if name not in self.views():
-                raise RefusedError(Refused.TABLE_EXISTS(table=name))
-            new = with_gap(replace(new, owner=old.owner, acls=old.acls, first_id=old.stable_id), gap_of(old))
-            if not (is_parent or _columns_read(new) <= _columns_read(old)):
-                new = _without_wider_grants(new, catalog)
-            return Change([new], [old, *_expendable(catalog, name, new)])
-
-        self.commit(change_of)
+    def _adoption(self, view: ArrivingView, catalog: Catalog) -> Change:
+        new = view.entry(self._name)
+        if (old := catalog.get(view.name)) is None:
+            return Change(added=[_without_wider_grants(new, catalog)])
+        if (SOURCE_VIEW, self._name) not in old.options:
+            raise RefusedError(Refused.TABLE_EXISTS(table=view.name))
+        new = with_gap(replace(new, owner=old.owner, acls=old.acls, first_id=old.stable_id), gap_of(old))
+        if not (view.is_table or _columns_read(new) <= _columns_read(old)):
+            new = _without_wider_grants(new, catalog)
+        return Change(added=[new], dropped=[old, *_expendable(catalog, view.name, new)])
 
     def rename_view(self, name: str, new_name: str, column_names: Sequence[str]) -> None:
         """Rename a view of this mirror and its columns. The views over it follow."""
@@ -144,7 +178,7 @@ class Entries:
         self.commit(change_of)
 
     def suspend_view(self, name: str, version: str, reason: str) -> None:
-        """Have queries of a view refused, until `adopt_view` replaces it."""
+        """Have queries of a view refused, until `adopt_views` replaces it."""
         options = (SOURCE_VIEW, self._name), (SOURCE_VERSION, version), (SUSPENDED, reason)
         self.commit(lambda catalog: Change([replace(table_of(catalog, name), options=options)]))
 
@@ -217,15 +251,28 @@ class Entries:
 
     def describe(self, described: Sequence[Described]) -> dict[str, RefusedError]:
         """Record what the source has about tables and views. Return the errors of refused ones, by name."""
-        if not described:
-            return {}
+        return self._commit_all(described, lambda each, catalog: Change([each.applied_to(catalog)]))
+
+    def _commit_all(
+        self, items: Sequence[_Item], change_of: Callable[[_Item, Catalog], Change]
+    ) -> dict[str, RefusedError]:
+        """Commit independent changes together, since a commit takes time for all entries of the catalog.
+
+        If that is refused, bisection finds the causes.
+        """
+
+        def combined(catalog: Catalog) -> Change:
+            changes = [change_of(each, catalog) for each in items]
+            return Change(*(list(chain.from_iterable(parts)) for parts in zip(*changes, strict=True)))
+
         try:
-            self.commit(lambda catalog: Change([each.applied_to(catalog) for each in described]))
+            if items:
+                self.commit(combined)
         except RefusedError as error:
-            if len(described) == 1:
-                return {described[0].name: error}
-            middle = len(described) // 2
-            return self.describe(described[:middle]) | self.describe(described[middle:])
+            if len(items) == 1:
+                return {items[0].name: error}
+            middle = len(items) // 2
+            return self._commit_all(items[:middle], change_of) | self._commit_all(items[middle:], change_of)
         return {}
 
 

@@ -20,9 +20,11 @@ from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.session.store import Session
 from crescando.transactions.commit import position_of
+from crescando.transactions.drafts.catalog import NEW
 from crescando.transactions.drafts.draft import Draft
 from crescando.transactions.layout import Values
 from crescando.transactions.sender import Sender
+from crescando.types import HIDDEN
 
 T = TypeVar("T")
 
@@ -74,6 +76,12 @@ class Link:
         """Call `attempt` with the current catalog until no lock or other DDL is in its way."""
         SchemaChange(self.dispatcher, None, WHAT).run(attempt)
 
+    def storage_for(self, entry: TableSchema) -> TableSchema:
+        """Return a new hidden entry, which a commit can turn into this one."""
+        name = f"{HIDDEN}{self.dispatcher.nonce().hex()}${entry.name}"
+        keys = entry.partition_key, entry.primary_key, entry.partition
+        return TableSchema(name, entry.columns, *keys, NEW, view=entry.view)
+
     def new_draft(self) -> int:
         """Return the `owner` of a new draft."""
         owners: Iterator[int] = self.dispatcher.root.shared.setdefault(Draft, count())
@@ -102,13 +110,15 @@ class Link:
             self.result(self.backend.refresh_catalog())
 
     @contextmanager
-    def locking(self, tables: Iterable[TableSchema], merged: Sequence[int] = ()) -> Iterator[int]:
-        """Yield a draft, which the block must publish, with these versions and the `merged` drafts."""
+    def locking(
+        self, tables: Iterable[TableSchema], merged: Sequence[int] = (), hidden: Sequence[TableSchema] = ()
+    ) -> Iterator[int]:
+        """Yield a draft, which the block must publish, with these versions, drafts and new entries."""
         versions = {each.id: each.version for each in tables}
         self.await_unlocked(versions)
         owner = self.new_draft()
         try:
-            self.result(self.backend.stage(owner, list(versions.items()), merged=merged))
+            self.result(self.backend.stage(owner, list(versions.items()), hidden, merged=merged))
             yield owner
         except BaseException:
             self.discard(owner)

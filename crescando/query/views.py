@@ -111,6 +111,18 @@ def create_view(
     change.run(attempt)
 
 
+def define_view(
+    context: PlanContext,
+    name: str,
+    columns: Sequence[ViewColumn],
+    query: str,
+    originals: tuple[Original, ...],
+) -> TableSchema:
+    """Return the entry that `create_view` would add for a new name, without adding it."""
+    view = replace(_defined(context, name, columns, query), originals=originals)
+    return with_initial_access(located(view, context.catalog), context.catalog, CLOCK.get().path.role)
+
+
 def _still_serves(before: TableSchema, after: TableSchema | None) -> bool:
     """Return whether a query that was valid on a table still is, and no change is under way."""
     if after is None or after.locked_by or after.primary_key != before.primary_key:

@@ -18,7 +18,29 @@ from crescando.query.ddl.locks import lock_tables
 from crescando.query.ddl.qualifiers import with_stored_names
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
-from crescando.sql.tree import Parsed
+from crescando.schema import TableSchema
+from crescando.sql.tree import Node, Parsed
+
+
+def _view_columns(node: Node) -> list[views.ViewColumn]:
+    return [
+        views.ViewColumn(
+            name_of(x),
+            x.value,
+            x.args.get("enum"),
+            x.args.get("collation", ""),
+            x.args.get("source_type", ""),
+        )
+        for x in node.columns
+    ]
+
+
+def view_of(context: PlanContext) -> TableSchema:
+    """Return the entry for a bound CREATE VIEW, without creating it."""
+    node = context.parsed.tree
+    context = replace(context, parsed=replace(context.parsed, tree=node.expression.copy()))
+    originals = node.args.get("originals", ())
+    return views.define_view(context, name_of(node.this).name, _view_columns(node), node.value, originals)
 
 
 def _create_view(run: StatementRun, parsed: Parsed) -> None:
@@ -26,16 +48,7 @@ def _create_view(run: StatementRun, parsed: Parsed) -> None:
     views.create_view(
         run,
         name_of(node.this),
-        [
-            views.ViewColumn(
-                name_of(x),
-                x.value,
-                x.args.get("enum"),
-                x.args.get("collation", ""),
-                x.args.get("source_type", ""),
-            )
-            for x in node.columns
-        ],
+        _view_columns(node),
         replace(parsed, tree=node.expression.copy()),
         node.value,
         may_replace=bool(node.args["modifier"]),

@@ -27,15 +27,18 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.expressions.binder.template import Params
+from crescando.query.ddl.statements import view_of
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
+from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
-from crescando.sql.bound import Source
+from crescando.schema import TableSchema
+from crescando.sql.bound import Source, parsed_from
 from crescando.sql.clock import Clock, carried
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
@@ -209,6 +212,17 @@ class PostgresExecutor:
             tuple(kind or inferred.get(n) for n, kind in enumerate(types)),
             tuple(replace(x, name=y.name) for x, y in zip(stored.columns, translated.outputs, strict=True)),
         )
+
+    def define_view(self, text: str) -> TableSchema:
+        """Return the entry that a CREATE VIEW would add, without adding it."""
+        run = self._executor.new_run(None, is_atomic=True)
+
+        def define(catalog: Catalog) -> TableSchema:
+            parsed = parsed_from(self._dialect.translate(text, (), catalog).source)
+            return view_of(PlanContext(run.dispatcher.home, parsed, catalog))
+
+        view: TableSchema = self._clock(text).run(self._translating, run, define)
+        return view
 
     def _translating(self, run: StatementRun, action: Callable[[Catalog], T]) -> T:
         """Apply `action` to the catalog, and again if it failed without effect on an outdated one."""

@@ -8,6 +8,7 @@ import pytest
 from crescando_postgres.follow import contents, verify
 from postgres_pair import PARTED, rows, served
 
+from crescando.routing.rubberband.config import Rubberband
 from tests.nodes.clusters import until
 from tests.scale import scaled
 
@@ -152,3 +153,22 @@ def test_readers_see_only_states_of_the_source_while_partitions_change(pair, see
         done.set()
         reader.join()
     assert sums == {"[[b'0']]"}
+
+
+def test_the_first_copy_changes_the_catalog_as_often_for_any_number_of_tables(pair, monkeypatch):
+    """Each change takes time for all entries, so one for each table would be quadratic."""
+    script = "CREATE TABLE parent (id int PRIMARY KEY) PARTITION BY LIST (id)"
+    for n in range(20):
+        script += f"""; CREATE TABLE p{n} PARTITION OF parent FOR VALUES IN ({n});
+            CREATE TABLE t{n} (id int PRIMARY KEY, v int UNIQUE); INSERT INTO t{n} VALUES (1, {n});
+            CREATE VIEW v{n} AS TABLE t{n}"""
+    changes, transition = set(), Rubberband._transition
+
+    def recorded(config, message):
+        changes.add((message.sender, message.number))
+        return transition(config, message)
+
+    monkeypatch.setattr(Rubberband, "_transition", recorded)
+    pair.start(script)
+    pair.check("p19", "t19", "v19")
+    assert 0 < len(changes) < 20

@@ -1,6 +1,7 @@
 """Keep a view in the store for each view of the source over followed tables, and each parent of partitions.
 
-A view is created under a provisional name by ordinary DDL, and then replaces its predecessor in one commit.
+A view is bound under a provisional name, and then replaces its predecessor in one commit. New views and
+partitions share a commit until another view reads one of them.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from crescando import Session
+from crescando import Session, TableSchema
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace
 from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, READERS_ZONE, generated_view
 from crescando.errors import CrescandoError, RefusedError, StatementError
-from crescando.mirror import Mirror
+from crescando.mirror import ArrivingView, Mirror, define_view
 from crescando.schema import dependent_views
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.tables import quoted_names
@@ -105,15 +106,37 @@ class Views:
         self._drop_provisional()
         self._read_own()
         available, frozen = {*tables.current, *tables.outdated}, set(tables.behind)
-        wanted = {x: y for x, y in relations.items() if y.kind in ("v", "p") and x not in available | frozen}
+        stored = available | frozen
+        wanted = {x: y for x, y in relations.items() if y.kind in ("v", "p") and x not in stored}
         wanted = self._generated_views(relations, tables) | wanted
         # A detached partition replaces its view when it arrives as a table.
         kept = {tables.published[oid].stored_name for oid in tables.new if oid in tables.published}
         reasons = dict[Relation, str]()
         self._free_names(wanted, relations.keys())
+        pending: dict[int, ArrivingView] = {}
+
+        def omit(view: Relation, reason: str) -> None:
+            reasons[view] = reason
+            available.discard(view.oid)
+            if view.stored_name in self._own:
+                frozen.add(view.oid)
+                if tables.outdated.keys().isdisjoint(_needs(view, relations, tables)):
+                    self._suspend(view.stored_name, reason)
+
+        def commit_pending() -> None:
+            errors = self._mirror.entries.adopt_views(list(pending.values()))
+            if pending:
+                self._read_own()
+            for oid, each in pending.items():
+                if each.name in errors:
+                    omit(wanted[oid], f"the store refuses its new definition: {errors[each.name]}")
+            pending.clear()
+
         for view in _in_order(wanted):
             is_parent = view.kind == "p"
-            needs = [x for x in leaves(view, relations) if x not in tables.new] if is_parent else view.needs
+            needs = _needs(view, relations, tables)
+            if any(oid in pending or -oid in pending for oid in needs):  # The latter adds generated columns.
+                commit_pending()
             awaits_copy = not tables.outdated.keys().isdisjoint(needs)
             try:
                 self._follow_names(view)
@@ -127,18 +150,20 @@ class Views:
                 else:
                     if is_parent and not needs:
                         raise _OmittedError("it reads no followed table")
-                    self._update(view, _sources(needs, relations, tables.current, available), tables)
+                    sources = _sources(needs, relations, tables.current, available)
                     available.add(view.oid)
+                    if arriving := self._new_version(view, sources, tables):
+                        pending[view.oid] = arriving
+                        if view.stored_name in self._own and not view.is_partition:
+                            commit_pending()  # It can release a view that is replaced next.
             except LockedError:
+                available.discard(view.oid)
                 frozen.add(view.oid)
                 reasons[view] = "its definition is locked on the source"
             except _OmittedError as error:
-                reasons[view] = str(error)
-                if view.stored_name in self._own:
-                    frozen.add(view.oid)
-                    if not awaits_copy:
-                        self._suspend(view.stored_name, str(error))
+                omit(view, str(error))
             kept.add(view.stored_name)
+        commit_pending()
         return reasons | self._drop_others(kept, wanted)
 
     def _generated_views(self, relations: Mapping[int, Relation], tables: Followed) -> dict[int, Relation]:
@@ -163,7 +188,7 @@ class Views:
         if self.functions.are_called_by(query):  # The source keeps its values when the function changes.
             return "it calls a function of the source"
         try:
-            self._mirror.entries.drop_view(self._create(schema, query, ""))
+            self._define(schema, query, "")
         except StatementError as error:
             return f"the store cannot compute it: {str(error).splitlines()[0]}"
         return ""
@@ -201,7 +226,8 @@ class Views:
             self._own[name] = replace(self._own[name], digest=reason)
             self._mirror.entries.suspend_view(name, self._own[name].encode(), reason)
 
-    def _update(self, view: Relation, sources: list[Relation], tables: Followed) -> None:
+    def _new_version(self, view: Relation, sources: list[Relation], tables: Followed) -> ArrivingView | None:
+        """Return None if the store has the present version."""
         catalog = self._store.schemas()
         stored = {x.oid: catalog[x.stored_name].column_names for x in sources if x.stored_name in catalog}
         columns = dict(zip(view.numbers, view.columns, strict=True))
@@ -229,7 +255,7 @@ class Views:
         extra = [collations] if collations else []
         version = _Version(view.oid, tuple(columns), digest(*facts, meanings, computed, settings, *extra))
         if self._own.get(view.stored_name) == version:
-            return
+            return None
         if view.stored_name not in self._own and (local := catalog.get(view.stored_name)):
             raise _OmittedError(f"the store has its own {local.kind} of this name")
         refused, reason = self._refusals.get(view.oid, (None, ""))
@@ -246,7 +272,7 @@ class Views:
             listed, path = quoted_names(list(columns.values())), ""
             query = " UNION ALL ".join(f"SELECT {listed} FROM {each.sql}" for each in sources)
         try:
-            draft = self._create(view.schema, query, path)
+            definition = self._define(view.schema, query, path)
         except CrescandoError as error:
             if is_transient(error):
                 raise
@@ -257,28 +283,23 @@ class Views:
         # A function reads with the privileges of the current role, even within a view.
         is_invoker, of_functions = view.has_option(INVOKER[0]), self.functions.reads.get(view.oid, set())
         of_owner = [each.stored_name for each in sources if each.oid not in of_functions]
-        try:
-            self._mirror.entries.adopt_view(
-                draft,
-                view.stored_name,
-                version.encode(),
-                is_parent=view.kind == "p" or view.is_partition,
-                key=key,
-                is_invoker=is_invoker or bool(of_functions),
-                read_as_owner=of_owner if of_functions and not is_invoker else (),
-                collations=collations,
-            )
-        except RefusedError as error:
-            self._drop_provisional()
-            raise _OmittedError(f"the store refuses its new definition: {error}") from None
-        self._read_own()
+        return ArrivingView(
+            view.stored_name,
+            definition,
+            version.encode(),
+            is_table=view.kind == "p" or view.is_partition,
+            key=key,
+            is_invoker=is_invoker or bool(of_functions),
+            read_as_owner=of_owner if of_functions and not is_invoker else (),
+            collations=collations,
+        )
 
     def _generated_collations(self, table: Table) -> dict[str, str]:
         """A generated column has its own collation, whatever that of its expression."""
         own = {name: self._collations.name(each) for name, each in table.generated_collations}
         return dict.fromkeys(table.generated, "") | own
 
-    def _create(self, schema: str, query: str, path: str) -> str:
+    def _define(self, schema: str, query: str, path: str) -> TableSchema:
         namespace, name = Namespace(schema=schema), self._provisional + secrets.token_hex(8)
         with self._store.subsession(dialect="postgres") as session:
             session.sql(f"SET TIME ZONE {literal(READERS_ZONE)}")
@@ -287,10 +308,10 @@ class Views:
                 session.sql(f"SET search_path = {path}")
             if not namespace.exists_in(session.schemas()):
                 session.sql(f"CREATE SCHEMA {quoted(schema)}")
-            session.sql(f"CREATE VIEW {quoted(schema)}.{name} AS {query}")
-        return namespace.prefix + name
+            return define_view(session, f"CREATE VIEW {quoted(schema)}.{name} AS {query}")
 
     def _drop_provisional(self) -> None:
+        """Earlier releases stored views under their provisional names, and a crash could leave one."""
         for each in self._store.schemas().values():
             if each.view and each.local_name.startswith(self._provisional):
                 self._mirror.entries.drop_view(each.name)
@@ -320,6 +341,10 @@ def _in_order(views: Mapping[int, Relation]) -> list[Relation]:
         order = list(views)
     # Any view may need a table's generated columns.
     return sorted((views[oid] for oid in order if oid in views), key=lambda view: view.oid > 0)
+
+
+def _needs(view: Relation, relations: Mapping[int, Relation], tables: Followed) -> Sequence[int]:
+    return [x for x in leaves(view, relations) if x not in tables.new] if view.kind == "p" else view.needs
 
 
 def _sources(
