@@ -54,6 +54,9 @@ OPERATOR_KEYS = {symbol: key for key, symbol in BINARY.items()}
 ONE_VALUE = "evaluated_once"
 """In a stored view, the calls ``evaluated_once(n, x)`` with one number in one query share a value of x."""
 
+BUILT_IN = "built in"
+"""The `value` of a parsed call that cannot mean a function of a source."""
+
 NODES_MAX = 1_000_000
 """Nodes in a copy. Only a builder that repeats operands can exceed the number of tokens."""
 

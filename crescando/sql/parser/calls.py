@@ -6,9 +6,10 @@ from abc import ABC
 
 from crescando.sql.dialects import SYSTEM_SCHEMAS, Level
 from crescando.sql.parser.sql_json import SqlJson
-from crescando.sql.tree import Node
+from crescando.sql.tree import BUILT_IN, Node
 
 _TRIMS = {"": "trim", "both": "trim", "leading": "ltrim", "trailing": "rtrim"}
+_SYNTAX = ("coalesce", "greatest", "least", "nullif", "grouping")
 _FRAME_UNITS = ("rows", "range", "groups")
 _NULL_TREATMENTS = ("ignore nulls", "respect nulls")
 
@@ -18,11 +19,12 @@ class Calls(SqlJson, ABC):
 
     def call(self) -> Node:
         """See `Expressions.call`."""
-        if self.is_postgres:
-            self.accept_schema(*SYSTEM_SCHEMAS)
+        is_system = self.is_postgres and self.accept_schema(*SYSTEM_SCHEMAS)
         name = self.identifier(is_label=self.key() in ("left", "right"))
         node = Node("function", name.start, this=name.this if self.is_postgres else name.this.lower())
-        if self.is_postgres and self.accept("."):  # Other schemas have no functions, as the binder reports.
+        node.value = BUILT_IN if is_system or (self.is_postgres and name.this in _SYNTAX) else None
+        if self.is_postgres and self.accept("."):
+            node.value = None
             node.args["this"] = f"{name.this}.{self.label()}"
         self.expect("(")
         returned = None

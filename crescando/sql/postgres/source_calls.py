@@ -44,7 +44,7 @@ from crescando.sql.postgres.stages import Stage, children_of, is_lost, reads_row
 from crescando.sql.postgres.types import BOOL, BPCHAR, INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, converted, range_checked, scalar
 from crescando.sql.search_path import Name
-from crescando.sql.tree import BINARY, QUERIES, Node, connected, function, literal
+from crescando.sql.tree import BINARY, BUILT_IN, QUERIES, Node, connected, function, literal
 
 NESTED_CALLS_MAX = 200
 """The calls within one call of a statement, at any depth."""
@@ -78,7 +78,7 @@ class SourceCalls(Expressions, ABC):
 
     def source_call(self, node: Node) -> SourceCall | None:
         """Resolve a call, or return None if it is not one of a source's function."""
-        by_schema = self._overloads(node.this)
+        by_schema = [] if node.value == BUILT_IN else self._overloads(node.this)
         if all(each.schema == BUILT_IN_SCHEMA for overloads in by_schema for each in overloads):
             return None
         is_built_in = any(each.schema == BUILT_IN_SCHEMA for overloads in by_schema for each in overloads)

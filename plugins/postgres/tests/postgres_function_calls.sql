@@ -44,3 +44,4 @@ SELECT (totals(id)).*, car_of(id + 1)::text, (c).* FROM cars c ORDER BY 3;
 SELECT (longest(id)).*, (jsonb_each('{"a": 1}')).* FROM cars ORDER BY 1;
 SELECT first_of(id - 1) FROM cars ORDER BY id;
 SELECT * FROM (SELECT DISTINCT ON (car) car, up_to(car) FROM drives ORDER BY car, id) s ORDER BY 1, 2;
+SELECT least(1, 2), public.least(1, 2), pg_catalog.round(2, 1);

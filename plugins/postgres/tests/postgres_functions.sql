@@ -21,6 +21,7 @@ CREATE FUNCTION ignored(x bigint) RETURNS int RETURN 7;
 CREATE FUNCTION truncated(x numeric) RETURNS int LANGUAGE sql AS 'SELECT x * 1.5';
 CREATE FUNCTION round(float8, int) RETURNS text RETURN 'own ' || round($1::numeric, $2);
 CREATE FUNCTION lower(text) RETURNS text RETURN 'hidden';
+CREATE FUNCTION "least"(int, int) RETURNS int RETURN -1;
 CREATE FUNCTION either(a anyelement, b anyelement) RETURNS anyelement LANGUAGE sql AS 'SELECT coalesce(a, b)';
 CREATE FUNCTION has(x int, VARIADIC items int[]) RETURNS bool RETURN x = ANY (items);
 CREATE FUNCTION bucket(t timestamptz, unit text, zone text = 'UTC') RETURNS timestamp
