@@ -30,6 +30,8 @@ _EXACT = 1 << 53
 _TINY = 2.0**-300
 """Smaller magnitudes are raised to this one, which has the same floor at any scale and cannot underflow."""
 
+_CORRECTED_SCALE_MAX, _CORRECTED_UNITS_MAX = 18, 9e18
+"""Within these, a quotient is a tie or much further from one than the error of its correction."""
 _SPLITTER = float((1 << 27) + 1)
 
 
@@ -78,10 +80,22 @@ def to_floats(units: NDArray[Any], scale: int) -> F64:
         return units.astype(np.float64)
     divisor = 10**scale
     floats: F64 = units.astype(np.float64) / float(divisor)
-    large = (units > _EXACT) | (units < -_EXACT)
-    for row in large.nonzero()[0].tolist():
+    large = ((units > _EXACT) | (units < -_EXACT)).nonzero()[0]
+    if len(large) and scale <= _CORRECTED_SCALE_MAX:
+        is_corrected = np.abs(floats[large]) < _CORRECTED_UNITS_MAX / divisor
+        rows, large = large[is_corrected], large[~is_corrected]
+        floats[rows] = _corrected(floats[rows], units[rows].astype(np.int64), float(divisor))
+    for row in large.tolist():
         floats[row] = int(units[row]) / divisor
     return floats
+
+
+def _corrected(quotients: F64, units: NDArray[np.int64], divisor: float) -> F64:
+    """Round the quotients of integers that a float cannot hold correctly, by dividing their remainders."""
+    rounded, products = units.astype(np.float64), quotients * divisor
+    remainders = (rounded - products) - product_error(quotients, divisor, products)
+    corrected: F64 = quotients + (remainders + (units - rounded.astype(np.int64))) / divisor
+    return corrected
 
 
 def compare_floats(units: NDArray[Any], floats: NDArray[Any], scale: int) -> NDArray[np.int8]:
