@@ -805,8 +805,9 @@ class ScanEngine(OldEngineMethods):
         """
         tables = list(self._tables.values())
         pins = self._versions.pinned()
-        ranges, states = [each() for each in self._range_snapshots], self._programs.states.retained()
-        snapshots = [*pins, *ranges, *self._generations.snapshots, *states]
+        ranges = [each() for each in self._range_snapshots]
+        # A current state has the arrays of its live table, and comparing those would take milliseconds.
+        snapshots = [*pins, *ranges, *self._generations.snapshots, *self._programs.states.retired]
         return {
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_staged for table in tables),
