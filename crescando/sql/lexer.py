@@ -38,7 +38,7 @@ PARAMETERS_MAX = 65_535
 """The highest number of a parameter in PostgreSQL's dialect."""
 
 TEMPLATE_LENGTH_MAX = 8192
-"""The length up to which a statement of PostgreSQL's dialect is reused for other literals."""
+"""The length up to which an INSERT of PostgreSQL's dialect is reused for other literals."""
 
 _WORDS = {"null": None, "true": True, "false": False}
 _LOWER = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}

@@ -1,7 +1,7 @@
 """Decides which literals of a bound tree parameters can replace, so that statements share one plan.
 
 A literal in a condition, a limit or a stored value is always *lifted*. One elsewhere is lifted only if it is
-a date or has been seen to vary, because planners can use its value. All such literals with one spelling then
+a time or has been seen to vary, because planners can use its value. All such literals with one spelling then
 share their parameters, so that an output still matches its copy in GROUP BY.
 """
 
@@ -17,7 +17,8 @@ from crescando.sql.postgres.literals import cast_node
 from crescando.sql.tree import COMPARISONS, QUERIES, WRITES, Node
 
 _CONDITIONS = ("where", "on", "limit", "offset")
-_TYPING = frozenset({"cast", "in", "between", "nullsafeeq", "nullsafeneq", *COMPARISONS})
+_COMPARING = frozenset({"between", "nullsafeeq", "nullsafeneq", *COMPARISONS})
+_TYPING = _COMPARING | {"cast", "in"}
 """The nodes whose own type does not depend on that of a parameter directly below them."""
 _KEEPING_OUTPUTS = WRITES | {"rollup", "cube", "groupingsets", "routine"}
 _NOTED = _KEEPING_OUTPUTS | {"function", "frame", "eq", "exists"}
@@ -71,7 +72,7 @@ class Places:
             value, kind = constant_in(node)
             if value is None or (self._needs_cast(slot) and type(value) not in _OWN_TYPES):
                 self._fixed.add(slot.start)
-            elif kind is not None:
+            elif kind is not None and not (kind.is_integer and self._is_compared(slot)):
                 self._optional.add(slot.start)
         self.always = self.slots.keys() - self._fixed - self._optional
 
@@ -109,6 +110,10 @@ class Places:
         elif node.key == "exists":
             for part in filter(None, (node.this.args.get("limit"), *node.this.expressions)):
                 self._fixed.update(each.start for each in part.parts())
+
+    def _is_compared(self, slot: Node) -> bool:
+        """A quoted integer in a comparison is as likely to vary as a bare one."""
+        return all(each.key in _COMPARING for each in self._parents[slot])
 
     def _needs_cast(self, slot: Node) -> bool:
         """A planner merges a subquery only if the types of its outputs do not depend on parameters."""

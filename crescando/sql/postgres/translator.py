@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
@@ -23,6 +24,8 @@ CACHED_MAX = 1024
 CACHED_LENGTH_MAX = 32_768
 VARIANTS_MAX = 32
 """The number of translations of one shape."""
+
+_INSERT = re.compile(r"\binsert\s+into\b", re.IGNORECASE)
 
 
 class Translator:
@@ -109,7 +112,9 @@ def _sharing(
 
 def _splits(text: str) -> list[Split]:
     """Return the ways to split a statement at its literals. The last one has no lists."""
-    if len(text) > TEMPLATE_LENGTH_MAX or not (split := Split(text, joins_lists=True)).sources:
+    if len(text) > TEMPLATE_LENGTH_MAX and (len(text) > CACHED_LENGTH_MAX or _INSERT.search(text)):
+        return []  # The rows of a long INSERT are read faster without a template.
+    if not (split := Split(text, joins_lists=True)).sources:
         return []
     return [split, Split(text, joins_lists=False)] if split.has_lists else [split]
 

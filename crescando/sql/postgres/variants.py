@@ -24,7 +24,8 @@ _ITEM = rf"(?:{STRING}|(?<![\w$]){NUMERAL})"
 _LIST = rf"\((?i:(?<=\bin \()|(?<=\bin\())[ \t\r\n]*+{_ITEM}(?: *+,[ \t\r\n]*+{_ITEM})++[ \t\r\n]*+\)"
 _LITERAL = re.compile(rf"(?=['.0-9])({_ITEM})")
 _LITERAL_OR_LIST = re.compile(rf"(?=['.0-9(])({_ITEM}|{_LIST})")
-_DATE = re.compile(r"'\d{4}-\d\d-\d\d")
+_TIME = re.compile(r"'\d{4}-\d\d-\d\d|[12]\d{9}(?:\d{3})?$")
+"""A date, or the seconds or milliseconds since 1970."""
 
 Spans = Set[tuple[int, int]]
 """The start and end of each literal token. The patterns here also match in comments and quoted names."""
@@ -110,7 +111,7 @@ class _Use(NamedTuple):
 class Variant:
     """A translation for the statements of one shape that agree in the literals that it does not lift.
 
-    `earlier` are the other variants of the shape, which show what varies. Dates are assumed to.
+    `earlier` are the other variants of the shape, which show what varies. Times are assumed to.
     """
 
     def __init__(
@@ -124,7 +125,7 @@ class Variant:
         self.translated = translated
         self.sources: list[str] = split.sources
         changed = {n for each in earlier for n, x in enumerate(each.sources) if x != split.sources[n]}
-        changed.update(n for n, source in enumerate(split.sources) if _DATE.match(source))
+        changed.update(n for n, source in enumerate(split.sources) if _TIME.match(source))
         self._lift = partial(Lifted, template, split, spans, changed)
 
     @cached_property

@@ -106,6 +106,24 @@ def test_other_constants_need_no_translation_or_plan(both, calls, template):
     assert not +calls
 
 
+@pytest.mark.parametrize(
+    "template",
+    [
+        "SELECT count(*) FROM hits WHERE id > '{n}'",
+        "SELECT count(*), 17095000{n} FROM hits WHERE at > to_timestamp(17095000{n}000 / 1000)",
+        "SELECT count(*) FROM hits WHERE id > {n}" + " " * 20_000 + "AND id < 50",
+    ],
+    ids=["a quoted integer", "times since 1970", "a long query"],
+)
+def test_the_first_refresh_needs_no_translation_or_plan(both, calls, template):
+    assert not _differences(*both, [(filled(template, 11),)])
+    calls.clear()
+    ours_rows, expected = (each.execute(filled(template, 27)).fetchall() for each in both)
+
+    assert _is_equal(ours_rows, expected)
+    assert not +calls
+
+
 @pytest.mark.parametrize("template", SHARED)
 def test_a_shared_plan_takes_the_path_of_the_statement_as_written(both, monkeypatch, template):
     plans, plan = [], executor.plan_statement
