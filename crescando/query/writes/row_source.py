@@ -43,7 +43,7 @@ class StagedQuery(SqlPlan):
     @property
     def fallback(self) -> SqlPlan:
         """The plan that runs the query on copies of its tables, and sends all its reads at once."""
-        return self._plan.uncut if isinstance(self._plan, CutPlan) else self._plan
+        return self._plan.uncut
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """See `SqlPlan.explain`."""

@@ -80,6 +80,13 @@ class SharedJoin(SqlPlan):
         plan.shared, plan.has_run = self, True
         return plan
 
+    @property
+    def uncut(self) -> SharedJoin:
+        """A plan whose `run` sends all its reads at once."""
+        plan = copy(self)
+        plan._without_joins = None
+        return plan
+
     def values(self, params: Params | ParamValues) -> ParamValues:
         """See `SqlPlan.values`. Storage and the client must read the same time."""
         if self._literals is not None and params:
