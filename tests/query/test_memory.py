@@ -28,7 +28,7 @@ MIB, N_ROWS = 1 << 20, 600_000
 LARGE = {
     "groups": "SELECT id, sum(v) FROM t GROUP BY id HAVING sum(v) < 0",
     "rows": "SELECT * FROM t",
-    "join": "SELECT count(*) FROM t a JOIN (SELECT id, sum(v) AS s FROM t GROUP BY id) b ON b.id = a.v",
+    "join": "SELECT count(*) FROM t a JOIN (SELECT id, sum(v) AS s FROM t GROUP BY id) b ON b.s = a.v",
 }
 SMALL = "SELECT count(*) FROM t WHERE v = 3"
 

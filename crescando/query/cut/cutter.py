@@ -20,6 +20,7 @@ from crescando.query.logical.volatility import is_volatile
 from crescando.query.rewrite import pages, pushdown, splits
 from crescando.query.rewrite.divisions import Division, divisions
 from crescando.query.rewrite.first_rows import RowsWanted, correlated_keys, rows_wanted
+from crescando.query.rewrite.join_order import avoid_products
 from crescando.query.typer import Typing
 from crescando.schema import DataType
 
@@ -96,6 +97,7 @@ class Cutter:
                 self._add({enclosed: self._table_fragment(enclosed)})
             elif _is_constant_series(leaf) and leaf is not query.pipeline.source:
                 pushdown.enclose(query, leaf)  # Its values can then restrict reads.
+        avoid_products(query)
         pushdown.reduce_tested_rows(query)
         self._typing.forget_query(refresh(query))
         self._typing.columns(query)

@@ -181,7 +181,7 @@ class CutPlan(SqlPlan):
         self._cuts: dict[Hashable, _Cut | str] = {}
         """Each cut, or why there is none."""
         self._statistics = Statistics.of(context.dispatcher)
-        limits = [each.pipeline.limit for each in walk.queries(uncut.logical)[1:]]
+        limits = [each.pipeline.limit for each in walk.queries(uncut.logical)]
         self._limits = walk.parameters([term for each in limits if each for term in each.terms()])
 
     def _key(self, values: ParamValues, may_join: bool) -> Hashable:

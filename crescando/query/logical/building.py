@@ -11,18 +11,17 @@ from crescando.query.logical import plan, walk
 def evaluated_queries(*roots: plan.Query) -> list[plan.Query]:
     """Return queries and all that they read, each after its inputs. Unused WITH queries are left out."""
     found: list[plan.Query] = []
-    seen: set[plan.Query] = set()
+    _add_with_inputs(roots, found, set())
+    return found
 
-    def visit(query: plan.Query) -> None:
+
+def _add_with_inputs(queries: Sequence[plan.Query], found: list[plan.Query], seen: set[plan.Query]) -> None:
+    """A recursive closure would keep the plan in a reference cycle."""
+    for query in queries:
         if query not in seen:
             seen.add(query)
-            for child in walk.children(query):
-                visit(child)
+            _add_with_inputs(walk.children(query), found, seen)
             found.append(query)
-
-    for root in roots:
-        visit(root)
-    return found
 
 
 def used_tables(queries: Sequence[plan.Query]) -> dict[plan.Query, plan.CommonTable]:

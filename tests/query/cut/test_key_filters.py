@@ -8,6 +8,7 @@ import pytest
 from crescando.query.cut import reading, schedule
 from crescando.query.cut.restrictions import Restriction
 from crescando.query.execute.analytic import extracts
+from crescando.query.execute.interpreter import vectors
 from tests.query.cut.interleaving import before_each_round
 from tests.query.cut.test_cut import assert_same, fetched_columns, fetched_rows
 from tests.sql.paths import in_duckdb, with_cut
@@ -142,6 +143,23 @@ def test_strings_are_fetched_only_for_a_page(shop):
 
     assert_same(with_cut(shop, query), in_duckdb(shop, query))
     assert any(each.endswith("(3 keys)") for each in lines)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT a.id, b.place FROM orders a, sizes b, last_lines v WHERE v.id = a.buyer AND v.code = b.code",
+        f"SELECT id, {NOTES.format('id < o.id')} FROM orders o WHERE buyer < 49",
+        "SELECT id, buyer IN (SELECT max(units) FROM lines WHERE id < o.id GROUP BY id / 50) FROM orders o",
+    ],
+    ids=["a product that a later join avoids", "a correlated value", "a correlated IN"],
+)
+def test_the_interpreter_keeps_its_intermediate_results_small(shop, monkeypatch, query):
+    monkeypatch.setattr(vectors, "ROWS_MAX", 5_000)
+    lines = shop.sql(f"EXPLAIN ANALYZE {query}").column("QUERY PLAN")
+
+    assert_same(with_cut(shop, query), in_duckdb(shop, query))
+    assert any(each.startswith("Remainder") and each.endswith("the interpreter") for each in lines)
 
 
 def test_a_plan_for_a_limit_of_one_does_not_serve_other_limits(shop):

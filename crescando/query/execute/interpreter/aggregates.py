@@ -51,6 +51,9 @@ _EXACT_FLOAT_MAX = (1 << 53) - 1
 _VISITS_MAX = 1 << 24
 """The total size of the ranges of a maximum, which visits all their rows."""
 
+_MEMBERS_PER_ROW = 4
+"""This many members of a window's frames cost about as much as a row with several columns."""
+
 
 class Ranges(NamedTuple):
     """Range n has the rows ``order[starts[n] : stops[n]]``."""
@@ -80,7 +83,7 @@ class Ranges(NamedTuple):
     def members(self) -> Members:
         """Return the rows of each range, in their order."""
         sizes = self.sizes()
-        bounded(int(sizes.sum()))
+        bounded(int(sizes.sum()) // _MEMBERS_PER_ROW)
         rows = self.order[joining.ranges(self.starts, sizes)]
         return Members(rows, np.arange(len(sizes)).repeat(sizes), len(sizes))
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.unpacked import Unpacked
+from crescando.engine.expressions.unpacked import Unpacked, concatenated
 from crescando.engine.expressions.values import Value, as_integers
 from crescando.query.execute.interpreter.vectors import Rows, UnimplementedError, bounded, numbered
 from crescando.query.logical import plan
@@ -69,6 +69,24 @@ def domain_of(rows: Rows, fields: Sequence[plan.Operand]) -> tuple[Rows, I64]:
     domain = Rows(values, rows.n_rows).take(firsts)
     domain.values[OWNER] = Value(DataType.INT64, np.arange(domain.n_rows))
     return domain, owners
+
+
+def halves(domain: Rows) -> list[Rows]:
+    """Divide a domain into two, each with its own numbers for its owners."""
+    found = [domain.take(each) for each in np.array_split(np.arange(domain.n_rows), 2)]
+    for each in found:
+        each.values[OWNER] = Value(DataType.INT64, np.arange(each.n_rows))
+    return found
+
+
+def reunited(first: Result, second: Result, n_first_owners: int) -> Result:
+    """Return the result for a domain, given those for its `halves`."""
+    assert first.owners is not None
+    assert second.owners is not None
+    lengths = [first.n_rows, second.n_rows]
+    n_rows = bounded(sum(lengths), len(first.values))
+    values = [concatenated(each, lengths) for each in zip(first.values, second.values, strict=True)]
+    return Result(values, n_rows, np.append(first.owners, second.owners + n_first_owners))
 
 
 def _exact_keys(value: Value) -> list[I64]:

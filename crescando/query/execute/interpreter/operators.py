@@ -16,7 +16,15 @@ from crescando.engine.statement.shape import Column
 from crescando.expressions.expression import Expr
 from crescando.query.execute.interpreter import sets
 from crescando.query.execute.interpreter.choosing import chosen, projected
-from crescando.query.execute.interpreter.domains import OWNER, Result, Runs, domain_of, runs_of
+from crescando.query.execute.interpreter.domains import (
+    OWNER,
+    Result,
+    Runs,
+    domain_of,
+    halves,
+    reunited,
+    runs_of,
+)
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.groups import grouped
 from crescando.query.execute.interpreter.joins import inputs_of, joined, membership, owned_membership
@@ -24,6 +32,7 @@ from crescando.query.execute.interpreter.lists import arrays_of
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     Rows,
+    TooManyRowsError,
     UnimplementedError,
     bounded,
     padded,
@@ -38,6 +47,9 @@ from crescando.schema import DataType
 
 _VALUES_MAX = 32
 """DuckDB evaluates a longer VALUES list faster."""
+
+_HALVINGS_MAX = 4
+"""DuckDB is faster for a correlated query with more rows than these allow."""
 
 _Conditions = list[TypedExpression]
 
@@ -118,9 +130,20 @@ class Interpreter:
     def _for_rows(self, query: plan.Query, rows: Rows) -> tuple[Result, Runs]:
         """Evaluate a correlated query, and return which of its rows belong to each outer row."""
         domain, owners = domain_of(rows, list(dict.fromkeys([each.target for each in query.outer])))
-        result = self._pipeline(query, domain)
+        result = self._for_domain(query, domain, _HALVINGS_MAX)
         assert result.owners is not None
         return result, runs_of(result.owners, domain.n_rows).take(owners)
+
+    def _for_domain(self, query: plan.Query, domain: Rows, n_halvings: int) -> Result:
+        """Evaluate a correlated query for all owners at once or, if it has too many rows, for each half."""
+        try:
+            return self._pipeline(query, domain)
+        except TooManyRowsError:
+            if not n_halvings or domain.n_rows < 2:
+                raise DeclinedError from None  # An outer query must not repeat these attempts.
+        first, second = halves(domain)
+        parts = [self._for_domain(query, each, n_halvings - 1) for each in (first, second)]
+        return reunited(parts[0], parts[1], first.n_rows)
 
     # Subqueries in expressions.
     def _subquery(self, subquery: plan.Subquery, rows: Rows) -> Value:
@@ -151,7 +174,7 @@ class Interpreter:
             result = self._result(query)
             return membership(tested, rows.n_rows, result.values[0], result.n_rows)
         domain, owners = domain_of(rows, list(dict.fromkeys([each.target for each in query.outer])))
-        result = self._pipeline(query, domain)
+        result = self._for_domain(query, domain, _HALVINGS_MAX)
         assert result.owners is not None
         return owned_membership(tested, owners, result.values[0], result.owners, domain.n_rows)
 

@@ -40,6 +40,10 @@ class UnimplementedError(DeclinedError):
     """DuckDB must run every execution of this plan."""
 
 
+class TooManyRowsError(DeclinedError):
+    """An intermediate result would be too large."""
+
+
 class Rows(NamedTuple):
     """Values of full length and without errors."""
 
@@ -54,7 +58,7 @@ class Rows(NamedTuple):
 def bounded(n_rows: int, n_columns: int = 1) -> int:
     """Return a number of rows, or decline it."""
     if n_rows > ROWS_MAX or n_rows * n_columns > VALUES_MAX:
-        raise DeclinedError
+        raise TooManyRowsError
     return n_rows
 
 
