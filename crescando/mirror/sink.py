@@ -258,9 +258,9 @@ class Mirror:
 
     def replace_with_views(self, versions: Mapping[str, str], reason: str) -> None:
         """Replace tables with suspended views of these versions, which keep their grants and readers."""
-        views = []
+        catalog, views = self._link.backend.catalog(), []
         for table, version in versions.items():
-            columns = tuple(replace(each, nullable=True) for each in table_of(self.tables, table).columns)
+            columns = tuple(replace(each, nullable=True) for each in table_of(catalog, table).columns)
             query = f"SELECT {', '.join(['NULL'] * len(columns))} WHERE false"
             options = (SOURCE_VIEW, self._name), (SOURCE_VERSION, version), (SUSPENDED, reason)
             views.append(TableSchema(table, columns, "", view=query, options=options))

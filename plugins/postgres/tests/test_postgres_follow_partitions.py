@@ -5,9 +5,12 @@ import threading
 import time
 
 import pytest
+from crescando_postgres import ServerThread
 from crescando_postgres.follow import contents, verify
-from postgres_pair import PARTED, rows, served
+from postgres_pair import PARTED, Pair, rows, served
 
+import crescando
+from crescando.durability.backup import backup, restore
 from crescando.routing.rubberband.config import Rubberband
 from tests.nodes.clusters import until
 from tests.scale import scaled
@@ -97,6 +100,26 @@ def test_separately_stored_partitions_are_merged_with_their_grants_and_views(pai
     pair.change(script, "sales", "low", "total", own="TABLE sales", part="TABLE low")
     assert stored_tables(pair) == {"low", "high", "other"}
     served(pair, "SET ROLE reader; TABLE sales; TABLE low; TABLE total")
+
+
+def test_a_new_copy_replaces_the_partitions_of_an_older_backup(pair, monkeypatch, tmp_path):
+    with monkeypatch.context() as patch:
+        patch.setattr(contents, "merge_partitions", lambda members, _parents: (dict(members), []))
+        pair.start(PARTED)
+        pair.check("sales")
+        pair.stop()
+    backup(pair.store, tmp_path / "backup")
+    pair.source.drop_slot("crescando_p")
+    pair.source.execute("INSERT INTO sales VALUES (2, 2)")
+    with crescando.open(atomic_statements=True) as store, ServerThread(store) as server:
+        restore(store, tmp_path / "backup")
+        restored = Pair(pair.source, server)
+        try:
+            restored.start(recopy=True)
+            restored.check("sales", "low", "high")
+            assert stored_tables(restored) == {"sales"}
+        finally:
+            restored.stop()
 
 
 def random_change(rng, slots, number):

@@ -14,7 +14,7 @@ from typing import NoReturn, Self
 from msgspec.structs import replace
 
 import crescando
-from crescando.catalog.names import RESTORED
+from crescando.catalog.names import RESTORED, SOURCE_VIEW
 from crescando.errors import MemoryFullError
 from crescando.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
 from crescando_postgres.follow import source
@@ -191,7 +191,10 @@ class Follower:
                 f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN"
             )
         self._mapper.advice.check(tables)
-        self._mapper.check((each for each in tables if not each.is_materialized), frozenset())
+        # A backup of an earlier release has a partitioned table as a view, which the copy replaces.
+        own_view = SOURCE_VIEW, options.publication
+        views = {name for name, each in self._store.schemas().items() if own_view in each.options}
+        self._mapper.check((each for each in tables if not each.is_materialized), views)
         with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
             if not mirror.note:
                 mirror.note, mirror.settings = note.encode(), settings

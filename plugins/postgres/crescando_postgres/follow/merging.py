@@ -76,6 +76,7 @@ def _partition(parent: Table, leaf: Table) -> Partition:
     return Partition(
         leaf.oid,
         str(leaf),
+        leaf.stored_name,
         () if list(order) == sorted(order) else order,
         leaf.links,
         leaf.is_default,

@@ -85,6 +85,7 @@ class Partition(Struct, frozen=True):
 
     oid: int
     qualified_name: str
+    stored_name: str
     order: tuple[int, ...]
     links: tuple[tuple[int, int], ...]
     is_default: bool

@@ -6,13 +6,14 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from crescando import TableSchema
+from crescando.catalog.names import RESTORED
 from crescando.errors import StatementError
 from crescando.mirror import HiddenCopy, Mirror
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.remainders import Remainder
-from crescando_postgres.follow.views import oid_of
+from crescando_postgres.follow.views import awaited_version, oid_of
 
 _AWAITED = "its partitioning has changed, and its new definition has yet to arrive"
 
@@ -110,13 +111,25 @@ class Replacement:
         views = {
             name: self._successions[oid].version for oid, name in vacated.items() if oid in self._successions
         }
-        self._mirror.replace_with_views(views, _AWAITED)
+        self._mirror.replace_with_views(views | self._restored_partitions(), _AWAITED)
         dropped = sorted(set(vacated.values()) - views.keys())
         for name in dropped:
             self._mirror.drop(name)
         while self.targets:
             self._mirror.adopt(self.targets.popitem()[1])
         return dropped
+
+    def _restored_partitions(self) -> dict[str, str]:
+        """Return the versions of the views for arriving partitions that a backup has as tables."""
+        catalog, restored = self._mapper.session.schemas(), self._mapper.restored
+        return {
+            name: awaited_version(partition.oid, ())
+            for table in self.arriving
+            for partition in table.partitions
+            if (name := partition.stored_name) in restored
+            and name in catalog
+            and RESTORED in dict(catalog[name].options)
+        }
 
     def discard(self) -> None:
         """Drop the hidden tables that were not applied."""
