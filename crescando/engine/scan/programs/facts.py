@@ -54,6 +54,8 @@ class Facts:
         a row with another key.
     large_memos : Counter
         How many large memos each expression has filled.
+    skipped : set of tuple
+        The origins of the columns of documents that get no memos, since a scan has needed few of them.
     has_slow_calls : bool
         Whether the evaluator has called Python for many values of one tile.
     peak_bytes : int
@@ -75,6 +77,7 @@ class Facts:
     unindexed: set[int] = field(default_factory=set)
     inexact: set[int] = field(default_factory=set)
     large_memos: Counter[Term] = field(default_factory=Counter)
+    skipped: set[tuple[int, int]] = field(default_factory=set)
     has_slow_calls: bool = False
     peak_bytes: int = 0
     sparse: set[int] = field(default_factory=set)

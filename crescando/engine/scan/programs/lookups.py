@@ -95,7 +95,8 @@ class Lookup:
     """The use of a memo in a program.
 
     `on_digits` is `term` with the digits as its columns. With a `scale`, wide decimals become units. The
-    results of a *key* are numbered, since groups are found faster by dense numbers.
+    results of a *key* are numbered, since groups are found faster by dense numbers. `documents` is the
+    origin of an input that has another string in most rows.
     """
 
     def __init__(
@@ -107,11 +108,12 @@ class Lookup:
         facts: Facts,
         *,
         is_key: bool,
+        documents: tuple[int, int] | None,
     ) -> None:
         self._term, self._on_digits, self._digits = term, on_digits, digits
         self._scale, self._facts = scale, facts
         self._has_codes = term.type.is_textual and scale is None
-        self._is_key = is_key
+        self._is_key, self._documents = is_key, documents
         self._width = 4 if self._has_codes or is_key or term.type is DataType.BOOL else 8
         self._is_nullable = term in facts.nullable or any(each.operand.is_nullable for each in digits)
         without_indexes, self._parameters = skeleton(on_digits)  # Equal expressions share their memo.
@@ -203,11 +205,21 @@ class Lookup:
             if len(missing):
                 missing.sort()
                 missing = missing[np.append(True, missing[1:] != missing[:-1])]
+                self._check_density(missing, len(indices))
                 wanted = np.concatenate((missing, self._ahead(scan.binding, memo, missing)))
                 self._store(scan.binding, memo, wanted, len(missing))
                 scan.count_evaluated(len(wanted))
         finally:
             del memo.writer[None]
+
+    def _check_density(self, missing: I64, n_rows: int) -> None:
+        """Give up the memos of a column of documents if the scan skips most of them.
+
+        Filling ahead would evaluate those too, and filling only the missing ones suspends each small tile.
+        """
+        if self._documents and 2 * len(missing) > n_rows and missing[-1] - missing[0] >= 2 * len(missing):
+            self._facts.skipped.add(self._documents)
+            raise OutdatedError
 
     def _ahead(self, binding: Binding, memo: Memo, missing: I64) -> I64:
         """Return further entries to fill, so that a scan which needs many is suspended only a few times."""

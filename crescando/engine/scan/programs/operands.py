@@ -52,6 +52,9 @@ _GUESSED_BOUNDS = 0, (1 << 16) - 1
 
 _GRAINED_MAX = 1 << 61
 
+_DOCUMENTS_MIN = 1 << 13
+"""A memo of fewer strings is filled in a few milliseconds."""
+
 _FIRST_TEST = -(1 << 20)
 
 _ALL_MEMBERS = Slots(1, lambda binding: (wrapped((1 << len(binding.members)) - 1),))
@@ -537,14 +540,32 @@ class Translator:
     def _memo(self, term: Term, *, as_units: bool = False, is_key: bool = False) -> Operand | None:
         if (term, as_units, is_key) not in self._memoized:
             found, digits = None, None if term in self.facts.failing else self._digits(term)
-            if digits is not None and can_be_memoized(list(digits.values())):
+            documents = self._documents(digits.values()) if digits else None
+            if digits and can_be_memoized(list(digits.values())) and documents not in self.facts.skipped:
                 on_digits = _substituted(term, {x: ColumnRef(n, x.type) for n, x in enumerate(digits)})
                 scale = self.facts.scales.get(term, term.type.scale) if as_units else None
-                lookup = Lookup(term, on_digits, list(digits.values()), scale, self.facts, is_key=is_key)
+                lookup = Lookup(
+                    term,
+                    on_digits,
+                    list(digits.values()),
+                    scale,
+                    self.facts,
+                    is_key=is_key,
+                    documents=documents,
+                )
                 found = lookup.emit(self.assembler)
                 self._lookups[term] = lookup
             self._memoized[term, as_units, is_key] = found
         return self._memoized[term, as_units, is_key]
+
+    def _documents(self, digits: Iterable[Digit]) -> tuple[int, int] | None:
+        """Return the origin of an input that has many strings, and another one in most rows."""
+        for operand, _ in digits:
+            if operand.strings and operand.origin:
+                n_rows = self._sample.states[operand.origin[0]].n_rows
+                if len(operand.strings(self._sample)) > max(n_rows // 2, _DOCUMENTS_MIN):
+                    return operand.origin
+        return None
 
     def _digits(self, term: Term) -> dict[Term, Digit] | None:
         """Return the inputs of a memo. A constant has a single entry, which its first digit selects."""
