@@ -66,10 +66,8 @@ class Translated:
     parameter_oids: tuple[int, ...] = ()
     outputs: tuple[Field, ...] = ()
     checks: Sequence[Callable[[list[Any]], None]] = ()
-    patterns: Sequence[int] = ()
-    """The parameters that are LIKE patterns."""
-    unescaped: Bound | None = None
-    """`source` without the ESCAPE clauses of `patterns`, which allows a range scan."""
+    specialized: Callable[[Sequence[Any]], Bound] | None = None
+    """Returns a faster statement than `source` for some parameter values."""
     unused: Set[int] = frozenset()
     """The parameters that the client declared and the tree lacks."""
     used: Mapping[str, TableSchema | None] = field(default_factory=dict)
@@ -101,7 +99,7 @@ class Translated:
 
     def __post_init__(self) -> None:
         self.is_write = self.kind in _WRITES or self.kind == "ddl"
-        self.is_direct = self.unescaped is None and not (
+        self.is_direct = self.specialized is None and not (
             self.checks or self.unused or self.derived or self.reads_session
         )
 
@@ -141,9 +139,7 @@ class Translated:
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
         """Return the fastest statement that is right for these values, to run with the result of `bind`."""
-        if self.unescaped and not any("\\" in str(parameters[index]) for index in self.patterns):
-            return self.unescaped
-        return self.source
+        return self.specialized(parameters) if self.specialized else self.source
 
     def bind(
         self, parameters: Sequence[Any], session: SystemSession | None = None
@@ -274,8 +270,7 @@ class Statement:
                 for x in ([Value.of(TEXT, "QUERY PLAN")] if is_explain else outputs)
             ),
             inputs.checks,
-            template.patterns,
-            template.statement(has_escapes=False) if template.patterns else None,
+            template.specializer(),
             set(range(inputs.n_parameters + len(inputs.derived))) - set(template.keys),
             {name: each for name, each in binder.used.items() if name not in absent},
             inputs.derived,

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from functools import cached_property, partial
-from itertools import count
+from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.sql.bound import Bound
 from crescando.sql.postgres.expressions import Expressions
 from crescando.sql.postgres.lifting import Places
+from crescando.sql.postgres.switches import Forms, switches_of
 from crescando.sql.postgres.values import rendered
-from crescando.sql.tree import NODES_MAX, Node, Parsed
+from crescando.sql.tree import NODES_MAX, QUERIES, Node, Parsed
 
 _NODES_PER_BOUND, _NODES_MIN = 100, 1000
 """Limit the result, which can grow exponentially because some conversions repeat their operand."""
-
-_numbers = count()
-
-
-def _new_key() -> tuple[str, int]:
-    """Return a key for the plan cache that, unlike an object's identity, never recurs."""
-    return "translation", next(_numbers)
 
 
 def _join_lists(tree: Node, keys: Set[int]) -> None:
@@ -40,8 +34,6 @@ class Template:
     ----------
     keys : tuple
         The indexes of its parameters.
-    patterns : list
-        Those that are LIKE patterns with the default escape character.
     rendered : dict
         What each slot stands for.
     is_shareable : bool
@@ -61,7 +53,8 @@ class Template:
         self._text, self._tree, self._is_explain, self._is_locking = text, tree, is_explain, is_locking
         self._is_analyze = is_analyze
         inputs, keys = binder.inputs, set[int]()
-        self._n_parameters, self.patterns = inputs.n_parameters, list[int]()
+        self._n_parameters, self._patterns = inputs.n_parameters, list[int]()
+        has_choice = False
         self.inputs, slots = inputs, dict[Node, None]()
         pending, budget = [tree], min(_NODES_MIN + _NODES_PER_BOUND * binder.size, NODES_MAX)
         while pending:
@@ -76,7 +69,8 @@ class Template:
                 keys.add(node.value)
             elif key != "column":
                 if "escape" in node.args and self._has_pattern(node):
-                    self.patterns.append(node.expression.value)
+                    self._patterns.append(node.expression.value)
+                has_choice = has_choice or key == "or" or key == "case"
                 for value in node.args.values():
                     if type(value) is Node:
                         pending.append(value)
@@ -85,6 +79,7 @@ class Template:
         self.keys = tuple(sorted(keys))
         # Rendering reports an invalid literal while the statement is bound.
         self.rendered = {each: rendered(each) for each in reversed(slots)}
+        self._has_switches = has_choice and tree.key in QUERIES and bool(switches_of(tree))
         self.is_shareable = not (inputs.n_parameters or inputs.derived or keys or is_explain)
 
     @cached_property
@@ -97,12 +92,30 @@ class Template:
             return False
         return bool(escape.value == "\\" and node.expression.value < self._n_parameters)
 
-    def statement(self, *, has_escapes: bool = True) -> Bound:
-        """Return a statement for the executor. Without `has_escapes`, no pattern may have a backslash."""
-        build = partial(self._as_written, has_escapes)
-        return Bound(self._text, _new_key(), build)
+    def statement(self) -> Bound:
+        """Return a statement for the executor that is right for all values of its parameters."""
+        if self._n_parameters:
+            return Forms(self._text, partial(self._as_written, True), has_switches=False).general
+        return self._forms(has_escapes=True).for_values(())
 
-    def lifted(self, parameters: Mapping[Node, Node], n_keys: int, lists: Set[int]) -> Bound:
+    def specializer(self) -> Callable[[Sequence[Any]], Bound] | None:
+        """Return a function that finds a faster statement for some parameter values, if there can be one."""
+        if not (self._patterns or (self._has_switches and self._n_parameters)):
+            return None
+        patterns, escaped = self._patterns, self._forms(has_escapes=True)
+        unescaped = self._forms(has_escapes=False) if patterns else escaped
+
+        def specialized(parameters: Sequence[Any]) -> Bound:
+            # Without its ESCAPE clause, a pattern allows a range scan.
+            has_escapes = any("\\" in str(parameters[index]) for index in patterns)
+            return (escaped if has_escapes else unescaped).for_values(parameters)
+
+        return specialized
+
+    def _forms(self, *, has_escapes: bool) -> Forms:
+        return Forms(self._text, partial(self._as_written, has_escapes), has_switches=self._has_switches)
+
+    def lifted(self, parameters: Mapping[Node, Node], n_keys: int, lists: Set[int]) -> Forms:
         """Return the statement with parameters for some slots. The keys in `lists` are whole IN lists."""
 
         def build() -> Parsed:
@@ -111,7 +124,7 @@ class Template:
                 _join_lists(tree, lists)
             return self._parsed(tree, tuple(range(n_keys)))
 
-        return Bound(self._text, _new_key(), build)
+        return Forms(self._text, build, has_switches=self._has_switches)
 
     def _as_written(self, has_escapes: bool) -> Parsed:
         tree = self._tree.filled(self.rendered.__getitem__)

@@ -106,7 +106,7 @@ def _sharing(
     variant: Variant, text: str, values: tuple[object, ...], build: Callable[[], Parsed]
 ) -> Translated:
     """Return the translation of a statement that runs as a variant. `build` returns it as written."""
-    shared = variant.lifted.statement
+    shared = variant.lifted.forms.for_values(values)
     return variant.translated.with_source(Bound(text, (shared, text), build, (shared, values)))
 
 

@@ -135,7 +135,7 @@ class Variant:
 
 
 class Lifted:
-    """A `statement` with parameters for literals. `changed` has the indexes of those that have varied."""
+    """A statement's `forms` with parameters for literals. `changed` has the indexes of those that varied."""
 
     def __init__(self, template: Template, split: Split, spans: Spans, changed: Set[int]) -> None:
         self._template, self._sources = template, split.sources
@@ -150,7 +150,7 @@ class Lifted:
         self._nodes: dict[Node, Node] = {}
         self._lift(split.starts(), spans, changed)
         lists = {key for key, use in enumerate(self._uses) if _is_list(self._sources[use.source])}
-        self.statement = template.lifted(self._nodes, len(self._uses), lists)
+        self.forms = template.lifted(self._nodes, len(self._uses), lists)
 
     def _lift(self, starts: list[int], spans: Spans, changed: Set[int]) -> None:
         places, sources = self._template.places, self._sources

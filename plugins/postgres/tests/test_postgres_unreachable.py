@@ -5,6 +5,9 @@ from random import Random
 import psycopg
 import pytest
 from postgres_everyday import agree, outcome
+from psycopg import sql
+
+from tests.scale import scaled
 
 SCHEMA = """CREATE TABLE items (id int PRIMARY KEY, label text, token uuid, day date);
     INSERT INTO items VALUES (1, 'wool', md5('1')::uuid, '2024-03-01'), (2, '2', NULL, NULL)"""
@@ -67,6 +70,72 @@ def test_generated_branches_agree_with_postgres(both):
             if not (agree(query, ours, theirs) or isinstance(theirs, Exception)):
                 differences.append(f"{query} {parameters}\n  {ours!r:.200}\n  {theirs!r:.200}")
     assert not differences, "\n".join(differences)
+
+
+SWITCHES = (
+    "{a} = ''",
+    "{a} IN ('all', '2')",
+    "{a} IS NULL",
+    "{n} > 0",
+    "NOT ({n} = 1)",
+    "cardinality({ids}) = 0",
+    "length({a}) > {n}",
+)
+FILTERS = (
+    "i.id = {n}",
+    "j.label = {a}",
+    "j.id = ANY ({ids})",
+    "j.id IS NOT NULL",
+    "j.day IS NULL",
+    "j.id IN (SELECT id FROM items WHERE {a} = '' OR label = {a})",
+    "true",
+    "NULL::bool",
+)
+CHOICES = (
+    "({} OR {})",
+    "({} AND {})",
+    "NOT ({} AND {})",
+    "CASE WHEN {} THEN {} END",
+    "CASE WHEN {} THEN {} WHEN {} THEN {} ELSE {} END",
+)
+
+
+def optional_filter(random, depth):
+    if not depth or random.random() < 0.2:
+        return random.choice(random.choice([SWITCHES, FILTERS]))
+    choice = random.choice(CHOICES)
+    return choice.format(*(optional_filter(random, depth - 1) for _ in range(choice.count("{}"))))
+
+
+def test_generated_switches_agree_with_postgres(both):
+    differences = []
+    for seed in range(scaled(60, 1_500)):
+        random = Random(seed)
+        shape = (
+            f"SELECT i.id, j.id FROM items i LEFT JOIN items j ON j.id >= i.id"
+            f" AND {optional_filter(random, 2)} WHERE {optional_filter(random, 2)}"
+            " AND coalesce({a}, {n}::text, {ids}::text) IS NOT NULL ORDER BY 1, 2"
+        )
+        for _ in range(4):
+            values = [random.choice(x) for x in (["", "wool", "2", None], [0, 1, 2, None], [[], [1], [1, 2]])]
+            if seed % 2:
+                query, parameters = shape.format(a="$1::text", n="$2::int", ids="$3::int[]"), values
+            else:
+                a, n, ids = (sql.Literal(each).as_string() for each in values)
+                query, parameters = shape.format(a=f"{a}::text", n=f"{n}::int", ids=f"{ids}::int[]"), []
+            ours, theirs = (outcome(each, query, parameters) for each in both)
+            if not agree(query, ours, theirs):
+                differences.append(f"{query} {parameters}\n  {ours!r:.200}\n  {theirs!r:.200}")
+    assert not differences, "\n".join(differences)
+
+
+def test_a_switch_selects_the_plan(both):
+    cursor = psycopg.RawCursor(both[0])
+    query = "EXPLAIN SELECT * FROM items WHERE CASE WHEN $1 > 0 THEN id = $1 ELSE $2 = '' OR label = $2 END"
+    plans = [str(cursor.execute(query, each).fetchall()) for each in ([2, ""], [0, "wool"], [0, ""])]
+
+    assert ["primary key" in each for each in plans] == [True, False, False]
+    assert ["label" in each for each in plans] == [False, True, False]
 
 
 def test_a_reachable_branch_fails_at_each_execution(both):
