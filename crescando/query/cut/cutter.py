@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -16,7 +17,7 @@ from crescando.query.execute.plans import PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh
-from crescando.query.logical.volatility import is_volatile
+from crescando.query.logical.volatility import draws_only_for_results, is_volatile
 from crescando.query.rewrite import pages, pushdown, splits
 from crescando.query.rewrite.divisions import Division, divisions
 from crescando.query.rewrite.first_rows import RowsWanted, correlated_keys, rows_wanted
@@ -91,6 +92,9 @@ class Cutter:
             has_dependent_parts = query.outer or any(each.outer for each in walk.children(query))
             while (is_movable or not has_dependent_parts) and self._split(query):
                 has_page = has_page or (is_movable and self._take_page(query))
+        elif walk.scans(query) and draws_only_for_results(query) and is_regular(query):
+            while self._split(query, [splits.RowsBelow]):
+                pass
         for leaf in walk.leaves(query.root):
             if isinstance(leaf, plan.Scan):
                 enclosed = pushdown.enclose(query, leaf)
@@ -149,10 +153,10 @@ class Cutter:
         query.rewrite(upper.root)
         query.outer = upper.outer
 
-    def _split(self, query: plan.Query) -> bool:
+    def _split(self, query: plan.Query, rules: Sequence[type[splits.Split]] = SPLITS) -> bool:
         """Apply the first split whose lower query becomes fragments; return whether there is one."""
         candidates = list(divisions(query, self._settled))
-        for rule in SPLITS:
+        for rule in rules:
             for division in candidates:
                 with suppress(*_DECLINED):
                     self._apply(rule, query, division)

@@ -34,6 +34,8 @@ class Keys(NamedTuple):
     term: Expr
     are_elements: bool = False
     """Whether the keys are the elements of those values."""
+    has_null_row: bool = False
+    """Whether they include its value for a row of NULLs, which stands for a subquery without a result."""
 
 
 class KeyTest(NamedTuple):
@@ -182,14 +184,23 @@ class _Finder:
     def _keys_of(self, term: Expr) -> Keys | None:
         """Return a superset of the values of an expression, apart from NULL."""
         match [each for each in plan.operands([term]) if not walk.is_clock(each)]:
-            case [plan.Subquery("VALUE", inner) as subquery] if is_strict(term) or _has_a_row(inner):
-                scan = self._scan_of(inner)
-                value = plan.Reference(scan.fields[0], inner.location)
-                return self._keys_in(
-                    scan, plan.substituted(term, lambda x: value if x.target is subquery else x)
-                )
+            case [plan.Subquery("VALUE") as subquery]:
+                return self._keys_with(subquery, term)
         place = self._place_of(term)
         return None if place is None else self._keys_in(place.scan, term)
+
+    def _keys_with(self, subquery: plan.Subquery, term: Expr) -> Keys | None:
+        """Like `_keys_of`, for an expression of one scalar subquery."""
+        scan = self._scan_of(subquery.query)
+        value = plan.Reference(scan.fields[0], subquery.query.location)
+        if is_strict(term) or _has_a_row(subquery.query):
+            return self._keys_in(scan, plan.substituted(term, lambda x: value if x.target is subquery else x))
+        keys = self._keys_in(scan, value)
+        if keys is None or keys.has_null_row or not walk.as_field(keys.term):
+            return None
+        column = keys.term
+        term = plan.substituted(term, lambda x: column if x.target is subquery else x)
+        return keys._replace(term=term, has_null_row=True)
 
     def _elements_of(self, array: Expr) -> Keys | None:
         """Like `_keys_of`, for the elements of an array."""

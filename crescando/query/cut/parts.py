@@ -20,6 +20,7 @@ from crescando.query.execute.merging import UnmergeableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
+from crescando.query.logical.substitution import used_fields
 from crescando.query.rewrite.simplification import simplified
 from crescando.query.typer import TypedColumn, Typing
 
@@ -45,6 +46,7 @@ class Parts:
     ) -> None:
         self.context, self._may_join, typing = context, may_join, Typing(ParamValues(values))
         self.root = root = simplified(query, typing)
+        self._omits_columns = _stored_columns(root) < _stored_columns(query)
         cutter = Cutter(context, root, typing, may_join=may_join)
         self.fragments = cutter.fragments
         tests = key_tests(list(cutter.remainder), self.fragments, typing)
@@ -68,7 +70,9 @@ class Parts:
     def reduces(self) -> bool:
         """Whether it reads less than copies of its tables would."""
         has_constant_keys = any(each.source in self.stages for each in self.filters)
-        return has_constant_keys or any(each.reduces for each in self.fragments.values())
+        return (
+            self._omits_columns or has_constant_keys or any(each.reduces for each in self.fragments.values())
+        )
 
     def fragments_of(self, query: plan.Query) -> set[plan.Query]:
         """Return the fragments on which the result of a fragment or stage depends."""
@@ -92,6 +96,12 @@ class Parts:
             self._restricted = {**known, key: read}
             return read
         return self._restricted.get(key)
+
+
+def _stored_columns(root: plan.Query) -> set[tuple[str, str]]:
+    """Return the names of the tables and columns that a plan uses."""
+    used = {field for each in walk.queries(root) for field in used_fields(each)}
+    return {(scan.schema.name, x.name) for scan in walk.scans(root) for x in scan.fields if x in used}
 
 
 def _staged(

@@ -12,7 +12,7 @@ from crescando.engine.expressions.python_values import python_value, python_valu
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
-from crescando.expressions.expression import Expr, InList, Placeholder, call, connect
+from crescando.expressions.expression import Expr, InList, Literal, Placeholder, call, connect
 from crescando.expressions.parameters import StoredList, type_constant
 from crescando.query.cut.key_filters import NULL_SAFE, KeyTest, has_ranges
 from crescando.query.cut.remainder import Answers, Remainder
@@ -47,12 +47,14 @@ class KeyFilter:
     def __init__(self, test: KeyTest, number: int, columns: Sequence[TypedColumn], types: KeptTypes) -> None:
         self.test, self.source, self.target = test, test.keys.scan.query, test.fragment
         self._listed, self._low, self._high = (f"\0{name} {number}" for name in ("keys", "low", "high"))
-        scan, term, _ = test.keys
+        scan, term = test.keys.scan, test.keys.term
         self._key: int | Remainder
         if field := walk.as_field(term):
             self._key = scan.positions[scan.fields.index(field)]
         else:
-            rows = plan.SubqueryScan(scan.fields, scan.query, scan.positions)
+            rows: plan.Operator = plan.SubqueryScan(scan.fields, scan.query, scan.positions)
+            if test.keys.has_null_row:
+                rows = plan.Join(rows, plan.OneRow(()), "FULL", Literal(False))
             self._key = Remainder(selecting(rows, [term], scan.query.location), {self.source: columns}, types)
 
     @property
@@ -84,7 +86,9 @@ class KeyFilter:
         known = column.values if column.valid is None else column.values[column.valid]
         if column.type.is_float and np.isnan(known).any():
             return None
-        return Column(column.type, np.unique(known), None, column.dictionary)
+        known = np.sort(known)  # `np.unique` hashes first, which takes several times as long.
+        is_first = np.append(True, known[1:] != known[:-1])[: len(known)]
+        return Column(column.type, known[is_first], None, column.dictionary)
 
     def restriction(self, keys: Column, keys_max: int, bytes_max: int) -> Restriction | None:
         """Return the keys as a list within some limits, or else as bounds if their type has any."""

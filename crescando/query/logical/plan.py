@@ -122,7 +122,8 @@ class Subquery(Struct, eq=False):
     tested: Sequence[Expr] = ()
 
     def __repr__(self) -> str:
-        return f"{self.form}@{id(self)}"
+        """Copies of a subquery that tests nothing are equal, as in an output and its key of GROUP BY."""
+        return f"{self.form}@{id(self if self.tested else self.query)}"
 
 
 Operand = Field | Output | Aggregation | Invocation | Subquery

@@ -76,6 +76,22 @@ def is_repeatable(query: plan.Query) -> bool:
     return not has_effect(query) and not any(map(is_volatile, walk.children(query)))
 
 
+def draws_only_for_results(query: plan.Query) -> bool:
+    """Return whether only the outputs and sort keys of a query are volatile, and none uses another.
+
+    Its joins and filter can then run as a query of their own, as in ``ORDER BY random() LIMIT 1``.
+    """
+    pipeline = query.pipeline
+    if pipeline.combines_rows or has_effect(query) or any(map(is_volatile, walk.children(query))):
+        return False
+    rows = plan.operators(pipeline.row_filter or pipeline.source)
+    keys = pipeline.sort.terms() if pipeline.sort else []
+    computed = [each.term for each in pipeline.outputs]
+    computed += (each for each in keys if not isinstance(each, plan.Reference))
+    uses_output = any(isinstance(each, plan.Output) for each in plan.operands(computed))
+    return not uses_output and not are_volatile([term for each in rows for term in each.terms()])
+
+
 def _is_volatile_call(operand: plan.Operand) -> bool:
     if not isinstance(operand, plan.Invocation):
         return False

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
 from crescando.errors import StatementError
-from crescando.expressions.expression import Call, Expr, Literal, with_children
+from crescando.expressions.expression import Call, Expr, Literal
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of
 from crescando.query.logical.regularity import is_regular, returns_sets
@@ -173,21 +174,36 @@ def _without_constant_keys(query: plan.Query) -> plan.Query:
 
 
 def _fold_subqueries(query: plan.Query, typing: Typing) -> None:
-    """Replace the scalar subqueries of conditions that flattening has left without FROM with their values."""
+    """Replace the scalar subqueries that flattening has left without FROM with their values.
 
-    def folded(term: Expr) -> Expr:
-        match term:
-            case plan.Reference(
-                target=plan.Subquery("VALUE", plan.Query(plan.Project(plan.OneRow(), [output])))
-            ) if walk.is_scalar(output.term):
-                value = definition(output.term, typing.of(term.target))
-                return term if value is None else value
-        return with_children(term, folded)
+    One that is a whole key or output stays, since a constant has another meaning there.
+    """
 
     def converted(operator: plan.Operator) -> plan.Operator:
-        return (
-            walk.with_terms(operator, folded) if isinstance(operator, plan.Filter | plan.Join) else operator
-        )
+        is_condition = isinstance(operator, plan.Filter | plan.Join)
+        return walk.with_terms(operator, partial(_folded, typing)) if is_condition else operator
 
-    rows = query.pipeline.row_filter or query.pipeline.source
-    query.rewrite(walk.replaced(query.root, rows, walk.transformed(rows, converted)))
+    if not any(isinstance(each.query.pipeline.source, plan.OneRow) for each in query.subqueries):
+        return
+    pipeline = query.pipeline
+    rows = walk.transformed(pipeline.row_filter or pipeline.source, converted)
+    if pipeline.aggregate and pipeline.aggregate.sets:  # A key must not become a constant there.
+        query.rewrite(walk.replaced(query.root, pipeline.aggregate.input, rows))
+        return
+    within = partial(_with_folded_operands, typing)
+    results = walk.with_results(query, walk.with_groups(query, rows, within), within)
+    query.rewrite(walk.with_calls(results))
+
+
+def _folded(typing: Typing, term: Expr) -> Expr:
+    match term:
+        case plan.Reference(
+            target=plan.Subquery("VALUE", plan.Query(plan.Project(plan.OneRow(), [output])))
+        ) if walk.is_scalar(output.term):
+            value = definition(output.term, typing.of(term.target))
+            return term if value is None else value
+    return _with_folded_operands(typing, term)
+
+
+def _with_folded_operands(typing: Typing, term: Expr) -> Expr:
+    return walk.with_arguments(term, partial(_folded, typing))

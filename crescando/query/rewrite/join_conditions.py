@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -17,8 +17,22 @@ _STRICT = {*COMPARISON_SYMBOLS, "like", "ilike"}
 
 def _required(conditions: Iterable[Expr]) -> set[plan.Field | None]:
     """Return the columns that are not NULL in a row that satisfies the conditions."""
-    tests = (x for x in conditions if isinstance(x, InList) or (isinstance(x, Call) and x.op in _STRICT))
-    return {walk.as_field(operand) for test in tests for operand in test.children()}
+    return {walk.as_field(operand) for test in conditions for operand in _strict_operands(test)}
+
+
+def _strict_operands(test: Expr) -> Sequence[Expr]:
+    match test:
+        case InList():
+            return test.children()
+        case Call(op="not", args=(Call(op="is_null", args=tested),)):
+            return tested
+        case Call(op="array_has", args=(_, element)):
+            return [element]
+        case Call() if test.op in _STRICT:
+            return test.args
+        case plan.Reference(target=plan.Subquery("IN" | "= ANY") as subquery):
+            return subquery.tested
+    return ()
 
 
 def _own_conditions(operator: plan.Unary) -> list[Expr]:

@@ -62,6 +62,25 @@ def remove_parentheses(subquery: plan.Subquery) -> None:
     subquery.query = unwrapped(subquery.query)
 
 
+def spell_memberships(operator: plan.Filter) -> plan.Filter:
+    """Turn ``= ANY`` of a subquery into IN, and ``<> ALL`` into NOT IN.
+
+    Before: SELECT id FROM shops
+            WHERE id = ANY (SELECT shop FROM sales) AND id <> ALL (SELECT price FROM refunds WHERE price > 9)
+    After:  SELECT id FROM shops
+            WHERE id IN (SELECT shop FROM sales) AND id NOT IN (SELECT price FROM refunds WHERE price > 9)
+    """
+    tests: dict[plan.Operand, Expr] = {}
+    for use in references(operator.condition):
+        match use:
+            case plan.Reference(target=plan.Subquery("= ANY" | "<> ALL" as form) as subquery):
+                test = plan.Reference(replace(subquery, form="IN"), use.location)
+                tests[subquery] = test if form == "= ANY" else ~test
+    if not tests:
+        return operator
+    return replace(operator, condition=plan.substituted(operator.condition, lambda x: tests.get(x.target, x)))
+
+
 def skip_nested_scans(scan: plan.SubqueryScan) -> plan.SubqueryScan:
     """Remove the redundant parentheses of a subquery in FROM.
 
@@ -224,6 +243,6 @@ RULES: dict[type, list[Callable[[Any], Any]]] = {
     plan.Aggregation: [lower_boolean_aggregates],
     plan.SubqueryScan: [skip_nested_scans],
     plan.Join: [flip_joins, drop_null_matches],
-    plan.Filter: [fold_subqueries_without_tables],
+    plan.Filter: [spell_memberships, fold_subqueries_without_tables],
     plan.Aggregate: [drop_order_below_groups],
 }

@@ -1,8 +1,8 @@
 """Rules that divide one query into a lower one, which reduces the rows, and an upper one that reads it.
 
 They leave the original unchanged, because `query.cut` keeps a split only if storage can run its lower query.
-The query must not be volatile. Its lower part is never correlated, so storage can run that once for all outer
-rows.
+Its joins, filters and groups must not be volatile. Its lower part is never correlated, so storage can run
+that once for all outer rows.
 """
 
 from __future__ import annotations

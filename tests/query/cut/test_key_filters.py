@@ -67,6 +67,19 @@ REDUCED = {
         "FROM (SELECT array_agg(code) AS codes, count(*) AS n FROM orders WHERE buyer < 2 GROUP BY buyer) o",
         32,
     ),
+    **{
+        f"a bound with a default, for {name}": (
+            "SELECT id, lag(units) OVER (ORDER BY id) FROM lines WHERE day >= coalesce("
+            f"(SELECT day FROM orders WHERE id > {first} ORDER BY id LIMIT 1), DATE '2025-07-15')",
+            30,
+        )
+        for name, first in {"a row": 190, "no row": 500}.items()
+    },
+    "a constant in a key": (
+        "WITH unit AS (SELECT CASE WHEN 2 > 1 THEN 'month' END) "
+        "SELECT date_trunc((SELECT * FROM unit), at) AS period, count(*) FROM lines GROUP BY period",
+        7,
+    ),
     "a calendar": (
         "SELECT d, count(id) FROM generate_series(TIMESTAMPTZ '2025-02-01Z', '2025-02-04Z', '1 day') d "
         "LEFT JOIN lines ON at >= d AND at < d + interval '1 day' GROUP BY d",
@@ -135,6 +148,18 @@ def test_keys_restrict_the_reads_of_a_transaction_that_has_written(shop, level):
 
 def test_a_view_is_read_without_its_other_columns(shop):
     assert "note" not in fetched_columns(shop, "SELECT sum(total * units) FROM last_lines")
+    latest = "SELECT * FROM lines WHERE code = o.code AND at > o.day ORDER BY at DESC LIMIT 1"
+    query = f"SELECT sum(x.units) FROM (SELECT * FROM orders) o LEFT JOIN LATERAL ({latest}) x ON true"
+    assert "note" not in fetched_columns(shop, query)
+
+
+def test_a_random_sample_is_drawn_from_the_joined_rows(shop):
+    query = "SELECT l.id, random() AS r FROM lines l JOIN orders USING (code) WHERE buyer = 7 ORDER BY r"
+    ids, draws = zip(*with_cut(shop, query).rows(), strict=True)
+
+    assert sorted(ids) == [3 * order + line for order in (7, 57, 107, 157) for line in range(3)]
+    assert list(draws) == sorted(set(draws))
+    assert fetched_rows(shop, query) == 12
 
 
 def test_strings_are_fetched_only_for_a_page(shop):
