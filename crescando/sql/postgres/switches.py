@@ -80,7 +80,7 @@ def _is_choice(test: Node) -> bool:
     return test.key == "case" and not test.this
 
 
-def _operands(test: Node) -> list[Node]:
+def _operands(test: Node) -> Sequence[Node]:
     if test.key == "case":
         parts = [part for each in test.args["ifs"] for part in (each.this, each.args["true"])]
         return [*parts, test.args["default"]] if test.args.get("default") else parts
