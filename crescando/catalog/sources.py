@@ -95,6 +95,11 @@ def source_key(relation: TableSchema) -> tuple[str, ...]:
     return relation.unique_key or tuple(relation.columns[int(each)].name for each in positions)
 
 
+def is_partitioned(relation: TableSchema) -> bool:
+    """Return whether a relation is a partitioned table on its source."""
+    return bool(json.loads(dict(relation.options).get(SOURCE_DESCRIPTION, "{}")).get("is_partitioned"))
+
+
 def generated_view(catalog: Mapping[str, TableSchema], table: TableSchema) -> TableSchema | None:
     """Return the view that adds a followed table's generated columns, if it has a usable one."""
     view = catalog.get(table.name + GENERATED_VIEW)

@@ -85,6 +85,8 @@ class ArrivingView(NamedTuple):
         See `READ_AS_OWNER`.
     collations : mapping
         They replace those that the query gives to some columns.
+    description : str
+        The first value of its option `SOURCE_DESCRIPTION`, if it needs one.
     """
 
     name: str
@@ -95,12 +97,15 @@ class ArrivingView(NamedTuple):
     is_invoker: bool
     read_as_owner: Sequence[str]
     collations: Mapping[str, str]
+    description: str = ""
 
     def entry(self, mirror: str) -> TableSchema:
         """Return its catalog entry in a mirror."""
         view, options = self.definition.with_ids(0), {SOURCE_VIEW: mirror, SOURCE_VERSION: self.version}
         if self.read_as_owner:
             options[READ_AS_OWNER] = json.dumps(list(self.read_as_owner))
+        if self.description:
+            options[SOURCE_DESCRIPTION] = self.description
         if self.key:
             options[SOURCE_KEY] = " ".join(str(view.column_names.index(each)) for each in self.key)
         columns = tuple(replace(x, collation=self.collations.get(x.name, x.collation)) for x in view.columns)

@@ -315,9 +315,10 @@ class Queries(Calls):
                 node.args["ordinality"] = bool(self.accept("with ordinality"))
             self.refuse("with ordinality")
         else:
-            if self.is_postgres:
-                self.accept("only")
+            is_only = self.is_postgres and self.accept("only")
             node = self.table_name()
+            if is_only:
+                node.args["only"] = True
         if is_lateral:
             node = Node("lateral", start, this=node)
         self.table_alias(node)

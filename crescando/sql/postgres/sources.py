@@ -9,7 +9,7 @@ from itertools import groupby
 from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA
-from crescando.catalog.sources import READERS_ZONE, generated_view, source_key
+from crescando.catalog.sources import READERS_ZONE, generated_view, is_partitioned, source_key
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
@@ -172,6 +172,8 @@ class Sources(Calls, ABC):
             name, item, columns = self._call_in_from(inner, node.alias)
         else:
             name, item, columns = self._relation(inner, has_alias=bool(node.alias))
+            if inner.args.get("only") and item.this.key == "identifier" and self._is_partitioned(inner):
+                item = _without_rows(item)
             if sample := inner.args.get("sample"):
                 scope, self.scope = self.scope, Scope(queries=self.scope.queries)
                 item, self.scope = sampled(item, sample.value, self.expression(sample.this)), scope
@@ -243,6 +245,18 @@ class Sources(Calls, ABC):
             raise needs_server(str(name))
         item = Node("table", this=node.this, db=identifier(schema))
         return name.local, item, columns_of(information_schema.TABLES[name.local])
+
+    def _is_partitioned(self, node: Node) -> bool:
+        """Return whether a name is that of a followed table whose rows all belong to its partitions."""
+        name = Name.of(node)
+        if not name.schema and self.scope.with_query(name.local):
+            return False
+        found = self.names.relation(name)
+        return (
+            found is not None
+            and found.kind != "sequence"
+            and is_partitioned(self.schema_of(found.stored_name))
+        )
 
     def _may_use(self, view: TableSchema, table: TableSchema, alias: str) -> bool:
         """Return whether the statement can mean one of the columns that a view adds to a table."""
@@ -342,6 +356,12 @@ class Sources(Calls, ABC):
         return Node("table", call.start, this=function("generate_series", *(x.node for x in bounds[:-1]))), [
             Value.of(kind, name)
         ]
+
+
+def _without_rows(table: Node) -> Node:
+    where = Node("where", this=literal(False))
+    query = Node("select", expressions=[Node("star")], from_=Node("from", this=table), joins=[], where=where)
+    return Node("subquery", this=query)
 
 
 def _distinguish(alias: str, columns: Sequence[Value]) -> list[str]:

@@ -7,7 +7,7 @@ import time
 import pytest
 from crescando_postgres import ServerThread
 from crescando_postgres.follow import contents, verify
-from postgres_pair import PARTED, Pair, rows, served
+from postgres_pair import PARTED, UNMERGED, Pair, rows, served
 
 import crescando
 from crescando.durability.backup import backup, restore
@@ -73,6 +73,16 @@ def test_partitions_of_every_strategy_have_their_rows(pair, via_root):
     copied = pair.change("DROP TABLE h1_0, h3_0, early", "t", "late")
     assert via_root or copied == pair.local("SELECT count(*) FROM t")[0][0]
     assert via_root or pair.change("DROP TABLE h0_1, h2_0", "t") == 0
+
+
+@pytest.mark.parametrize("tables", [PARTED, UNMERGED], ids=["one table", "a union"])
+def test_a_partitioned_table_has_no_rows_of_its_own(pair, tables):
+    nested = """CREATE TABLE more PARTITION OF sales FOR VALUES FROM (20) TO (30) PARTITION BY RANGE (id);
+        CREATE TABLE most PARTITION OF more FOR VALUES FROM (20) TO (30); INSERT INTO sales VALUES (21, 3)"""
+    pair.start(f"{tables}; {nested}; CREATE VIEW own AS SELECT v FROM ONLY sales")
+    pair.check(
+        "own", "more", "ONLY sales", "ONLY more", "ONLY most", "ONLY low s LEFT JOIN ONLY sales USING (id)"
+    )
 
 
 def test_separately_stored_partitions_are_merged_with_their_grants_and_views(pair, monkeypatch):

@@ -27,12 +27,15 @@ class Description(Struct, frozen=True, omit_defaults=True):
         The recorded constraint that is the source's primary key, if the stored key is another index.
     generated : dict
         The expression of each column that its `generated_view` adds.
+    is_partitioned : bool
+        Whether it has no rows of its own on the source, so that ``ONLY`` must select none.
     """
 
     required: tuple[str, ...] = ()
     comments: dict[str, str] = {}
     primary_key: str = ""
     generated: dict[str, str] = {}
+    is_partitioned: bool = False
 
     @staticmethod
     def of(stored: TableSchema) -> Description:
@@ -42,6 +45,10 @@ class Description(Struct, frozen=True, omit_defaults=True):
     def encode(self) -> str:
         """Return it as JSON."""
         return msgspec.json.encode(self).decode()
+
+
+PARTITIONED = Description(is_partitioned=True).encode()
+"""The description with which a partitioned table arrives, since no answer may precede that fact."""
 
 
 def as_described(stored: TableSchema, catalog: Mapping[str, TableSchema]) -> TableSchema:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from crescando import ColumnDef, DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
-from crescando.catalog.names import COLLATION, RESTORED, Namespace
+from crescando.catalog.names import COLLATION, RESTORED, SOURCE_DESCRIPTION, SOURCE_VIEW, Namespace
 from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.datatypes import POSTGRES
@@ -21,6 +21,7 @@ from crescando.sql.postgres.reader import column_type_of
 from crescando.sql.postgres.types import WITH_PRECISION, Type
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.collations import Collations
+from crescando_postgres.follow.description import PARTITIONED
 from crescando_postgres.follow.placement import Advice
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Base, Column, Enum, Table
@@ -81,6 +82,11 @@ class Mapper:
                     raise FollowError(
                         f"table {table} was restored from a backup; start with --recopy to replace it"
                     )
+                if SOURCE_VIEW in dict(catalog[name].options):
+                    raise FollowError(
+                        f"table {table} waits until the source's former view of this name is dropped; "
+                        "drop any local view that reads it"
+                    )
                 raise FollowError(
                     f"the store already has a {catalog[name].kind} {table}; "
                     "drop or rename it, or remove the table from the publication"
@@ -125,12 +131,13 @@ class Mapper:
         if table.has_children:
             self.notice(f"table {table} lacks the rows of its child tables; combine them in a view")
         columns = tuple(self.column(table, each) for each in table.columns)
+        described = [(SOURCE_DESCRIPTION, PARTITIONED)] if table.is_partitioned else []
         schema = TableSchema(
             table.stored_name,
             columns,
             "".join(table.key[:1]),
             table.key,
-            options=((COLLATION, self.collations.name(table.collation)),),
+            options=((COLLATION, self.collations.name(table.collation)), *described),
         )
         return self.advice.placed(
             schema,

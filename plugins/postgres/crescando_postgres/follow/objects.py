@@ -42,7 +42,8 @@ class Objects:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
         relations = self.views.functions.update(relations)
         for each in relations.values():
-            if each.identity and each.oid in tables.current:  # A view can rely on the primary key.
+            # A view can rely on the primary key, or read ONLY a partitioned table.
+            if (each.identity or each.has_partitions) and each.oid in tables.current:
                 self._record_keys(each, tables.current, frozenset())
         self._commit_descriptions()
         reasons, current = self.views.update(relations, tables), tables.current
@@ -69,11 +70,11 @@ class Objects:
             elif each.kind == "f":
                 found.append(Omission(KINDS[each.kind], str(each), "PostgreSQL does not publish its rows"))
             elif each.kind == "r" and each.oid not in published:
-                found.append(Omission("table", str(each), "the publication has no changes under this name"))
+                found.append(Omission("table", str(each), "it is not in the publication"))
         return found + self._commit_descriptions() + self.views.functions.omissions()
 
     def _describe_view(self, view: Relation) -> list[Omission]:
-        description = Description(comments=view.comments)
+        description = Description(comments=view.comments, is_partitioned=view.has_partitions)
         if description != Description.of(self._store.schemas()[view.stored_name]):
             self._described[view] = Described(view.stored_name, description.encode())
         reason = "a reader's conditions may be evaluated, and fail, on rows that the view hides"
@@ -106,6 +107,7 @@ class Objects:
             relation.comments,
             next((each.name for each in relation.keys if each.kind == "p" and each.name in recorded), ""),
             {name: own.expression for name, own in known.items() if view and name in view.column_names},
+            relation.has_partitions,
         )
         has_keys = tuple(constraints) == stored.constraints and key_name in ("", stored.key_name)
         if not has_keys or description != Description.of(stored):

@@ -59,6 +59,8 @@ class Relation(Struct, frozen=True):
         Changes with the bound of a partition.
     is_partition : bool
         Whether it is the view that stands for a partition; see `partition_views`.
+    has_partitions : bool
+        Whether it is a partitioned table, which the `kind` of such a view does not show.
     """
 
     oid: int
@@ -79,6 +81,7 @@ class Relation(Struct, frozen=True):
     bound: str = ""
     is_default: bool = False
     is_partition: bool = False
+    has_partitions: bool = False
 
     def __hash__(self) -> int:
         return hash((self.oid, self.name))
@@ -119,6 +122,7 @@ _QUERY = f"""
     SELECT to_json(ARRAY(SELECT json_build_object(
         'oid', c.oid::int8, 'schema', nspname, 'name', relname, 'kind', relkind,
         'version', coalesce(r.xmin::text, ''), 'has_policy', relrowsecurity,
+        'has_partitions', relkind = 'p',
         'options', CASE relkind WHEN 'v' THEN coalesce(reloptions, '{{}}') ELSE '{{}}' END,
         'bound', coalesce(hashtextextended(relpartbound::text, 0)::text, ''),
         'is_default', coalesce(relpartbound::text LIKE '%:is\\_default true%', false),

@@ -26,6 +26,7 @@ from crescando.schema import dependent_views
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.tables import quoted_names
 from crescando_postgres.follow.collations import Collations
+from crescando_postgres.follow.description import PARTITIONED
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.functions import Functions
 from crescando_postgres.follow.generated import GeneratedColumns
@@ -292,6 +293,7 @@ class Views:
             is_invoker=is_invoker or bool(of_functions),
             read_as_owner=of_owner if of_functions and not is_invoker else (),
             collations=collations,
+            description=PARTITIONED if view.has_partitions else "",
         )
 
     def _generated_collations(self, table: Table) -> dict[str, str]:
