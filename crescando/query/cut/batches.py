@@ -22,6 +22,7 @@ from crescando.query.execute.joins.rounds import JoinStatement, Statistics
 from crescando.query.execute.joins.scheduler import JoinScheduler
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
+from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 class BoundRead(NamedTuple):
@@ -55,8 +56,10 @@ def read_batch(run: StatementRun, dispatcher: Dispatcher, reads: Sequence[BoundR
     joins = JoinScheduler.of(dispatcher)
     if reads_replica(dispatcher) and (answers := _scanned(run, dispatcher.home, reads)):
         return answers
-    # Only a join that runs on its own can have copies of tables from other storage processes.
-    if len(reads) > 1 and isinstance(dispatcher, PinnedDispatcher) and any(map(_is_join, reads)):
+    # Only a join that runs on its own can have copies of tables from other storage processes, or be
+    # recorded by a transaction. `Reading` passes several of those only if that has a snapshot.
+    has_snapshot = isinstance(dispatcher, PinnedDispatcher | TransactionDispatcher)
+    if len(reads) > 1 and has_snapshot and any(map(_is_join, reads)):
         return [answer for each in reads for answer in read_batch(run, dispatcher, [each])]
     if len(reads) == 1 and isinstance(join := reads[0].read, JoinTemplate):
         answer = joins.answer(dispatcher, run, JoinStatement(join, ParamValues(reads[0].values)))

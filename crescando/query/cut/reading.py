@@ -62,9 +62,10 @@ class Reading:
     def read(self) -> None:
         """Fill `answers`."""
         dispatcher, parts = self._run.dispatcher, self._parts
+        has_snapshot = isinstance(dispatcher, PinnedDispatcher)
         if isinstance(dispatcher, TransactionDispatcher):
-            dispatcher = self._for_transaction(dispatcher)
-        if isinstance(dispatcher, PinnedDispatcher):
+            dispatcher, has_snapshot = self._for_transaction(dispatcher)
+        if has_snapshot:
             self._in_rounds(dispatcher, is_one_state=True)
         elif isinstance(dispatcher, TransactionDispatcher):
             if not self._optimistically(dispatcher):
@@ -81,21 +82,24 @@ class Reading:
             self._schedule.note_results(self.answers)
             self._schedule.note_restrictions(self._run, self._values, self.restrictions)
 
-    def _for_transaction(self, transaction: TransactionDispatcher) -> Dispatcher:
-        """Return a dispatcher for the transaction's state: itself if it must see or record the reads."""
+    def _for_transaction(self, transaction: TransactionDispatcher) -> tuple[Dispatcher, bool]:
+        """Return a dispatcher for the transaction's state, and whether that reads a snapshot.
+
+        It is the transaction itself if that must see or record the reads.
+        """
         parts = self._parts
         if not (parts.has_joins or (self._schedule and self._schedule.filters)):
-            return transaction
+            return transaction, False
         tables = [schema.name for each in parts.fragments.values() for schema in each.schemas]
         basis = wait(transaction.begin_join(tables), self._run.left_s, what=_WHAT)
-        if basis is None or (basis[1] and len(parts.fragments) > 1):
-            if parts.has_joins:
-                raise UnshareableError("a transaction cannot see or record the reads of several joins")
-            return transaction
-        snapshot, is_validated = basis
-        if is_validated:
-            return transaction
-        return PinnedDispatcher(transaction.home, snapshot) if snapshot else transaction.home.unordered
+        snapshot, is_validated = basis or (None, True)
+        if snapshot is not None:
+            return transaction if is_validated else PinnedDispatcher(transaction.home, snapshot), True
+        if not is_validated:
+            return transaction.home.unordered, False
+        if parts.has_joins and (basis is None or len(parts.fragments) > 1):
+            raise UnshareableError("a transaction cannot see or record the reads of several joins")
+        return transaction, False
 
     def _on_snapshot(self, dispatcher: Dispatcher) -> None:
         snapshot = wait(take_snapshot(dispatcher), self._run.left_s, what=_WHAT)
