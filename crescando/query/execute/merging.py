@@ -84,7 +84,7 @@ class Select:
         if not pipeline.project:
             raise UnmergeableError("it has a set operation, VALUES or clauses outside parentheses")
         if pipeline.window_filter or (pipeline.distinct and pipeline.distinct.keys):
-            raise UnmergeableError("it has QUALIFY or DISTINCT ON")
+            raise UnmergeableError("it filters by a window function, or has DISTINCT ON")
         self._typing: Typing | None = outer.typing if outer else typing
         self._depth: int = outer._depth + 1 if outer and query.is_nested else 0
         has_tables = not isinstance(pipeline.source, plan.OneRow)
@@ -93,7 +93,7 @@ class Select:
         if self._depth > NESTING_MAX:
             raise UnmergeableError("its subqueries are nested too deeply")
         if outer and not has_tables:
-            raise UnmergeableError("a subquery has no FROM")
+            raise UnmergeableError("it has a set-returning function, or a subquery without FROM")
         self._terms: dict[plan.Operand, Expr] = dict(outer._terms) if outer and query.outer else {}
         self.order_by: list[Ordering] = []
         if has_tables:
@@ -351,13 +351,17 @@ def _unreadable(item: plan.Operator) -> str:
     return "an item of FROM is not a stored table or a subquery"
 
 
+_WRITTEN_NAMES = {"first_mode": "mode()", "array_agg": "array_agg() or an aggregate of JSON"}
+"""What users write for the aggregates that a translation introduces."""
+
+
 def _unsupported(operand: plan.Operand) -> str:
     """Return why storage cannot evaluate an operand."""
     match operand:
         case plan.Aggregation(window=None) if operand.name in _AGGREGATES:
             return f"{operand.name}() has ORDER BY or IGNORE NULLS"
         case plan.Aggregation(window=None) | plan.Invocation():
-            return f"storage does not compute {operand.name}()"
+            return f"storage does not compute {_WRITTEN_NAMES.get(operand.name, operand.name + '()')}"
         case plan.Aggregation():
             return f"it has the window function {operand.name}()"
         case plan.Subquery():

@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from crescando.errors import ConflictError
 from crescando.query.cut import reading, schedule
 from crescando.query.cut.restrictions import Restriction
 from crescando.query.execute.analytic import extracts
@@ -176,11 +177,19 @@ def test_strings_are_fetched_only_for_a_page(shop):
         "SELECT a.id, b.place FROM orders a, sizes b, last_lines v WHERE v.id = a.buyer AND v.code = b.code",
         f"SELECT id, {NOTES.format('id < o.id')} FROM orders o WHERE buyer < 49",
         "SELECT id, buyer IN (SELECT max(units) FROM lines WHERE id < o.id GROUP BY id / 50) FROM orders o",
+        *(
+            f"SELECT a.id, x.id FROM lines a LEFT JOIN LATERAL (SELECT id FROM lines WHERE {condition} "
+            f"ORDER BY {order}) x ON true WHERE a.units < 6"
+            for condition, order in [
+                ("day < a.day", "day DESC, id LIMIT 2 OFFSET 2"),
+                ("day >= a.day AND units = a.units % 2", "day, id DESC LIMIT 1"),
+            ]
+        ),
     ],
-    ids=["a product that a later join avoids", "a correlated value", "a correlated IN"],
+    ids=["a product that a later join avoids", "a correlated value", "a correlated IN", "before", "after"],
 )
 def test_the_interpreter_keeps_its_intermediate_results_small(shop, monkeypatch, query):
-    monkeypatch.setattr(vectors, "ROWS_MAX", 5_000)
+    monkeypatch.setattr(vectors, "ROWS_MAX", 4_000)
     lines = shop.sql(f"EXPLAIN ANALYZE {query}").column("QUERY PLAN")
 
     assert_same(with_cut(shop, query), in_duckdb(shop, query))
@@ -238,6 +247,21 @@ def ordering(shop):
         yield order
         for table in ("orders", "lines"):
             writer.sql(f"DELETE FROM {table} WHERE id >= 1000")
+
+
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+def test_a_snapshot_serves_and_records_several_joins(shop, ordering, level):
+    first = "SELECT id FROM lines WHERE units = o.buyer ORDER BY id DESC LIMIT 1"
+    query = f"SELECT ({first}), (SELECT count(*) FROM lines JOIN orders USING (code)) FROM orders o"
+    query += " WHERE id = 3"
+    with shop.subsession() as session:
+        session.sql(f"BEGIN ISOLATION LEVEL {level}")
+        with before_each_round(ordering):
+            assert with_cut(session, query).rows() == [(598, 601)]
+        assert fetched_rows(session, query) <= 10
+        with pytest.raises(ConflictError):  # noqa: PT012
+            session.sql("UPDATE orders SET note = note || '' WHERE id = 0")
+            session.sql("COMMIT")
 
 
 def test_rounds_of_reads_see_one_state(shop, ordering):

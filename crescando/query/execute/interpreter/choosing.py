@@ -10,6 +10,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.distinct import leading_rows
 from crescando.query.execute.interpreter.domains import Result, owners_of
 from crescando.query.execute.interpreter.expressions import Expressions
+from crescando.query.execute.interpreter.joins import FirstRows
 from crescando.query.execute.interpreter.vectors import (
     Rows,
     identities,
@@ -18,7 +19,8 @@ from crescando.query.execute.interpreter.vectors import (
     ordered,
     spelling_of,
 )
-from crescando.query.logical import plan
+from crescando.query.logical import plan, walk
+from crescando.query.logical.regularity import returns_sets
 
 
 def projected(expressions: Expressions, query: plan.Query, rows: Rows) -> Result:
@@ -55,6 +57,18 @@ def chosen(expressions: Expressions, query: plan.Query, rows: Rows) -> Result:
     if pipeline.limit:
         index = index[_within(owners[0][index] if owners else None, len(index), start, stop)]
     return result.take(index)
+
+
+def first_rows(expressions: Expressions, query: plan.Query, rows: Rows) -> FirstRows | None:
+    """Return which of its filtered rows a query needs for each owner, if a column and a limit decide that."""
+    pipeline = query.pipeline
+    if not (pipeline.sort and pipeline.limit) or pipeline.combines_rows or returns_sets(query):
+        return None
+    first, (_, stop) = pipeline.sort.keys[0], _bounds(expressions, pipeline.limit)
+    field = walk.as_field(walk.without_aliases(first.term))
+    if not stop or field is None or field not in rows.values:
+        return None
+    return FirstRows(rows.values[field], first.is_descending, stop)
 
 
 def _bounds(expressions: Expressions, limit: plan.Limit | None) -> tuple[int, int | None]:

@@ -33,6 +33,14 @@ Pairs = tuple[I64, I64]
 """The numbers of the left and of the right rows that match."""
 
 
+class FirstRows(NamedTuple):
+    """Each left row needs only its first `n_rows` partners by a `key` of the right rows, and their ties."""
+
+    key: Value
+    is_descending: bool
+    n_rows: int
+
+
 class _Comparison(NamedTuple):
     """The condition ``right op left``, of which each input determines one side."""
 
@@ -80,13 +88,17 @@ def _comparison(
 
 
 def _pairs(
-    equalities: Sequence[_Comparison], bounds: Sequence[_Comparison], n_left: int, n_right: int
+    equalities: Sequence[_Comparison],
+    bounds: Sequence[_Comparison],
+    n_left: int,
+    n_right: int,
+    wanted: FirstRows | None = None,
 ) -> Pairs:
     """Return the pairs that satisfy some equalities, and some `bounds` on one value of the right rows."""
     both = [concatenate([each.left, each.right], [n_left, n_right]) for each in equalities]
     firsts, ids = numbered(identities(both), n_left + n_right)
     if bounds:
-        order, runs = _ranges(bounds, ids[:n_left], ids[n_left:])
+        order, runs = _ranges(bounds, ids[:n_left], ids[n_left:], wanted)
     else:
         sizes, order = (
             np.bincount(ids[n_left:], minlength=len(firsts)),
@@ -123,7 +135,9 @@ def _element_pairs(
     return None
 
 
-def _ranges(bounds: Sequence[_Comparison], left_ids: I64, right_ids: I64) -> tuple[I64, Runs]:
+def _ranges(
+    bounds: Sequence[_Comparison], left_ids: I64, right_ids: I64, wanted: FirstRows | None
+) -> tuple[I64, Runs]:
     """Sort the right rows by their equated values and then the bounded one; return that, and each range."""
     known = np.flatnonzero(bounds[0].right.known())
     distinct, ranks = np.unique(bounds[0].right.data[known], return_inverse=True)
@@ -133,7 +147,14 @@ def _ranges(bounds: Sequence[_Comparison], left_ids: I64, right_ids: I64) -> tup
     for each in bounds:
         rank = distinct.searchsorted(each.left.data, "left" if each.op in (">=", "<") else "right")
         low, high = (np.maximum(low, rank), high) if each.op in (">", ">=") else (low, np.minimum(high, rank))
-    starts, stops = (keys[order].searchsorted(left_ids * (len(distinct) + 1) + each) for each in (low, high))
+    keys = keys[order]
+    starts, stops = (keys.searchsorted(left_ids * (len(distinct) + 1) + each) for each in (low, high))
+    if wanted and wanted.key is bounds[0].right:
+        long = np.flatnonzero(stops - starts > wanted.n_rows)
+        if wanted.is_descending:
+            starts[long] = keys.searchsorted(keys[stops[long] - wanted.n_rows])
+        else:
+            stops[long] = keys.searchsorted(keys[starts[long] + wanted.n_rows - 1], "right")
     return known[order], Runs(starts, np.maximum(stops - starts, 0))
 
 
@@ -184,13 +205,14 @@ def joined(
     right: Rows,
     conditions: Sequence[TypedExpression],
     pairs: Pairs | None = None,
+    wanted: FirstRows | None = None,
 ) -> Rows:
     """Return the rows of a join. Those of a lateral one can be only among some `pairs`."""
 
-    def paired(lefts: I64, rights: I64, wanted: set[plan.Operand] | None = None) -> Rows:
+    def paired(lefts: I64, rights: I64, used: set[plan.Operand] | None = None) -> Rows:
         values: dict[plan.Operand, Value] = {}
         for rows, index in ((left, lefts), (right, rights)):
-            values |= {x: padded(y, index) for x, y in rows.values.items() if wanted is None or x in wanted}
+            values |= {x: padded(y, index) for x, y in rows.values.items() if used is None or x in used}
         return Rows(values, len(lefts))
 
     for each in conditions if pairs is None else ():
@@ -201,10 +223,10 @@ def joined(
         found = [x for each in conditions if (x := _comparison(expressions, each, left, right))]
         equalities, bounds = [x for x in found if x.is_equality], [x for x in found if not x.is_equality]
         bounds = [each for each in bounds if each.right is bounds[0].right]
-        pairs = _pairs(equalities, bounds, left.n_rows, right.n_rows)
         conditions = [
             x for x in conditions if all(x is not each.condition for each in (*equalities, *bounds))
         ]
+        pairs = _pairs(equalities, bounds, left.n_rows, right.n_rows, None if conditions else wanted)
     lefts, rights = pairs
     for condition in conditions:
         kept = expressions.holds(condition, paired(lefts, rights, inputs_of(condition)))

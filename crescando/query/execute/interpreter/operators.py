@@ -15,7 +15,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Column
 from crescando.expressions.expression import Expr
 from crescando.query.execute.interpreter import sets
-from crescando.query.execute.interpreter.choosing import chosen, projected
+from crescando.query.execute.interpreter.choosing import chosen, first_rows, projected
 from crescando.query.execute.interpreter.domains import (
     OWNER,
     Result,
@@ -27,9 +27,16 @@ from crescando.query.execute.interpreter.domains import (
 )
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.groups import grouped
-from crescando.query.execute.interpreter.joins import inputs_of, joined, membership, owned_membership
+from crescando.query.execute.interpreter.joins import (
+    FirstRows,
+    inputs_of,
+    joined,
+    membership,
+    owned_membership,
+)
 from crescando.query.execute.interpreter.lists import arrays_of
 from crescando.query.execute.interpreter.vectors import (
+    ROWS_MAX,
     DeclinedError,
     Rows,
     TooManyRowsError,
@@ -50,6 +57,9 @@ _VALUES_MAX = 32
 
 _HALVINGS_MAX = 4
 """DuckDB is faster for a correlated query with more rows than these allow."""
+
+_SEARCHED_FACTOR = 16
+"""A correlated limit can have this many times the usual input, since DuckDB would build all its pairs."""
 
 _Conditions = list[TypedExpression]
 
@@ -115,7 +125,8 @@ class Interpreter:
         """Return the columns of a typed query, or raise `DeclinedError`."""
         if query in self._inputs:
             return list(self._inputs[query])
-        bounded(sum([columns[0].values.size for columns in self._inputs.values()]))
+        n_rows = sum([columns[0].values.size for columns in self._inputs.values()])
+        bounded(n_rows // _SEARCHED_FACTOR if n_rows > ROWS_MAX and _has_search(query) else n_rows)
         return list(map(column_of, self._result(query).values))
 
     def _result(self, query: plan.Query) -> Result:
@@ -184,8 +195,10 @@ class Interpreter:
         steps, pipeline, expressions = self._steps[query], query.pipeline, self._expressions
         pending = self._typed(steps.row_tests) if steps.row_tests else []
         rows = self._source(pipeline.source, pending, domain)
-        if pending or domain is not None:
-            rows = expressions.filtered(pending, self._with_owners(rows, pending, domain))
+        if domain is not None:
+            rows = self._with_owners(rows, pending, domain, first_rows(expressions, query, rows))
+        if pending:
+            rows = expressions.filtered(pending, rows)
         if pipeline.aggregate:
             rows = grouped(expressions, pipeline.aggregate, rows, domain)
             rows = expressions.filtered(self._typed(steps.group_tests), rows)
@@ -203,13 +216,14 @@ class Interpreter:
     def _typed(self, tests: Sequence[Expr]) -> _Conditions:
         return [self._typing.expression(each, DataType.BOOL) for each in tests]
 
-    def _with_owners(self, rows: Rows, pending: _Conditions, domain: Rows | None) -> Rows:
+    def _with_owners(
+        self, rows: Rows, pending: _Conditions, domain: Rows | None, wanted: FirstRows | None = None
+    ) -> Rows:
         """Join rows with the domain, if they have none yet. That is done as late as possible."""
         if domain is None or OWNER in rows.values:
             return rows
-        return joined(
-            self._expressions, "INNER", domain, rows, _take_ready(pending, domain.values | rows.values)
-        )
+        ready = _take_ready(pending, domain.values | rows.values)
+        return joined(self._expressions, "INNER", domain, rows, ready, wanted=None if pending else wanted)
 
     # FROM.
     def _source(self, operator: plan.Operator, pending: _Conditions, domain: Rows | None) -> Rows:
@@ -337,6 +351,10 @@ class Interpreter:
             )
         owners = [each.owners for each in parts if each.owners is not None]
         return Result(values, n_rows, np.concatenate(owners) if owners else None)
+
+
+def _has_search(root: plan.Query) -> bool:
+    return any(each.outer and each.pipeline.sort and each.pipeline.limit for each in walk.queries(root))
 
 
 def _selected(scan: plan.SubqueryScan, result: Result) -> Result:
