@@ -16,6 +16,7 @@ from random import Random
 from typing import NamedTuple
 
 import psycopg
+from crescando_postgres.follow import Follower
 
 import crescando
 from crescando.errors import CrescandoError
@@ -176,9 +177,12 @@ class Generator:
                     source, inner = self._from(scope, depth - 1)
                     test = f"{negation}EXISTS (SELECT FROM {source}{self._where(inner, scope, depth - 1)})"
                 case 1:
-                    test = f"{number} {negation}IN ({self._query(['int'], seen, depth - 1)})"
+                    operator = rng.choice([f"{negation}IN", "<> ALL" if negation else "= ANY"])
+                    test = f"{number} {operator} ({self._query(['int'], seen, depth - 1)})"
                 case _:
-                    test = f"{number} {rng.choice('=<>')} {self._scalar_subquery(seen, 'int', depth - 1)}"
+                    value = self._scalar_subquery(seen, "int", depth - 1)
+                    value = f"coalesce({value}, {constant(rng, 'int')})" if self._chance(0.3) else value
+                    test = f"{number} {rng.choice('=<>')} {value}"
             return f"({test} OR {self._test(own, outer, 0)})" if self._chance(0.25) else test
         kind = rng.choice(["int", "int", "text", "date"])
         value = self._value(own, kind)
@@ -330,13 +334,14 @@ def main():
         source.connect() as theirs,
         crescando.open(dialect="postgres", storages=options.storages, timeout_s=60) as store,
     ):
-        for statement in setup():
-            theirs.execute(statement)
-            store.sql(statement)
-        seeds = range(options.seed, options.seed + options.count)
-        for difference in differences(lambda statement: store.sql(statement).rows(), theirs, seeds):
-            n_different += 1
-            print(difference, flush=True)
+        source.execute(";".join([*setup(), FUNCTIONS, "CREATE PUBLICATION p FOR ALL TABLES"]))
+        keys = [f"public.{table}.id" for table in SIZES]  # Small tables would be on every storage process.
+        with closing(Follower(store, source.url, "p", partition_by=keys)) as follower:
+            follower.wait(60)
+            seeds = range(options.seed, options.seed + options.count)
+            for difference in differences(lambda x: store.sql(x).rows(), theirs, seeds, has_functions=True):
+                n_different += 1
+                print(difference, flush=True)
     print(f"{options.count:,} statements, {n_different} different")
     return bool(n_different)
 
