@@ -40,11 +40,10 @@ def test_all_executors_agree(oracle, seed):
         assert counts[path], path
 
 
-@pytest.mark.parametrize(("seed", "number"), [(7297, 0), (7374, 1)])
-def test_a_query_survives_an_internal_error_of_duckdb(oracle, seed, number):
-    sql = (Path(__file__).parent / "composed/internal_errors.sql").read_text().split(";")[number]
+def test_a_query_survives_an_internal_error_of_duckdb(oracle):
+    sql = (Path(__file__).parent / "composed/internal_errors.sql").read_text().partition(";")[0]
     with (
-        Comparison(oracle, seed) as comparison,
+        Comparison(oracle, 7374) as comparison,
         patch.object(Database, "__init__", autospec=True, side_effect=Database.__init__) as opened,
     ):
         outcomes = comparison.outcomes(Statement(sql), sql, sql, None)

@@ -62,6 +62,7 @@ def test_every_function_is_compared():
     words = set(re.findall(r"\w+", " ".join(forms).lower()))
     names = {each for each in (*OVERLOADS, *rules.CALLS, *rules.SETS) if re.fullmatch(r"[a-z]\w*", each)}
     internal = {"cast", "dsign", "dtof", "dtoi8"}  # The binder calls these for sign and for casts.
+    internal |= {"partition_hash", "partition_remainder"}  # The follower's tests compare hash partitions.
     words.add("uuid_generate_v4")  # In PostgreSQL, it needs an extension.
     refused = re.compile(r"current_time|jsonb?_(path_|populate_record).*")
     assert not " ".join(sorted(each for each in names - words - internal if not refused.fullmatch(each)))

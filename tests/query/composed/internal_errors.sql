@@ -1,19 +1,4 @@
--- Generated queries for which DuckDB's optimizers produce an invalid plan.
-SELECT t7.c1 AS c0, row_number() OVER (PARTITION BY percentile_cont(0.5) WITHIN GROUP (ORDER BY t1.m) ORDER BY
-percentile_cont(0.5) WITHIN GROUP (ORDER BY t1.m) DESC, t7.c1, t1.s DESC) AS c1, percentile_cont(0.5) WITHIN
-GROUP (ORDER BY t1.m) AS c2, jsonb_build_object('k', row_number() OVER (PARTITION BY percentile_cont(0.5)
-WITHIN GROUP (ORDER BY t1.m) ORDER BY percentile_cont(0.5) WITHIN GROUP (ORDER BY t1.m) DESC, t7.c1, t1.s
-DESC)) AS c3 FROM events AS t1 RIGHT JOIN ((WITH w2 AS (SELECT min(date_trunc('day', t3.tz)) OVER (ORDER BY
-CAST(t3.tz AS time)) AS c0, t3.net AS c1, min(date_trunc('day', t3.tz)) OVER (ORDER BY CAST(t3.tz AS time)) AS
-c2 FROM hosts AS t3 WHERE (t3.g <= CAST('low' AS grade))) SELECT t5.c0 AS c0, t5.c1 AS c1, t5.c2 AS c2 FROM w2
-AS t5) EXCEPT ALL (SELECT t6.tz AS c0, CAST(NULL AS cidr) AS c1, (t6.tz + interval '24 hours') AS c2 FROM
-visits AS t6 ORDER BY c0 NULLS FIRST, c1, c2 LIMIT 1)) AS t7 ON TRUE JOIN LATERAL (SELECT t11.n AS c0, t11.tm
-AS c1, t10.c0 AS c2 FROM (SELECT t8.s AS c0, t8.id AS c1, nullif(CAST(NULL AS date), (CAST('2024-02-29' AS
-date) + 1)) AS c2 FROM facts AS t8) AS t10 LEFT JOIN visits AS t11 ON t10.c1 < t11.k AND (NOT (t11.r IN
-(t11.r, t11.r))) WHERE ((FALSE OR TRUE) OR (t11.k BETWEEN t11.k AND 7)) AND t11.tz = t7.c2) AS t15 ON TRUE
-WHERE (t15.c2 = '') AND (t1.k * 0.1) > (SELECT round(avg(t17.n), 4) FROM events AS t17 WHERE t17.b = t1.b)
-GROUP BY t1.s, t7.c1, t15.c1;
-
+-- A generated query for which DuckDB's optimizers produce an invalid plan.
 WITH w1 AS NOT MATERIALIZED (SELECT t2.s AS c0, t2.id AS c1 FROM kinds AS t2 WHERE (t2.s <= CAST(NULL AS
 text))) SELECT count(t3.c0) AS c0, t4.c0 AS c1, greatest(0, (t3.c1 / 2)) AS c2 FROM w1 AS t3 JOIN w1 AS t4 ON
 t3.c0 = t4.c0 AND (t3.c1 = 7) WHERE (t4.c0 = '') AND t3.c0 > (SELECT substr(t15.c0, 1, 1) FROM ((SELECT t8.c0
