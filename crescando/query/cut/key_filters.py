@@ -178,7 +178,11 @@ class _Finder:
     def _targets_in(self, scan: plan.SubqueryScan, probe: Expr, op: str) -> list[OnRows]:
         found = []
         for each in on_input_rows(scan, probe, self._typing) or ():
-            found += [each] if each.query in self._fragments else self._targets_of(each.term, op)
+            if each.query in self._fragments:
+                found.append(each)
+            elif walk.fields([each.term]).isdisjoint(walk.fields(each.query.outer)):
+                # A test of a subquery's rows does not remove the outer rows whose columns it passes on.
+                found += self._targets_of(each.term, op)
         return [each for each in found if walk.fields([each.term])]
 
     def _keys_of(self, term: Expr) -> Keys | None:

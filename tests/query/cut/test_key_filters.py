@@ -147,6 +147,13 @@ def test_keys_restrict_the_reads_of_a_transaction_that_has_written(shop, level):
         session.sql("ROLLBACK")
 
 
+def test_keys_do_not_restrict_the_outer_rows_that_a_subquery_passes_on(shop):
+    passed = "SELECT min(own) FROM LATERAL (SELECT o.id AS own) x WHERE own = l.units"
+    query = f"SELECT ({passed}) FROM orders o, lines l WHERE l.id < 3"
+
+    assert_same(with_cut(shop, query), in_duckdb(shop, query))
+
+
 def test_a_view_is_read_without_its_other_columns(shop):
     assert "note" not in fetched_columns(shop, "SELECT sum(total * units) FROM last_lines")
     latest = "SELECT * FROM lines WHERE code = o.code AND at > o.day ORDER BY at DESC LIMIT 1"
