@@ -20,9 +20,12 @@ def belongs_outside(call: plan.Aggregation, query: plan.Query) -> bool:
 
 def has_outer_aggregate(query: plan.Query) -> bool:
     """Return whether a query or one of its correlated subqueries has a call that `belongs_outside`."""
-    if query.outer and any(belongs_outside(x, query) for x in _calls(query.terms()) if not x.window):
-        return True
-    return any(has_outer_aggregate(each) for each in walk.children(query) if each.outer)
+    found = [query]
+    for each in found:  # Several references can lead to one subquery, so recursion would be exponential.
+        if each.outer and any(belongs_outside(x, each) for x in _calls(each.terms()) if not x.window):
+            return True
+        found += (x for x in dict.fromkeys(walk.children(each)) if x.outer and x not in found)
+    return False
 
 
 def returns_sets(query: plan.Query) -> bool:

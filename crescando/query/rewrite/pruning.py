@@ -60,7 +60,8 @@ def _prune_table(root: plan.Query, table: plan.CommonTable, typing: Typing) -> N
 
 def _prune_inputs(query: plan.Query, typing: Typing) -> None:
     """Prune the queries that a query reads. Those that can use the columns of others come first."""
-    for subquery in query.subqueries:
+    # An expression can repeat a subquery, at each level of nesting.
+    for subquery in {each.query: each for each in query.subqueries}.values():
         if subquery.form == "EXISTS":
             _keep_outputs(subquery.query, _needed(subquery.query, set(), typing))
         _prune_inputs(subquery.query, typing)
