@@ -155,6 +155,15 @@ class Systems:
         self.follower.group.wait_until(are_loaded, "compiled kernels in the follower", TIMEOUT_S)
 
 
+def _wait_for_views(source: Source, follower: Served) -> None:
+    """The source's views arrive shortly after its tables."""
+    query = "SELECT viewname FROM pg_views WHERE schemaname = 'public'"
+    expected = set(source.link.execute(query))
+    follower.group.wait_until(
+        lambda: expected <= set(follower.link.execute(query)), "views in the follower", TIMEOUT_S
+    )
+
+
 @contextmanager
 def loaded(carrier: Carrier, n_storages: int = 1) -> Iterator[Systems]:
     """Start a source with the carrier's rows, and wait until a follower has copied them."""
@@ -163,4 +172,5 @@ def loaded(carrier: Carrier, n_storages: int = 1) -> Iterator[Systems]:
         carrier.generate(source.link)
         with serving(source, n_storages) as follower:
             follower.catch_up(source)
+            _wait_for_views(source, follower)
             yield Systems(carrier, source, follower)
