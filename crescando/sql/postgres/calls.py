@@ -142,6 +142,9 @@ class Calls(SourceCalls, ABC):
         """Return what to count for a table's row, which is NULL where an outer join found no match."""
         if not is_distinct and (known := next((each for each in row.items if each.is_required), None)):
             return known
+        if not is_distinct and row.absence:
+            present = Node("if", this=Node("not", this=row.absence), true=literal(True))
+            return Value(Node("case", ifs=[present]), BOOL)
         if any(each.has_null_rows for each in self.scope.levels()):
             raise unsupported("this count of whole rows in an outer join", "Count the join column.")
         return row

@@ -111,7 +111,7 @@ def test_the_missing_row_of_an_outer_join_is_not_counted(ours):  # noqa: F811
     ours.execute("CREATE TABLE counted (id int PRIMARY KEY); INSERT INTO counted VALUES (1), (2)")
     query = "SELECT count(b.*), count(a) FROM counted a LEFT JOIN {} b ON a.id = b.id + 1"
     assert ours.execute(query.format("counted")).fetchall() == [(1, 2)]
-    assert outcome(ours, query.format("(SELECT 1 AS id)")).sqlstate == "0A000"
+    assert ours.execute(query.format("(SELECT 1 AS id)")).fetchall() == [(1, 2)]
 
 
 @pytest.mark.parametrize(
