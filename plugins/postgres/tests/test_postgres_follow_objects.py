@@ -146,3 +146,29 @@ def test_what_does_not_arrive_is_listed(pair):
         expected, True
     )
     assert len(rows(pair.server.url, "TABLE crescando_omissions")[1]) == len(expected)
+
+
+def test_enums_that_only_expressions_use_arrive_and_follow_their_labels(pair):
+    pair.start("""
+        CREATE TYPE size AS ENUM ('small', 'large'); CREATE TYPE parity AS ENUM ('odd', 'even');
+        CREATE TABLE t (id int PRIMARY KEY,
+            size size GENERATED ALWAYS AS (CASE WHEN id > 1 THEN 'large'::size ELSE 'small' END) STORED);
+        INSERT INTO t VALUES (1), (2);
+        CREATE VIEW v AS SELECT id, rank() OVER (ORDER BY size) AS place, p, p < 'even' AS is_first
+            FROM t, LATERAL (SELECT CASE id % 2 WHEN 1 THEN 'odd'::parity ELSE 'even' END AS p) x
+    """)
+    pair.check("t", "v")
+    pair.change("ALTER TYPE size RENAME VALUE 'large' TO 'big'; ALTER TYPE parity ADD VALUE 'no'", "t", "v")
+    renames = ("odd", "x"), ("even", "odd"), ("x", "even")
+    pair.change(";".join(f"ALTER TYPE parity RENAME VALUE '{a}' TO '{b}'" for a, b in renames), "v")
+    pair.change("ALTER TYPE size RENAME TO extent", "t", "v")
+
+
+def test_a_view_counts_the_rows_that_an_outer_join_has_found(pair):
+    pair.start("""
+        CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2);
+        CREATE TABLE loose (v int); INSERT INTO loose VALUES (NULL), (1);
+        CREATE VIEW v AS SELECT n, count(t) AS keyed, count(l) AS others FROM generate_series(1, 3) n
+            LEFT JOIN t ON id = n LEFT JOIN loose l ON coalesce(v, 3) = n GROUP BY n
+    """)
+    pair.check("v")

@@ -98,6 +98,9 @@ class Mapper:
         for table in tables:
             schemas.add(table.schema)
             enums |= {enum: None for each in table.columns if (enum := self.enum_of(table, each))}
+        return self._steps(schemas, list(enums))
+
+    def _steps(self, schemas: set[str], enums: list[Enum]) -> list[Step]:
         catalog = self.session.schemas()
         steps: list[Step] = [
             f"CREATE SCHEMA {quoted(each)}"
@@ -108,8 +111,17 @@ class Mapper:
 
     def prepare(self, tables: Iterable[Table], mirror: Mirror) -> None:
         """Run the `prerequisites`."""
+        self._run(self.prerequisites(tables), mirror)
+
+    def prepare_computed(self, enum: Enum, mirror: Mirror) -> None:
+        """Like `prepare`, for an enum that only expressions use. A type that a table stores is left alone."""
+        stored, entries = self._stored_enum(enum), self.session.schemas().values()
+        if not any(each.kind == "table" and stored in each.used_types for each in entries):
+            self._run(self._steps(set(), [enum]), mirror)
+
+    def _run(self, steps: Iterable[Step], mirror: Mirror) -> None:
         with self.session.subsession(dialect="postgres") as session:
-            for step in self.prerequisites(tables):
+            for step in steps:
                 if isinstance(step, str):
                     session.sql(step)
                 else:
@@ -187,7 +199,8 @@ class Mapper:
         return None if entry is None else entry.columns[0].enum
 
     def _is_followed(self, enum: EnumType) -> bool:
-        return any(each.followed and enum in each.used_types for each in self.session.schemas().values())
+        users = (each for each in self.session.schemas().values() if enum in each.used_types)
+        return any(each.followed or SOURCE_VIEW in dict(each.options) for each in users)
 
     def _enum_steps(self, enum: Enum) -> list[Step]:
         """Labels are only added. If a renamed one needs new copies, the old rows keep it until then."""

@@ -8,6 +8,7 @@ from crescando import Session, TableSchema
 from crescando.catalog.constraints import Action, Constraint, ForeignKey, Unique
 from crescando.catalog.sources import generated_view
 from crescando.mirror import Described, Mirror
+from crescando_postgres.follow.computed_enums import follow_computed_enums
 from crescando_postgres.follow.description import Description
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.gaps import Gaps
@@ -32,7 +33,7 @@ class Objects:
     """The views and keys of one mirror. Updating them commits at once, apart from its rows."""
 
     def __init__(self, store: Session, mirror: Mirror, mapper: Mapper, link: Link, slot: str) -> None:
-        self._store, self._mirror, self._mapper = store, mirror, mapper
+        self._store, self._mirror, self._mapper, self._link = store, mirror, mapper, link
         self.views = Views(store, mirror, link, slot, mapper.collations)
         self.gaps = Gaps(store, mirror, link)
         self._described: dict[Relation, Described] = {}
@@ -40,6 +41,9 @@ class Objects:
 
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
+        relations = follow_computed_enums(
+            self._link, self._mapper, self._mirror, relations, tables.published.values()
+        )
         relations = self.views.functions.update(relations)
         for each in relations.values():
             # A view can rely on the primary key, or read ONLY a partitioned table.
