@@ -15,6 +15,9 @@ PROGRAM_ROWS_MIN = 1 << 15
 CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
 """More reads of one shape in a batch, or of one table in progress, are matched faster together in a cycle."""
 
+ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
+"""A program tests about this many keys while the log routes and finds one, or carries one further read."""
+
 
 def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool) -> str | None:
     """Return why a read runs in a cycle even if it is alone, or None if it runs as a program."""
@@ -30,6 +33,12 @@ def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool) -> str
 def names_keys(plan: ShapePlan, table: ScanTable) -> bool:
     """Return whether the locators of the primary key can find the rows, so that no scan is needed."""
     return {each.column for each in plan.column_paths if each.is_point}.issuperset(table.key_ids)
+
+
+def prefers_lookups(table: ScanTable, parameters: tuple[object, ...], n_reads: int) -> bool:
+    """Return whether a read that `names_keys` should take the log, with the other reads of its statement."""
+    n_keys = sum([len(each) for each in parameters if isinstance(each, tuple)])
+    return table.n_stored >= n_keys * ROWS_PER_LOOKUP + (n_reads - 1) * ROWS_PER_LOGGED_READ
 
 
 def is_crowd(n_of_shape: int, n_of_table: int) -> bool:

@@ -9,6 +9,7 @@ from weakref import ref
 
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.executors import prefers_lookups
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Request, Resources
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.prepared import Prepared
@@ -82,6 +83,8 @@ class Programs:
             known = self._by_shape.get(id(shape))
             prepared = self._prepare(shape, plan) if known is None else known[1]
             if prepared is None or not (prepared.is_supported and prepared.is_valid(parameters)):
+                return None
+            if prepared.names_keys and prefers_lookups(self._tables[shape.table], parameters, len(reads)):
                 return None
             found += (prepared,)
         executions: list[Execution] = []

@@ -39,6 +39,8 @@ class Prepared:
         By the key of each state, the string columns that it needs.
     is_supported : bool
         Whether it can have programs.
+    names_keys : bool
+        Whether a cycle would find its rows without a scan.
     has_short_steps : bool
         Whether an execution has ended, and none has needed slow functions.
     needs_only_zones : bool
@@ -56,7 +58,7 @@ class Prepared:
             keys, is_divisible = _keys_of_states(plan), plan.placement.is_divisible
             in_place = {number for number in plan.placement.in_place if keys[number] >= 0}
             never_in_place = plan.guarding | {number for number, key in keys.items() if key < 0}
-            self.is_supported = True
+            self.is_supported, self.names_keys = True, False
         else:
             table = tables[shape.table]
             root = Relation(-1, Stored(shape.table, shape.schema_version), shape.where, (), ())
@@ -64,7 +66,7 @@ class Prepared:
             output, plans, used = shape, {-1: plan}, {shape.table: {*plan.used, *table.key_ids}}
             keys, is_divisible, never_in_place = {-1: shape.table}, True, set()
             in_place = {-1}
-            self.is_supported = not names_keys(plan, table) and min(plan.used, default=0) >= 0
+            self.is_supported, self.names_keys = min(plan.used, default=0) >= 0, names_keys(plan, table)
         self.is_valid = scalar_checker(shape, plan.parameters)
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
