@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from crescando.errors import StatementError
-from crescando.expressions.expression import Call, Expr, identity_of, references
+from crescando.expressions.expression import Call, Expr, Literal, identity_of, references
 from crescando.query.logical import plan, walk
 from crescando.query.logical.laziness import is_strict
 from crescando.query.logical.regularity import is_regular
@@ -115,6 +115,12 @@ class _Finder:
                     )
             case Call(op="array_has", args=(array, probe)):
                 self._add(probe, "=", self._elements_of(array), filtered)
+            case (
+                Call(op="is_true", args=(test,))
+                | Call(op="case", args=(_, test, Literal(value=None | False)))
+            ):
+                for each in walk.conditions(test):
+                    self._add_condition(each, filtered)
             case _:
                 for probe, op, key in _comparisons(condition):
                     self._add(probe, op, self._keys_of(key), filtered)
@@ -124,8 +130,11 @@ class _Finder:
         groups = inner.pipeline.aggregate
         if inner.outer and not (groups and (groups.sets or not groups.has_keys)) and is_regular(inner):
             own = inner.pipeline.source.columns()
-            for condition in walk.tests_of(inner.pipeline.row_filter):
-                for probe, op, key in _comparisons(walk.without_aliases(condition)):
+            for condition in map(walk.without_aliases, walk.tests_of(inner.pipeline.row_filter)):
+                match condition:
+                    case Call(op="array_has", args=(array, probe)) if walk.fields([array]).issubset(own):
+                        self._add(probe, "=", self._elements_of(array), filtered)
+                for probe, op, key in _comparisons(condition):
                     if walk.fields([key]).issubset(own):
                         self._add(probe, op, self._keys_of(key), filtered)
 

@@ -21,6 +21,7 @@ from crescando.expressions.expression import CLOCKS
 from crescando.expressions.parameters import NOW
 from crescando.protocol.requests import ReadOutcome
 from crescando.query.cut.batches import BoundRead, direct_form
+from crescando.query.cut.constant_calls import ConstantCalls
 from crescando.query.cut.description import described
 from crescando.query.cut.parts import Parts
 from crescando.query.cut.reading import Reading
@@ -180,6 +181,7 @@ class CutPlan(SqlPlan):
         self._context, self.uncut = context, uncut
         self._cuts: dict[Hashable, _Cut | str] = {}
         """Each cut, or why there is none."""
+        self._constants = ConstantCalls(uncut.logical)
         self._statistics = Statistics.of(context.dispatcher)
         limits = [each.pipeline.limit for each in walk.queries(uncut.logical)]
         self._limits = walk.parameters([term for each in limits if each for term in each.terms()])
@@ -189,7 +191,10 @@ class CutPlan(SqlPlan):
         return may_join, *map(_type_key, values.values()), *[values[each] in (0, 1) for each in self._limits]
 
     def _values(self, params: Params) -> ParamValues:
-        return ParamValues({**self.values(params), NOW.key: current_time()})
+        values = ParamValues({**self.values(params), NOW.key: current_time()})
+        if self._constants.calls:
+            self._constants.add_results(StatementRun(self._context.dispatcher, TIMEOUT_S_MAX), values)
+        return values
 
     def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads | None:
         """See `SqlPlan.direct_reads`. An earlier execution must have made the cut."""
@@ -271,7 +276,7 @@ class CutPlan(SqlPlan):
         key = self._key(values, may_join)
         if (cut := self._cuts.get(key)) is None:
             try:
-                cut = _Cut(self._context, self.uncut.logical, values, may_join=may_join)
+                cut = _Cut(self._context, self._constants.root, values, may_join=may_join)
             except (UnshareableError, UnmergeableError) as error:
                 cut = _reason(error)
             if isinstance(cut, _Cut) and not (cut.parts.fragments and cut.parts.reduces):

@@ -7,6 +7,7 @@ changes it in place, since expressions refer to it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import is_
 from typing import Any
 
 from msgspec.structs import replace
@@ -79,6 +80,30 @@ def spell_memberships(operator: plan.Filter) -> plan.Filter:
     if not tests:
         return operator
     return replace(operator, condition=plan.substituted(operator.condition, lambda x: tests.get(x.target, x)))
+
+
+def spell_elements(operator: plan.Filter | plan.Join) -> plan.Operator:
+    """Turn the containment of one column in an array into a test of an element, which can be a join's key.
+
+    Before: SELECT id FROM sales WHERE ARRAY[id, id + 1] @> ARRAY[shop]
+    After:  SELECT id FROM sales WHERE shop = ANY (ARRAY[id, id + 1])
+    """
+    tests = walk.tests_of(operator)
+    spelled = list(map(_as_element_test, tests))
+    if all(map(is_, tests, spelled)):
+        return operator
+    return walk.with_terms(operator, lambda _: connect("and", *spelled))
+
+
+def _as_element_test(condition: Expr) -> Expr:
+    """Convert a conjunct, for which NULL and FALSE are the same."""
+    match condition:
+        case (
+            Call(op="array_contains" | "array_overlaps", args=(array, Call(op="array_of", args=(element,))))
+            | Call(op="array_overlaps", args=(Call(op="array_of", args=(element,)), array))
+        ) if walk.fields([element]) and walk.fields([array]):
+            return call("array_has", array, element)
+    return condition
 
 
 def skip_nested_scans(scan: plan.SubqueryScan) -> plan.SubqueryScan:
@@ -242,7 +267,7 @@ RULES: dict[type, list[Callable[[Any], Any]]] = {
     plan.Subquery: [remove_parentheses, drop_clauses_of_tests, drop_constants_of_exists],
     plan.Aggregation: [lower_boolean_aggregates],
     plan.SubqueryScan: [skip_nested_scans],
-    plan.Join: [flip_joins, drop_null_matches],
-    plan.Filter: [spell_memberships, fold_subqueries_without_tables],
+    plan.Join: [flip_joins, drop_null_matches, spell_elements],
+    plan.Filter: [spell_memberships, fold_subqueries_without_tables, spell_elements],
     plan.Aggregate: [drop_order_below_groups],
 }

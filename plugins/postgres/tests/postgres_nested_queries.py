@@ -164,7 +164,9 @@ class Generator:
         op = rng.choices(["=", "<", ">=", "IS NOT DISTINCT FROM", "<>"], [14, 2, 2, 1, 1])[0]
         test = f"{a} {op} {b}" if self._chance(0.5) else f"{b} {op} {a}"
         if kind == "int" and self._chance(0.08):
-            test = f"{a} = ANY (ARRAY[{b}, {self._value(others, kind)}])"
+            array = f"ARRAY[{b}, {self._value(others, kind)}]"
+            contained = f"{array}::bigint[] {'@>' if op == '=' else '&&'} ARRAY[{a}::bigint]"
+            test = f"{a} = ANY ({array})" if self._n_aliases % 2 else contained
         return f"({test} OR {a} IS NULL)" if self._chance(0.06) else test
 
     def _test(self, own, outer, depth):
@@ -178,7 +180,10 @@ class Generator:
                     test = f"{negation}EXISTS (SELECT FROM {source}{self._where(inner, scope, depth - 1)})"
                 case 1:
                     operator = rng.choice([f"{negation}IN", "<> ALL" if negation else "= ANY"])
-                    test = f"{number} {operator} ({self._query(['int'], seen, depth - 1)})"
+                    rows = self._query(["int"], seen, depth - 1)
+                    is_array = not operator.endswith("IN") and self._n_aliases % 3 == 0
+                    test = f"{number} {operator} ({f'ARRAY({rows})' if is_array else rows})"
+                    test = f"({test}) IS TRUE" if self._n_aliases % 5 == 0 else test
                 case _:
                     value = self._scalar_subquery(seen, "int", depth - 1)
                     value = f"coalesce({value}, {constant(rng, 'int')})" if self._chance(0.3) else value

@@ -97,6 +97,24 @@ REDUCED = {
         "AND day > (SELECT since FROM given)",
         1,
     ),
+    "an array that contains a key": (
+        "SELECT note FROM lines JOIN (SELECT array_agg(code) AS codes FROM orders WHERE buyer = 2) o "
+        "ON codes @> ARRAY[code]",
+        16,
+    ),
+    **{
+        test: (f"SELECT note FROM lines l WHERE {test.format('FROM orders o WHERE buyer = 2')}", 24)
+        for test in (
+            "code = ANY (ARRAY(SELECT code {}))",
+            "code = ANY ((SELECT array_agg(code) {})::uuid[])",
+            "(code IN (SELECT code {})) IS TRUE",
+            "EXISTS (SELECT {} AND array_append(ARRAY[o.id], buyer) @> ARRAY[l.id])",
+        )
+    },
+    "a computed name of a time zone": (
+        "SELECT extract(hour FROM at AT TIME ZONE ('Asia/' || 'Tokyo')), count(*) FROM lines GROUP BY 1",
+        3,
+    ),
     "correlated groups": (
         "SELECT (SELECT sum(total) FROM lines WHERE units < o.id) FROM orders o WHERE id < 9",
         16,
