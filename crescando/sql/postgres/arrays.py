@@ -22,6 +22,7 @@ from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS
 from crescando.sql.constant import Numeral, normalise, to_stored
 from crescando.sql.postgres import oids, rules, values, zones
+from crescando.sql.postgres.array_items import pinned_items
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Query, numbered, selected_from
@@ -131,16 +132,15 @@ def of_rows(query: Query) -> Value:
     return Value(function(ARRAY_OF_ROWS, Node("subquery", this=tree)), outputs[0].type.array, "array")
 
 
-def with_items(array: Value) -> Value:
+def with_items(array: Value, split: Callable[[Literal], list[Literal | None]] = pinned_items) -> Value:
     """Return an array literal as a list of items, and any other array as it is."""
     if array.bare and array.bare.key == "slot":
-        return _listed(_items_of(array.bare.value[0]), array.type)
+        return _listed(_strings(split(array.bare.value[0])), array.type)
     return array
 
 
-def _items_of(written: Literal) -> list[Value]:
-    strings = split_array(written.pinned())
-    return [NULL if x is None else values.string(Literal(written.inputs, x)) for x in strings]
+def _strings(items: Sequence[Literal | None]) -> list[Value]:
+    return [NULL if each is None else values.string(each) for each in items]
 
 
 def for_each(
@@ -302,7 +302,7 @@ def _of_literal(written: Literal, kind: Type) -> Value:
         return replace(cast(slot, kind), bare=slot)
     if lower_bound(split_array(written.pinned())) != 1:
         return converted(_of_literal(written, TEXT.array), kind)
-    return replace(_listed(_items_of(written), kind), name="")
+    return replace(_listed(_strings(pinned_items(written)), kind), name="")
 
 
 def _read(kind: Type, string: str) -> Node:

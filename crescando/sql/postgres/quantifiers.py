@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, long_lists, meanings, operators
+from crescando.sql.postgres.array_items import liftable_items
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.sets import unnested
@@ -37,7 +38,7 @@ def quantified(
         array = converted(array, (TEXT if value.type.name == "varchar" else value.type).array)
     if not arrays.is_array(array):
         raise PostgresError("42809", "op ANY/ALL (array) requires array on right side")
-    array, kind = arrays.with_items(array), array.type.element
+    array, kind = arrays.with_items(array, liftable_items), array.type.element
     is_membership = symbol == ("<>" if is_all else "=")
     if array.is_listed:
         if not array.items:

@@ -43,6 +43,7 @@ SHARED = (
     "LEFT JOIN (SELECT day, count(*) n FROM hits GROUP BY 1) s ON day = d ORDER BY 1",
     "SELECT x, n FROM (VALUES ('t{n}'), ('none')) v (x) LEFT JOIN (SELECT tag, count(*) n FROM hits GROUP BY 1) s ON tag = x ORDER BY 1",
     "SELECT count(*) AS \"top 10\" /* panel 7 */ FROM hits WHERE upper(tag) LIKE upper('T{n}%')",
+    "SELECT id FROM hits WHERE tag = ANY ('{{t{n},NULL,t2}}') AND id <> ALL ('{{3,{n}}}'::int[]) ORDER BY id",
 )
 
 RELATED = (
@@ -55,6 +56,8 @@ RELATED = (
     "SELECT wall - interval '{} months {} days' FROM hits WHERE id = 7",
     "SELECT (price * 1{}.{}5)::text, (price * 1e-{})::text FROM hits WHERE id = 7",
     "SELECT {}, -{}, '{}' || tag FROM hits WHERE id = 7",
+    "SELECT id = ANY ('{{{},{}}}'), count(*) FROM hits GROUP BY id = ANY ('{{{},2}}') ORDER BY 1",
+    "SELECT (at AT TIME ZONE {}::text)::date, count(*) FROM hits WHERE id < {} GROUP BY 1 ORDER BY 1",
 )
 
 
@@ -245,6 +248,30 @@ def test_queries_that_never_recur_are_freed_without_a_collection(monkeypatch, di
             assert nodes_after(range(5)) >= nodes_after(range(5, 15))
         finally:
             gc.enable()
+
+
+def test_array_literals_of_other_lengths_and_with_nulls_have_their_own_results(both):
+    arrays = (
+        "{1,2}",
+        "{3,3}",
+        "{4}",
+        "{5,NULL}",
+        "{NULL,6}",
+        "{NULL}",
+        "{}",
+        "{7,8,9}",
+        "[0:1]={2,5}",
+        "{1,x}",
+    )
+    tests = (
+        "id = ANY ('{}')",
+        "id <> ALL ('{}'::int[])",
+        "price < ALL ('{}')",
+        "substr(tag, 2) LIKE ANY ('{}')",
+    )
+    queries = [(f"SELECT sum(id) FROM hits WHERE {x.format(y)}",) for x in tests for y in arrays]
+
+    assert not _differences(*both, queries)
 
 
 def test_a_working_set_can_exceed_the_entries_on_probation(calls, monkeypatch):
