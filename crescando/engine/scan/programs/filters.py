@@ -81,7 +81,8 @@ class Filter:
         self._n_exact = len(self._tests)
         for path in plan.column_paths if plan else ():
             (op, parameter), kind = path.comparisons[0], table.types[path.column]
-            if op == "in" and parameter.type is kind and not kind.is_float:
+            has_its_keys = parameter.type is kind or (parameter.type.is_integer and kind.is_integer)
+            if op == "in" and has_its_keys and not kind.is_float:
                 hull = partial(_hull, parameter, self._strings(path.column, kind))
                 self._tests.append(self.test(path.column, hull))
                 listed = partial(
