@@ -13,6 +13,7 @@ from crescando.engine.columns.dictionary import unify_equality
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.casts import convert
+from crescando.engine.expressions.distinct import factorise
 from crescando.engine.expressions.joining import (
     ByteSet,
     Escapes,
@@ -117,9 +118,12 @@ def _canonical(elements: Value) -> tuple[Value, Mask]:
         return Value(kind, np.where(is_minus_zero, -data, data), elements.valid), is_minus_zero
     if not (kind.descriptor.canonical and len(data)):
         return elements, np.zeros(0, np.bool_)
-    canonical = canonical_values(elements)
+    is_known = elements.known()
+    firsts, index = factorise([np.where(is_known, data, -1)])  # The frames of a window repeat their elements.
+    distinct = canonical_values(Value(kind, data[firsts], is_known[firsts], None, elements.dictionary))
+    canonical = Value(kind, distinct.data[index], elements.valid, None, distinct.dictionary)
     own, other = unify_equality(elements.get_dictionary(), data, canonical.get_dictionary(), canonical.data)
-    return canonical, (own != other) & elements.known()
+    return canonical, (own != other) & is_known
 
 
 def _item_type(element: DataType) -> np.dtype[Any]:

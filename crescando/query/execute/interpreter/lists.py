@@ -63,6 +63,8 @@ def listed(arguments: Arguments, members: Members) -> Value:
     members = members.where(arguments.is_kept).where(None if is_array else value.valid).sorted(keys)
     if call.is_distinct:
         members = members.distinct(value)
+    if value.type.is_wide_decimal:  # Pack each number once, since the frames of a window repeat it.
+        value = Value(value.type, value.data, value.valid, None, value.dictionary)
     elements, lengths = value.take(members.rows), members.sizes()
     if is_array:
         found = arrays_of(elements, lengths, arguments.result)
