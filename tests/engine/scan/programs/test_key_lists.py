@@ -12,7 +12,9 @@ from tests.engine.compiled import using
 def test_a_list_of_narrow_integers_selects_zones(column):
     numbers = np.arange(200_000, dtype=np.int32)
     rows = pa.table({"id": numbers, "parent": numbers})
-    query = f"SELECT sum(id) FROM t WHERE {column} IN ({', '.join(map(str, range(0, 3_000, 3)))})"
+    query = (
+        f"SELECT sum(sum(id)) OVER () FROM t WHERE {column} IN ({', '.join(map(str, range(0, 3_000, 3)))})"
+    )
     with using("numba"), crescando.open(dialect="postgres") as store:
         store.create_table("t", like=rows, primary_key="id").insert(rows).result()
         store.sql(query)
