@@ -28,7 +28,7 @@ from crescando.memory.pool import POOL
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import NO_LEADER
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import CycleResult, Execution
+from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.roles.storage.persistence import Persistence
 from crescando.roles.storage.scheduler.backpressure import MEASURE_S, MemoryGauge
 from crescando.roles.storage.scheduler.deferred import Slice, SliceResult
@@ -218,7 +218,7 @@ class Processes:
         is_brief = getattr(type(engine), "is_brief", None)
         defers_all = getattr(type(engine), "defers_all", None)
 
-        def runs_inline(work: Execution) -> bool:
+        def runs_inline(work: CycleWork) -> bool:
             """Accept a light cycle if no scan is running and the engine finds it brief or defers it all."""
             if self._n_scanning or not is_brief:
                 return False
@@ -231,7 +231,7 @@ class Processes:
                 return True
             return defers_all is not None and defers_all(hosted.engine, work.steps[0])
 
-        def execute(work: Execution | Slice) -> None:
+        def execute(work: CycleWork | Slice) -> None:
             if hosted.engine is None:
                 return
             if isinstance(work, Slice):

@@ -65,7 +65,7 @@ _SCOPE = (FULL_RING,)
 _RANK, _TURN, _IS_PREPARED = attrgetter("rank"), attrgetter("turn"), attrgetter("is_prepared")
 
 
-class Scan(DirectScan, gc=False, eq=False, kw_only=True):
+class ReplicaScan(DirectScan, gc=False, eq=False, kw_only=True):
     """The reads of one statement.
 
     Attributes
@@ -159,7 +159,7 @@ class Readers:
         self._lock = threading.Lock()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         """Not a condition variable, which loses its next wake-up if Ctrl-C interrupts a notification."""
-        self._waiting: list[Scan] = []
+        self._waiting: list[ReplicaScan] = []
         self._running: set[int] = set()
         """The threads that have a slice, apart from the spare one."""
         self._n_idle = self._turn = 0
@@ -172,7 +172,7 @@ class Readers:
     def _n_of_shape(self, shape: object) -> int:
         return [each.reads[0][0] is shape for each in self._waiting[:]].count(True)
 
-    def run(self, scan: Scan) -> None:
+    def run(self, scan: ReplicaScan) -> None:
         """Start a scan that has no waiter yet, with a first slice in this thread.
 
         Most scans end within it, and a change of threads would cost more than they do.
@@ -184,14 +184,14 @@ class Readers:
         elif not self._ends_inline(scan):
             self.submit([scan])
 
-    def resume(self, scans: Sequence[Scan]) -> None:
+    def resume(self, scans: Sequence[ReplicaScan]) -> None:
         """Like `run`, for scans that have waited for their snapshot. It notifies their waiters."""
         ended = [each for each in scans[:INLINE_SCANS] if not each._is_done and self._ends_inline(each)]
         if rest := [each for each in scans if each.executions]:
             self.submit(rest)
         Pending.notify_all(ended)
 
-    def _ends_inline(self, scan: Scan) -> bool:
+    def _ends_inline(self, scan: ReplicaScan) -> bool:
         if not scan.is_prepared():
             return False
         try:
@@ -202,7 +202,7 @@ class Readers:
             self._on_fault(error)
             return True
 
-    def submit(self, scans: Sequence[Scan]) -> None:
+    def submit(self, scans: Sequence[ReplicaScan]) -> None:
         """Pass scans to the threads."""
         with self._lock:
             if not self._is_stopped and self._wake():
@@ -243,7 +243,7 @@ class Readers:
             thread.join(max(0.0, end_s - time.monotonic()))
 
     def _work(self) -> None:
-        unfinished: list[Scan] = []
+        unfinished: list[ReplicaScan] = []
         lower_priority()
         while (taken := self._next_slice(unfinished)) is not None:
             try:
@@ -253,7 +253,7 @@ class Readers:
                 decline_all(taken[0])
             del taken  # An idle thread must not keep results alive.
 
-    def _next_slice(self, unfinished: list[Scan]) -> tuple[list[Scan], int, int] | None:
+    def _next_slice(self, unfinished: list[ReplicaScan]) -> tuple[list[ReplicaScan], int, int] | None:
         """Queue what the last slice has left, and wait for the next; return None at the end."""
         me = threading.get_ident()
         with self._lock:
@@ -263,8 +263,8 @@ class Readers:
                 unfinished.clear()
             while not self._is_stopped:
                 is_spare = len(self._running) >= self._n_threads
-                ready = list(filter(Scan.can_proceed, self._waiting))
-                if eligible := list(filter(Scan.is_young, ready)) if is_spare else ready:
+                ready = list(filter(ReplicaScan.can_proceed, self._waiting))
+                if eligible := list(filter(ReplicaScan.is_young, ready)) if is_spare else ready:
                     self._running.update(() if is_spare else (me,))
                     return self._take(eligible)
                 # Nothing reports free memory, so a scan that waits for it is polled.
@@ -284,7 +284,7 @@ class Readers:
             self._lock.acquire()
             self._n_idle -= 1
 
-    def _take(self, eligible: list[Scan]) -> tuple[list[Scan], int, int]:
+    def _take(self, eligible: list[ReplicaScan]) -> tuple[list[ReplicaScan], int, int]:
         """Take the scans of the next slice; return them, the budget of each, and the number of threads."""
         self._turn += 1
         n_free = self._n_threads - len(self._running)
@@ -305,7 +305,7 @@ class Readers:
             self._wake()
         return batch, budget, 1 if is_any_left else n_free + 1
 
-    def _run_slice(self, batch: list[Scan], budget: int, n_threads: int) -> list[Scan]:
+    def _run_slice(self, batch: list[ReplicaScan], budget: int, n_threads: int) -> list[ReplicaScan]:
         """Advance scans and deliver the results; return the unfinished scans."""
         for each in batch:
             if each._is_done:  # It was cancelled.
@@ -320,7 +320,7 @@ class Readers:
         return [each for each in batch if each.executions]
 
 
-def decline_all(scans: Sequence[Scan]) -> None:
+def decline_all(scans: Sequence[ReplicaScan]) -> None:
     """Leave scans to the log, and notify their waiters."""
     for each in scans:
         each.decline()

@@ -18,12 +18,12 @@ from typing import Any, cast
 
 from crescando.client.execution.direct import Reads
 from crescando.client.execution.local_rows import outcome_of
-from crescando.composition.readers import Readers, Scan, decline_all
+from crescando.composition.readers import Readers, ReplicaScan, decline_all
 from crescando.engine.base import Engine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.shape import Shape
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import CycleResult, Execution
+from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import FULL_RING, Position
 
@@ -42,7 +42,7 @@ class SoleReplica:
 
     def __init__(self, readers: Readers) -> None:
         self._readers = readers
-        self._postponed: list[Scan] | None = None
+        self._postponed: list[ReplicaScan] | None = None
         """The scans that wait for the replica to open; None if new ones must not wait."""
         self._n_due = 0
         """How many of them arrived before the running cycle, if that brings the engine to `_position`."""
@@ -67,11 +67,11 @@ class SoleReplica:
             rows = None if self._engine is None else self._engine.read_keys(shape, parameters)
             return None if rows is None else (self._position, rows)
 
-    def scan(self, reads: Reads) -> Scan | None:
+    def scan(self, reads: Reads) -> ReplicaScan | None:
         """Start reads of one state; see `Backend.scan_now`."""
         if self._readers.is_crowded(reads[0][0]):
             return None
-        scan = Scan(reads=reads)
+        scan = ReplicaScan(reads=reads)
         with self.lock:
             if self._engine is None:
                 if self._postponed is None:
@@ -90,7 +90,7 @@ class SoleReplica:
         is_unchanged = engine.watch(tables)
         return lambda: is_unchanged() and self._sole_engine is engine
 
-    def _begin(self, scan: Scan, engine: ScanEngine) -> None:
+    def _begin(self, scan: ReplicaScan, engine: ScanEngine) -> None:
         """Take the snapshot of a scan or set its result, without notifying the waiter."""
         scan.position = Position(self._position + 1)
         shape, parameters, _ = scan.reads[0]
@@ -116,7 +116,7 @@ class SoleReplica:
             self._n_skipped[id(shape)] = SKIPPED_SEARCHES
         return rows
 
-    def runs_inline(self, work: Execution, engine: Engine) -> bool:
+    def runs_inline(self, work: CycleWork, engine: Engine) -> bool:
         """Return whether a cycle should run in the loop, flush included. No other process waits for that."""
         is_quick = self._is_sole and work.is_small and self._cycle_s < INLINE_S
         return is_quick and type(engine) is ScanEngine and engine.are_by_key(work.shapes)
@@ -190,7 +190,7 @@ class SoleReplica:
         if begun:
             self._submit(begun)
 
-    def _begin_postponed(self, n_scans: int, engine: ScanEngine) -> list[Scan]:
+    def _begin_postponed(self, n_scans: int, engine: ScanEngine) -> list[ReplicaScan]:
         """Begin and return the oldest waiting scans. The caller holds the lock."""
         assert self._postponed is not None
         scans = self._postponed[:n_scans]
@@ -199,8 +199,8 @@ class SoleReplica:
         del self._postponed[:n_scans]
         return scans
 
-    def _submit(self, begun: list[Scan]) -> None:
+    def _submit(self, begun: list[ReplicaScan]) -> None:
         answered = [each for each in begun if not each.executions]
         if len(answered) < len(begun):
             self._readers.resume([each for each in begun if each.executions])
-        Scan.notify_all(answered)
+        ReplicaScan.notify_all(answered)

@@ -21,7 +21,7 @@ from crescando.errors import RefusedError, StatementError
 from crescando.query.bind.binder import QueryBinder, bind
 from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
 from crescando.query.bind.translate import output_name
-from crescando.query.execute.analytic.compiler import Program, QueryCompiler
+from crescando.query.execute.analytic.compiler import CompiledQuery, QueryCompiler
 from crescando.query.logical.plan import Field
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import TableSchema
@@ -35,7 +35,7 @@ _Edit = tuple[int, int, str]
 _JOINED = re.compile(r'[\w"]{2}')
 
 
-def compiled(view: TableSchema, catalog: Catalog) -> Program:
+def compiled(view: TableSchema, catalog: Catalog) -> CompiledQuery:
     """Compile a view's own query, in which other views count as tables."""
     with opened(view, catalog) as (parsed, visible):
         return QueryCompiler({}).program(bind(parsed, visible, expands_views=False))

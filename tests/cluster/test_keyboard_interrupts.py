@@ -97,7 +97,7 @@ def test_a_query_can_be_interrupted_at_any_point(store: crescando.Store[Any], qu
 def test_an_interrupted_handover_does_not_lose_the_next_scan(
     store: crescando.Store[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(readers.Scan, "is_prepared", lambda _: False)  # Every scan moves to a thread.
+    monkeypatch.setattr(readers.ReplicaScan, "is_prepared", lambda _: False)  # Every scan moves to a thread.
     query, n_interrupts = QUERIES[1], 0
     expected = store.sql(query).rows()
 

@@ -15,7 +15,7 @@ from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import CycleWork
 from tests.composition.direct_scans import QUERIES, SHIP, TABLES, WAIT_S, scans  # noqa: F401
 from tests.nodes.clusters import until
 from tests.scale import scaled
@@ -100,7 +100,7 @@ def test_a_scan_does_not_overtake_a_stable_write(store, observer, pool, monkeypa
 @pytest.mark.parametrize("has_bug", [False, True])
 def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, monkeypatch, has_bug):
     read = reader(store, observer, QUERIES["read"])
-    has_run, may_end, run = threading.Event(), threading.Event(), Execution.run
+    has_run, may_end, run = threading.Event(), threading.Event(), CycleWork.run
 
     def slowly_logged(*arguments):
         result = run(*arguments)
@@ -111,7 +111,7 @@ def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, mon
     if has_bug:
         monkeypatch.setattr(SoleReplica, "close", lambda *_: None)
         monkeypatch.setattr(SoleReplica, "close_for_cycle", lambda *_: None)
-    monkeypatch.setattr(Execution, "run", slowly_logged)
+    monkeypatch.setattr(CycleWork, "run", slowly_logged)
     store.table("stock").update("id = 1", {"taken": 7})
     has_run.wait(WAIT_S)
     before, replica = observer.n_answered, store.cluster._processes.sole_replica
@@ -284,11 +284,11 @@ def slices_until_done(monkeypatch, costs, arrivals):
     monkeypatch.setattr(readers, "advance", advance)
     threads, ended = readers.Readers(1, SERIAL, pytest.fail), {}
     monkeypatch.setattr(threads, "_wake", lambda: True)
-    observed = [readers.Scan(executions=[Work(each)]) for each in costs]
+    observed = [readers.ReplicaScan(executions=[Work(each)]) for each in costs]
     threads.submit(observed)
     left = []
     for n in range(200):
-        threads.submit([readers.Scan(executions=[Work(arrivals)])])
+        threads.submit([readers.ReplicaScan(executions=[Work(arrivals)])])
         left = threads._run_slice(*threads._next_slice(left))
         ended = {at: n for at, each in enumerate(observed) if each.done()} | ended
     return [ended.get(at) for at in range(len(costs))]
@@ -306,7 +306,7 @@ def test_cheap_scans_go_first_and_long_ones_still_end(monkeypatch):
 def test_the_spare_thread_takes_only_young_scans(monkeypatch):
     threads = readers.Readers(1, SERIAL, pytest.fail)
     monkeypatch.setattr(threads, "_wake", lambda: True)
-    old, young = (readers.Scan(executions=[Work(1)], work=x, rank=-x) for x in (readers.YOUNG_WORK, 0))
+    old, young = (readers.ReplicaScan(executions=[Work(1)], work=x, rank=-x) for x in (readers.YOUNG_WORK, 0))
     threads.submit([old, young])
     threads._running.add(0)
 
@@ -317,5 +317,5 @@ def test_the_spare_thread_takes_only_young_scans(monkeypatch):
 def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
     threads, shape = readers.Readers(1, SERIAL, pytest.fail), object()
     monkeypatch.setattr(threads, "_wake", lambda: True)
-    threads.submit([readers.Scan(reads=[(shape, ())]) for _ in range(readers.CROWD + 1)])
+    threads.submit([readers.ReplicaScan(reads=[(shape, ())]) for _ in range(readers.CROWD + 1)])
     assert (threads.is_crowded(shape), threads.is_crowded(object())) == (True, False)

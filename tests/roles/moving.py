@@ -32,7 +32,7 @@ from crescando.protocol.messages import Attach, Inquire
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import CycleWork
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Delivery, Message, gather, submission
 from crescando.routing.rubberband import (
@@ -80,7 +80,7 @@ class Host:
             me, multicast=self.multicast, config=config, config_type=Rubberband, limits=limits
         )
         self.coming: deque[Delivery] = deque()
-        self.work: Execution | None = None
+        self.work: CycleWork | None = None
         self.n_ordered = 0
         self.is_alive = True
 

@@ -40,7 +40,7 @@ from crescando.engine.scan.cycle_guard import ReadsCancelled
 from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
-from crescando.engine.scan.generations import LONG_ROWS, CycleRun, Generations, Scan
+from crescando.engine.scan.generations import LONG_ROWS, CycleRun, Generations, PendingScan
 from crescando.engine.scan.joins.reads import (
     JoinReads,
     JoinRefusedError,
@@ -387,7 +387,7 @@ class ScanEngine(OldEngineMethods):
         tables = {each.shape.table for each in plain}.union(*(each.tables for each in joins))
         return not any(self._tables[table].needs_compaction for table in tables & self._tables.keys())
 
-    def deferred(self) -> Sequence[Scan]:
+    def deferred(self) -> Sequence[PendingScan]:
         """Return the scans that are not released; see `DeferringEngine`."""
         return tuple(self._generations.pending)
 

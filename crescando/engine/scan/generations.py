@@ -83,7 +83,7 @@ Runner = Callable[[CycleRun, ResultBuilder], Iterator[bool]]
 """Yields wherever it can be suspended; True if the results so far must be delivered before the next step."""
 
 
-class Scan(DeferredScan, Protocol):
+class PendingScan(DeferredScan, Protocol):
     """A deferred scan of this engine."""
 
     def n_reads_of(self, table: int) -> int:
@@ -245,7 +245,7 @@ class Generations:
 
     Attributes
     ----------
-    pending : list of Scan
+    pending : list of PendingScan
         The generations and the batches of programs, oldest first.
     statistics : dict
         By table, those of its latest snapshot.
@@ -256,7 +256,7 @@ class Generations:
     def __init__(self, tables: Mapping[int, ScanTable], long_rows: int) -> None:
         self._tables, self._long_rows = tables, long_rows
         self.pool: Pool = UNLIMITED
-        self.pending: list[Scan] = []
+        self.pending: list[PendingScan] = []
         self.on_removed: Callable[[], None] | None = None
         self.statistics: dict[int, Statistics] = {}
         self._open: dict[int, Generation] = {}
@@ -412,7 +412,7 @@ class Generations:
             if not cached.is_used:
                 cached.snapshot.close()
 
-    def remove(self, scan: Scan) -> None:
+    def remove(self, scan: PendingScan) -> None:
         """Remove a scan that is complete or cancelled."""
         self.pending.remove(scan)
         if self.on_removed is not None:

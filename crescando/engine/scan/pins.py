@@ -19,7 +19,7 @@ from crescando.engine.parallel import Workers
 from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.bulk.pinned import ScanPinnedRead
-from crescando.engine.scan.generations import Generations, Scan
+from crescando.engine.scan.generations import Generations, PendingScan
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.owned_ranges import NONE, coverage
 from crescando.engine.statement.shape import JoinShape, Operation, Shape
@@ -44,7 +44,7 @@ class SnapshotReader(Protocol):
     def execute_or_defer(self, operations: Sequence[DataEntry], cancelled: Cancelled | None) -> list[Results]:
         """Execute all but long reads."""
 
-    def deferred(self) -> Sequence[Scan]:
+    def deferred(self) -> Sequence[PendingScan]:
         """Return the scans that are not released."""
 
     def is_brief(self, operations: Sequence[DataEntry]) -> bool:
@@ -145,7 +145,7 @@ class ScanPin:
         """Execute all but long reads; see `DeferringEngine`."""
         return self._execute(reads, cancelled, defers=True)
 
-    def deferred(self) -> list[Scan]:
+    def deferred(self) -> list[PendingScan]:
         """Return the scans that are not released, which pins with the same version of a table share."""
         readers = [self._join_reader, *(each.reader for each in self._versions.values())]
         return [scan for reader in readers if reader for scan in reader.deferred()]

@@ -11,7 +11,7 @@ from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.query.execute.analytic import Cancellation
-from crescando.query.execute.analytic.compiler import Program
+from crescando.query.execute.analytic.compiler import CompiledQuery
 from crescando.query.execute.analytic.database import installed_database
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.query import run_interruptibly
@@ -71,7 +71,7 @@ class Remainder:
         duck = installed_database()
         if (answer := self.interpreted(run, values, answers)) is not None:
             return answer, "the interpreter"
-        program: Program = self.programs.get(values)
+        program: CompiledQuery = self.programs.get(values)
         answer_of = partial(Answer.of, _position(answers), tuple(self._root.names))
 
         def compute(worker: Cancellation) -> Answer:

@@ -63,7 +63,7 @@ from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier, transaction_refusal
-from crescando.roles.storage.cycles import CycleResult, Execution, ExplainJob, SizeJob, TransferWork
+from crescando.roles.storage.cycles import CycleResult, CycleWork, ExplainJob, SizeJob, TransferWork
 from crescando.roles.storage.deliveries import MALFORMED, DeliveryDecoder
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
@@ -425,7 +425,7 @@ class Storage:
         self._holds_confirms = holds
         self.multicast.hold_confirms(holds)
 
-    def take_work(self, now_s: float) -> Execution | None:
+    def take_work(self, now_s: float) -> CycleWork | None:
         """Queue the deliveries and return a cycle for them, unless there is side work. `flush` must follow.
 
         Calling it is optional: `flush` does the same.
@@ -559,7 +559,7 @@ class Storage:
             return True
         return self.pins.has_slow_work or (not self.transfers.is_idle and self.transfers.has_work)
 
-    def _start_cycle(self, now_s: float) -> Execution | None:
+    def _start_cycle(self, now_s: float) -> CycleWork | None:
         if self._has_side_work and self.deferred.is_saturated:
             return None
         cycle = self._next_cycle()
@@ -709,7 +709,7 @@ class Storage:
         if failed is not None:
             self.reporter.refuse(sender, failed)
 
-    def _next_cycle(self) -> Execution:
+    def _next_cycle(self) -> CycleWork:
         now_s, executed, memory = self._now_s, self.reporter.executed, self.memory
         admitted, validation = self.certifier.admit(executed, now_s)
         steps, budget, written_bytes = admitted.steps, admitted.budget, sum(admitted.written_bytes)
@@ -728,7 +728,7 @@ class Storage:
             or self.feeds.followed
             or (self.persistence is not None and self.persistence.status.is_writing)
         )
-        cycle = Execution(
+        cycle = CycleWork(
             tuple(steps),
             admitted.upto if admitted.upto > executed else executed,
             self._cancelled_reads,
@@ -761,7 +761,7 @@ class Storage:
     def _cancelled_reads(self) -> frozenset[tuple[ProcessId, int]]:
         return self._cancelled
 
-    def _add_side_work(self, cycle: Execution, admitted: Admitted[Any]) -> None:
+    def _add_side_work(self, cycle: CycleWork, admitted: Admitted[Any]) -> None:
         """Add the diagnostic requests and the work on transfers and pins to a cycle."""
         reads, self._replica_reads, self._must_measure = self._replica_reads, [], False
         if reads:

@@ -1,4 +1,4 @@
-"""One scan cycle: the work that the storage core hands to its driver (`Execution`) and the result.
+"""One scan cycle: the work that the storage core hands to its driver (`CycleWork`) and the result.
 
 The driver may run a cycle in the scan thread. A cycle therefore touches only the engine and the state that
 belongs to that thread: transfers, pins, feeds and the journal. The driver supplies the clocks.
@@ -90,7 +90,7 @@ class TransferWork:
 
 
 @dataclass(slots=True)
-class Execution:
+class CycleWork:
     """One cycle's work: lists of operations and the steps between them, up to log position `upto`."""
 
     steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep | FeedStep, ...]

@@ -7,7 +7,7 @@ import pytest
 from crescando.engine.base import Results
 from crescando.process import Output
 from crescando.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import CycleWork
 from crescando.roles.storage.outcome_cache import CANCELLED_MAX
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, Desk, add, insert, read_all
@@ -68,7 +68,7 @@ def test_a_read_of_the_running_cycle_is_left_at_the_next_block() -> None:
     desk.deliver(ALICE, 2, read_all(), read_all())
     desk.flush()
     (work,) = desk.work
-    assert isinstance(work, Execution)
+    assert isinstance(work, CycleWork)
     assert work.cancelled is not None
     assert work.cancelled() == frozenset()
 

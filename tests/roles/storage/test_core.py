@@ -32,7 +32,7 @@ from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import CycleWork
 from crescando.roles.storage.outbox import PAGES_IN_FLIGHT_MAX
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Delivery, Message, gather, submission
@@ -99,7 +99,7 @@ class Desk:
         self.instance = 0
         self.now_s = 0.0
         self.core.on_start(0.0)
-        self.work: list[Execution] = []
+        self.work: list[CycleWork] = []
         for request in sent(self.flush(), LeaseRequest, to=ROUTER):
             self.core.on_message(ROUTER, Lease(request.sent_s, -1), 0.0)
         self.run()

@@ -21,7 +21,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     TransferWorker,
     _Shadow,
 )
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import CycleWork
 from crescando.routing.base import Refusal
 from crescando.routing.membership import AppMembership
 from crescando.routing.rubberband import config as config_module
@@ -51,14 +51,14 @@ def delete_when_a_change_begins(patch: pytest.MonkeyPatch) -> None:
 def take_the_image_before_the_batch(patch: pytest.MonkeyPatch) -> None:
     """What the same cycle writes before the change begins is in no image, and in no log."""
 
-    def early(self: Execution, *arguments: Any) -> Any:
+    def early(self: CycleWork, *arguments: Any) -> Any:
         weighed = list(zip(self.steps, self.written_bytes or repeat(0), strict=False))
         weighed.sort(key=lambda each: not isinstance(each[0], TakeSnapshot))
         steps, n_bytes = tuple(step for step, _ in weighed), tuple(n for _, n in weighed)
         return original(replace(self, steps=steps, written_bytes=n_bytes), *arguments)
 
-    original = Execution.run
-    patch.setattr(Execution, "run", early)
+    original = CycleWork.run
+    patch.setattr(CycleWork, "run", early)
 
 
 def lose_an_operation_that_waits_for_the_copy(patch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ import pytest
 from crescando.engine.storage.segment import SegmentSnapshot
 from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.bulk.pins import PinManager
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import CycleWork
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import run_elastic_seed
 from tests.scale import scaled
@@ -52,12 +52,12 @@ def test_every_part_of_a_pin_is_at_its_place() -> None:
 def take_it_a_batch_late(patch: pytest.MonkeyPatch) -> None:
     """What the same cycle executes behind a pin shows in it."""
 
-    def late(self: Execution, *arguments: Any) -> Any:
+    def late(self: CycleWork, *arguments: Any) -> Any:
         steps = sorted(self.steps, key=lambda step: isinstance(step, TakePin))
         return original(replace(self, steps=tuple(steps), written_bytes=()), *arguments)
 
-    original = Execution.run
-    patch.setattr(Execution, "run", late)
+    original = CycleWork.run
+    patch.setattr(CycleWork, "run", late)
 
 
 def let_later_writes_show(patch: pytest.MonkeyPatch) -> None:
@@ -68,15 +68,15 @@ def let_later_writes_show(patch: pytest.MonkeyPatch) -> None:
 def answer_from_present_rows(patch: pytest.MonkeyPatch) -> None:
     """Whoever is asked pins its present rows first."""
 
-    def fresh(self: Execution, engine: Any, *arguments: Any) -> Any:
+    def fresh(self: CycleWork, engine: Any, *arguments: Any) -> Any:
         images = self.pins.worker
         for pin in images._pins:
             images._pins[pin] = engine.pin((0,))
         images._reads.clear()
         return original(self, engine, *arguments)
 
-    original = Execution.run
-    patch.setattr(Execution, "run", fresh)
+    original = CycleWork.run
+    patch.setattr(CycleWork, "run", fresh)
 
 
 def answer_when_the_lease_is_over(patch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from crescando.client.execution.local_rows import outcome_of
-from crescando.composition.readers import Readers, Scan, decline_all
+from crescando.composition.readers import Readers, ReplicaScan, decline_all
 from crescando.composition.sole_replica import SoleReplica
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.programs.batches import advance
@@ -24,7 +24,7 @@ from crescando.protocol.requests import MultiPartRead, ReadOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import CycleWork
 from crescando.routing.moves import Contract
 from crescando.runtime.pump import Pump
 from crescando.testing.checks.checkers import Violations, step_of
@@ -49,15 +49,15 @@ class SimulatedReaders:
 
     def __init__(self, world: ShortWayCluster, rng: random.Random) -> None:
         self._world, self._rng = world, rng
-        self._waiting: list[Scan] = []
+        self._waiting: list[ReplicaScan] = []
 
     def is_crowded(self, shape: object) -> bool:
         return self._rng.random() < 0.02
 
-    def run(self, scan: Scan) -> None:
+    def run(self, scan: ReplicaScan) -> None:
         self.resume([scan])
 
-    def resume(self, scans: Sequence[Scan]) -> None:
+    def resume(self, scans: Sequence[ReplicaScan]) -> None:
         if not self._waiting:
             self._schedule()
         self._waiting += scans
@@ -103,7 +103,7 @@ class SoleNode(SimulatedNode):
         self.world.after_turn(self.core)
 
     def _execute(self, work: object) -> None:
-        if not isinstance(work, Execution):
+        if not isinstance(work, CycleWork):
             super()._execute(work)
             return
         self.world.replica.close_for_cycle(self.core, self.engine.inner)
@@ -184,7 +184,7 @@ class ShortWayCluster(DurableCluster):
             self.count("declined")
             self.time.call_soon(submit)
 
-        def finish(scan: Scan, kind: str) -> None:
+        def finish(scan: ReplicaScan, kind: str) -> None:
             if scan._value is None:
                 decline()
             else:  # A scan has the position after the last one that it reflects.

@@ -15,7 +15,7 @@ from crescando.engine.memory import NoRoomError
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.programs.division import PART_WORK_MIN, divide
 from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 
 _ROUNDS_MAX = 8
 """The turns of Python and the kernel in one `advance`."""
@@ -32,7 +32,7 @@ def advance(executions: Sequence[Execution], budget: int, workers: Workers = SER
     limits, n_threads = [each.work + budget for each in executions], workers.width
     with np.errstate(all="ignore"):
         for _ in range(_ROUNDS_MAX):
-            running, scans, left, is_any_left = list[Execution](), list[Scan](), 0, False
+            running, scans, left, is_any_left = list[Execution](), list[ProgramScan](), 0, False
             for execution, limit in zip(executions, limits, strict=True):
                 if execution.is_done:
                     continue
@@ -57,7 +57,7 @@ def advance(executions: Sequence[Execution], budget: int, workers: Workers = SER
                     execution.work += work
 
 
-def _run_in_parallel(scans: list[Scan], budget: int, workers: Workers) -> None:
+def _run_in_parallel(scans: list[ProgramScan], budget: int, workers: Workers) -> None:
     if new := [each for each in scans if each.work < _TRIAL_WORK and not each.is_part]:
         _run(new, _TRIAL_WORK)
         scans = [each for each in scans if each.frame[ops.STATUS] == ops.READY]
@@ -75,12 +75,12 @@ def _run_in_parallel(scans: list[Scan], budget: int, workers: Workers) -> None:
         _run(scans, budget)
 
 
-def _fail(scan: Scan, error: Exception) -> None:
+def _fail(scan: ProgramScan, error: Exception) -> None:
     """Leave an error for the execution of a scan to raise."""
     scan.error = error.with_traceback(None) if isinstance(error, NoRoomError) else error
 
 
-def _run(scans: Sequence[Scan], budget: int) -> None:
+def _run(scans: Sequence[ProgramScan], budget: int) -> None:
     """Call the kernel and do what it asks for, until no scan asks or one has used the budget."""
     kernel, addresses = kernels.selected(programs.advance), np.array([x.address for x in scans], np.int64)
     left = budget

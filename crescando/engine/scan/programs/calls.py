@@ -20,7 +20,7 @@ from crescando.engine.scan.programs.assembler import Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, check_errors
 from crescando.engine.scan.programs.facts import Facts, OutdatedError
 from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.statement.shape import Term
 
 
@@ -80,7 +80,7 @@ class Call:
         found: Dictionary = binding.products[self]
         return found
 
-    def _run(self, scan: Scan) -> None:
+    def _run(self, scan: ProgramScan) -> None:
         binding, (_, numbers, valid, scales, *inputs) = scan.binding, scan.registers()
         columns, n_rows, index = {}, len(numbers), None
         if len(inputs) > 2 * len(self._columns):

@@ -23,13 +23,13 @@ from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.facts import DeclinedError
 from crescando.engine.scan.programs.filters import Filter, all_keys
 from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
-from crescando.engine.scan.programs.operands import Translator
+from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
 from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable, array_slots
 from crescando.engine.scan.programs.program import Preparation, Program, produce
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
-from crescando.engine.scan.programs.scans import Code, Scan
+from crescando.engine.scan.programs.scans import Code, ProgramScan
 from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.scan.programs.totals import Totals, value_of_total
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
@@ -63,7 +63,7 @@ class Outline(NamedTuple):
 class _Input:
     """A scan under construction."""
 
-    translator: Translator
+    translator: OperandEmitter
     relation: Relation
     source: StoredTable | HeldGroups | HeldRows
     tests: list[Slots] = field(default_factory=list)
@@ -103,7 +103,7 @@ class Compiler:
         rows = self._scan(root, None)
         if self._sample.members and rows.translator.sets == TRUE:
             rows.translator.keep_sets(TRUE)
-        finish: Callable[[Scan], list[list[Page]]]
+        finish: Callable[[ProgramScan], list[list[Page]]]
         if output.is_grouped:
             totals = Totals(rows.translator, output.group_by, output.aggregates)
             rows.translator.assembler.output.when_full[ops.GROUPS] = _check_groups
@@ -158,8 +158,10 @@ class Compiler:
             rows.tests += own.slots, *(() if self._sample.members else own.further_tests)
         return rows
 
-    def _translator(self) -> Translator:
-        return Translator(self._sample, self._sample.facts, self._pinned, self._differing, self._comparands)
+    def _translator(self) -> OperandEmitter:
+        return OperandEmitter(
+            self._sample, self._sample.facts, self._pinned, self._differing, self._comparands
+        )
 
     def _join_all(self, rows: _Input, relation: Relation) -> None:
         """Add the joins and the conditions of a relation. The joins that drop the most rows come first."""
@@ -200,7 +202,7 @@ class Compiler:
         restriction = self._pause(rows, join) if join.relation.number in self._route.restricted else None
         inner = self._scan(join.relation, restriction)
         scanned = Scanned(join, inner.translator)
-        finish: Callable[[Scan], None] = scanned.finish
+        finish: Callable[[ProgramScan], None] = scanned.finish
         if isinstance(inner.source, HeldGroups) and not (join.relation.joins or self._sample.members):
             finish = partial(_note_share, join.relation.number, inner.source, finish)
         self._add_producer(inner, finish)
@@ -244,7 +246,7 @@ class Compiler:
         self._add_producer(rows, partial(_hold, totals, held, parameters))
         return held
 
-    def _add_producer(self, rows: _Input, finish: Callable[[Scan], None]) -> None:
+    def _add_producer(self, rows: _Input, finish: Callable[[ProgramScan], None]) -> None:
         self._preparations.append(partial(produce, self._assemble(rows), finish))
 
     def _assemble(self, rows: _Input, limit: int | None = None) -> Code:
@@ -287,7 +289,7 @@ def _firsts(parameters: Sequence[int], binding: Binding) -> tuple[int]:
     return (wrapped(sum([each & -each for _, each in variants_of(binding, parameters)])),)
 
 
-def _hold(totals: Totals, held: HeldGroups, parameters: Sequence[int], scan: Scan) -> None:
+def _hold(totals: Totals, held: HeldGroups, parameters: Sequence[int], scan: ProgramScan) -> None:
     n_groups, values, found, offsets = totals.finish(scan, are_final=True, are_held=True)
     if offsets is not None:
         sets = dict(variants_of(scan.binding, parameters))
@@ -299,7 +301,9 @@ def _hold(totals: Totals, held: HeldGroups, parameters: Sequence[int], scan: Sca
     scan.binding.products[held], scan.binding.products[held.n_rows_key] = values, n_groups
 
 
-def _note_share(number: int, held: HeldGroups, finish: Callable[[Scan], None], scan: Scan) -> None:
+def _note_share(
+    number: int, held: HeldGroups, finish: Callable[[ProgramScan], None], scan: ProgramScan
+) -> None:
     """Record how many groups a relation has kept, since no sample can estimate that."""
     binding = scan.binding
     n_kept, n_groups = scan.frame.item(ops.N_NUMBERED), binding.products[held.n_rows_key]
@@ -312,13 +316,13 @@ def _null_row(kind: DataType) -> Value:
     return Value(kind, np.zeros(1, np.int64), np.zeros(1, np.bool_), None, dictionary)
 
 
-def _check_groups(scan: Scan) -> bool:
+def _check_groups(scan: ProgramScan) -> bool:
     if scan.frame[ops.N_GROUPS] > grouping.GROUPS_MAX:
         raise DeclinedError(grouping.TOO_MANY_GROUPS)
     return False
 
 
-def _group_pages(totals: Totals, counted: Sequence[DataType], scan: Scan) -> list[list[Page]]:
+def _group_pages(totals: Totals, counted: Sequence[DataType], scan: ProgramScan) -> list[list[Page]]:
     binding = scan.binding
     _check_groups(scan)
     n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.is_final)
@@ -339,6 +343,6 @@ def _group_pages(totals: Totals, counted: Sequence[DataType], scan: Scan) -> lis
     ]
 
 
-def _row_pages(projected: OutputRows, names: tuple[str, ...], scan: Scan) -> list[list[Page]]:
+def _row_pages(projected: OutputRows, names: tuple[str, ...], scan: ProgramScan) -> list[list[Page]]:
     reads = zip(scan.binding.members or (scan.binding,), projected.finish(scan), strict=True)
     return [row_pages(binding.request, names, *rows, scan.binding.charge) for binding, rows in reads]

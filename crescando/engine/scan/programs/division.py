@@ -15,7 +15,7 @@ from crescando.engine.kernels.programs import remaining
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, Assembler
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.parts import array_slots
-from crescando.engine.scan.programs.scans import Code, Output, Scan, Steps
+from crescando.engine.scan.programs.scans import Code, Output, ProgramScan, Steps
 
 PART_WORK_MIN = 600_000
 """The least work that is worth another thread."""
@@ -27,7 +27,7 @@ _MAP_WORDS = ops.N_GROUPS, ops.MAP_SIZE, ops.IS_HASHED, *range(ops.KEYS, ops.STA
 """The words of a frame that describe its groups."""
 
 
-def divide(scan: Scan, n_threads: int) -> list[Scan]:
+def divide(scan: ProgramScan, n_threads: int) -> list[ProgramScan]:
     """Add and return parts of a scan, if the zones that it has visited show that enough work is left."""
     frame, is_whole = scan.frame, not (scan.parts or scan.is_part)
     if not (is_whole and scan.code.output.is_divisible and frame[ops.N_VISITED]):
@@ -45,7 +45,7 @@ def divide(scan: Scan, n_threads: int) -> list[Scan]:
     return scan.parts
 
 
-def merged(scan: Scan) -> Steps[Scan]:
+def merged(scan: ProgramScan) -> Steps[ProgramScan]:
     """Return a scan that has the results of a finished one and its parts."""
     output, parts = scan.code.output, [scan, *scan.parts]
     whole, numbers = scan, list[I64]()
@@ -63,15 +63,15 @@ def merged(scan: Scan) -> Steps[Scan]:
     return whole
 
 
-def _merged_groups(scan: Scan) -> Steps[tuple[Scan, list[I64]]]:
+def _merged_groups(scan: ProgramScan) -> Steps[tuple[ProgramScan, list[I64]]]:
     """Return a scan with the groups of all parts, and for each part the new numbers of its groups."""
     code, binding, parts = scan.code, scan.binding, [scan, *scan.parts]
     if code.merging is None:
         code.merging = _merging(code.output)
-    groups = binding.products[Scan] = np.concatenate([each.region(ops.GROUPS) for each in scan.parts])
+    groups = binding.products[ProgramScan] = np.concatenate([each.region(ops.GROUPS) for each in scan.parts])
     binding.charge(groups.nbytes)
-    whole = Scan(code.merging, binding)
-    del binding.products[Scan]
+    whole = ProgramScan(code.merging, binding)
+    del binding.products[ProgramScan]
     # It continues with the groups of the first part, so only those of the others are numbered again.
     whole.frame[list(_MAP_WORDS)] = scan.frame[list(_MAP_WORDS)]
     whole.frame[ops.N_NUMBERED] = n_rows = sum([each.frame.item(ops.N_NUMBERED) for each in parts])
@@ -84,13 +84,13 @@ def _merged_groups(scan: Scan) -> Steps[tuple[Scan, list[I64]]]:
 
 
 def _merging(output: Output) -> Code:
-    """Return the code that adds the groups in the product `Scan` to its own, and collects their numbers."""
+    """Return the code that adds the groups in the product `ProgramScan` to its own, and collects their numbers."""
     assembler, width, n_keys = Assembler(), len(output.initial_group), output.n_keys
     assembler.output = Output(n_keys, output.initial_group, output.n_regions, is_divisible=False)
-    groups = array_slots(lambda binding: binding.products[Scan], width)
+    groups = array_slots(lambda binding: binding.products[ProgramScan], width)
 
     def head(binding: Binding) -> tuple[int, int, int, int]:
-        return 0, len(binding.products[Scan]) // width, 0, TILE_ROWS
+        return 0, len(binding.products[ProgramScan]) // width, 0, TILE_ROWS
 
     keys = [assembler.emit(ops.ELEMENT, PLACES, x=groups, y=width, z=word) for word in range(n_keys)]
     numbers = assembler.emit(ops.NUMBER, *keys)
@@ -103,7 +103,7 @@ def _merging(output: Output) -> Code:
     return assembler.assemble(Slots(ops.FIXED_SLOTS, head), [], 0)
 
 
-def _merge_lists(whole: Scan, parts: list[Scan], numbers: list[I64], region: int) -> None:
+def _merge_lists(whole: ProgramScan, parts: list[ProgramScan], numbers: list[I64], region: int) -> None:
     """Merge the results of a `LIST`: as bitmaps if no part has anything else, and otherwise as pairs."""
     n_groups, own = whole.frame.item(ops.N_GROUPS), list(zip(parts, numbers, strict=True))
     own = [(part, groups) for part, groups in own if len(groups)]
@@ -124,7 +124,7 @@ def _merge_lists(whole: Scan, parts: list[Scan], numbers: list[I64], region: int
     whole.set_region(region, words, len(words))
 
 
-def listed_pairs(scan: Scan, region: int) -> I64:
+def listed_pairs(scan: ProgramScan, region: int) -> I64:
     """Return a row with the group and the value for everything that a `LIST` has received."""
     pairs, bitmap = scan.region(region).reshape(-1, 2), scan.region(region + 1)
     if not len(bitmap):

@@ -15,8 +15,8 @@ from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import Linear
 from crescando.engine.scan.programs.binding import Binding, check_errors
-from crescando.engine.scan.programs.operands import Translator
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.operands import OperandEmitter
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import columns_of
 
@@ -30,7 +30,7 @@ class EvaluatedSums:
     """Some sums of one scan. Common parts of their arguments become columns with negative ids."""
 
     def __init__(
-        self, translator: Translator, aggregates: Sequence[Aggregate], *, are_distinct: bool
+        self, translator: OperandEmitter, aggregates: Sequence[Aggregate], *, are_distinct: bool
     ) -> None:
         self._assembler, self._aggregates, self._are_distinct = translator.assembler, aggregates, are_distinct
         self._common: dict[Term, ColumnRef] = {}
@@ -60,7 +60,7 @@ class EvaluatedSums:
         found: Accumulator = binding.products[self, aggregate]
         return found
 
-    def _add(self, scan: Scan) -> None:
+    def _add(self, scan: ProgramScan) -> None:
         binding, (_, *registers) = scan.binding, scan.registers()
         kept = np.arange(len(registers[0]))
         if self._are_distinct:  # A row that repeats the previous one adds nothing.
@@ -82,7 +82,7 @@ class EvaluatedSums:
         scan.skip()
 
 
-def _unified(term: Term, translator: Translator, known: dict[str, Parameter]) -> Term:
+def _unified(term: Term, translator: OperandEmitter, known: dict[str, Parameter]) -> Term:
     """Replace each parameter with the first one that has the same type and value."""
     if isinstance(term, Apply):
         return Apply(term.op, tuple([_unified(each, translator, known) for each in term.args]), term.type)

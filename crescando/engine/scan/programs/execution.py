@@ -11,7 +11,7 @@ from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request
 from crescando.engine.scan.programs.facts import DeclinedError, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.pages import Page
 from crescando.engine.scan.programs.prepared import Prepared
-from crescando.engine.scan.programs.scans import Scan, Steps
+from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.scan.programs.states import Lease
 from crescando.engine.scan.programs.zone_totals import zone_totals
 from crescando.engine.statement.row_errors import MEMORY_DENIED, NO_MEMORY, SCAN_FAULT
@@ -34,7 +34,7 @@ class Execution:
         cancelled or declined.
     failure : str or None
         Why it was declined.
-    scans : sequence of Scan
+    scans : sequence of ProgramScan
         Those that the kernel must advance before it can proceed.
     work : int
         The work so far, in units of about a nanosecond.
@@ -73,8 +73,8 @@ class Execution:
         self.results: list[list[Page]] | None = None
         self.failure: str | None = None
         self.lease = lease
-        self.scans: list[Scan] = []
-        self._scan: Scan | None = None
+        self.scans: list[ProgramScan] = []
+        self._scan: ProgramScan | None = None
         self._steps: Steps[list[list[Page]]] | None = None
 
     @property
@@ -153,9 +153,9 @@ class Execution:
             self.binding.reservation.release()
 
 
-def _unfinished(scan: Scan) -> tuple[list[Scan], Exception | None]:
+def _unfinished(scan: ProgramScan) -> tuple[list[ProgramScan], Exception | None]:
     """Return the parts of a scan that are still running, and take the first error of any."""
-    running: list[Scan] = []
+    running: list[ProgramScan] = []
     error = None
     for each in scan, *scan.parts:
         error, each.error = error or each.error, None  # Its traceback would keep the part in a cycle.

@@ -23,9 +23,9 @@ from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assemb
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.keys import Probes, probes_of, translation
-from crescando.engine.scan.programs.operands import Translator
+from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import HeldRows, Operand, Part, StoredTable, array_slots
-from crescando.engine.scan.programs.scans import Scan, Steps
+from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.statement.relations import Join
 from crescando.engine.statement.shape import Term
 
@@ -70,7 +70,7 @@ class InPlace:
             self._facts.inexact.add(self._join.relation.number)
             raise OutdatedError
 
-    def emit(self, translator: Translator) -> None:
+    def emit(self, translator: OperandEmitter) -> None:
         """Add the table to a scan. The caller applies its filter and the join's condition."""
         assembler, join, table, columns = translator.assembler, self._join, self._table, self._columns
         number = join.relation.number
@@ -109,7 +109,7 @@ def _described(index: KeptIndex, positions: I64) -> tuple[KeptIndex, tuple[int, 
 class _Found(NamedTuple):
     """The product of a `Scanned`: its rows, and for each group its first row and its set of members."""
 
-    scan: Scan
+    scan: ProgramScan
     rows: I64 = _NO_WORDS
     starts: I64 = _NO_WORDS
     sets: I64 = _NO_WORDS
@@ -120,7 +120,7 @@ class _Found(NamedTuple):
 class Scanned:
     """A join whose relation is scanned first, to number its keys and collect the places of its parts."""
 
-    def __init__(self, join: Join, inner: Translator, *, ignores_sets: bool = False) -> None:
+    def __init__(self, join: Join, inner: OperandEmitter, *, ignores_sets: bool = False) -> None:
         assembler, output, self._number = inner.assembler, inner.assembler.output, join.relation.number
         self.keys = list(map(inner.coded, join.keys))
         words = [each.numbers for each in self.keys]
@@ -151,7 +151,7 @@ class Scanned:
             )
             output.rows_have_groups = True
 
-    def finish(self, scan: Scan) -> None:
+    def finish(self, scan: ProgramScan) -> None:
         """Keep what the lookups need. A last row and a last group stand for no partner."""
         n_groups, collected = int(scan.frame[ops.N_GROUPS]), scan.region(ops.ROWS)
         rows, starts, sets = _NO_WORDS, _NO_WORDS, _NO_WORDS
@@ -164,7 +164,7 @@ class Scanned:
         by_key = self._sets_by_key(scan, sets[:-1]) if self._has_sets_by_key else ()
         scan.binding.products[self] = _Found(scan, rows, starts, sets, by_key)
 
-    def _by_group(self, scan: Scan, collected: I64, sets: I64) -> tuple[I64, I64]:
+    def _by_group(self, scan: ProgramScan, collected: I64, sets: I64) -> tuple[I64, I64]:
         """Return the rows in the order of their groups and, if keys repeat, where each group begins."""
         n_groups, width = int(scan.frame[ops.N_GROUPS]), self._width
         n_rows, buffers = len(collected) // (1 + width), scan.binding.resources.buffers
@@ -192,7 +192,7 @@ class Scanned:
         starts[n_groups + 1] = n_rows + 1
         return rows, starts[: n_groups + 1]
 
-    def _sets_by_key(self, scan: Scan, sets: I64) -> tuple[int, ...]:
+    def _sets_by_key(self, scan: ProgramScan, sets: I64) -> tuple[int, ...]:
         """Return the slots of `STEPS` for an array with an empty set before and after those of the keys."""
         keys = scan.region(ops.GROUPS)[::2]
         low, high = (int(keys.min()) - 1, int(keys.max()) + 1) if len(keys) else (0, 0)
@@ -205,7 +205,7 @@ class Scanned:
 
     def found(self, index: int, probe: Operand, binding: Binding) -> I64:
         """Return the values of a key, as the numbers of a stored column that probes it."""
-        scan: Scan = binding.products[self].scan
+        scan: ProgramScan = binding.products[self].scan
         keys, key = scan.region(ops.GROUPS)[index :: len(self.keys) + 1], self.keys[index]
         if probe.strings is None or key.strings is None or probe.origin == key.origin:
             return keys
@@ -216,11 +216,11 @@ class Scanned:
         return codes[codes >= 0].astype(np.int64)
 
     def only_intersects(self, join: Join) -> bool:
-        """Return whether `emit` leaves the rows without a member to `Translator.drop_rejected`."""
+        """Return whether `emit` leaves the rows without a member to `OperandEmitter.drop_rejected`."""
         is_plain = join.condition is None and not self._has_duplicates
         return self._has_sets and join.needs_match and is_plain
 
-    def emit(self, translator: Translator, join: Join) -> None:
+    def emit(self, translator: OperandEmitter, join: Join) -> None:
         """Add the relation to a scan, with the join's condition."""
         assembler, kind, condition = translator.assembler, join.kind, join.condition
         probes = probes_of(translator, join.probes, self.keys)
@@ -284,20 +284,20 @@ class Scanned:
         first, end = (assembler.emit(ops.ELEMENT, found, x=starts, y=1, z=word) for word in (0, 1))
         return first, end
 
-    def _has_partner(self, translator: Translator, found: Linear, condition: Term) -> Linear:
+    def _has_partner(self, translator: OperandEmitter, found: Linear, condition: Term) -> Linear:
         assembler = translator.assembler
         first, end = self._range(assembler, found)
         end = assembler.choose(_is_found(assembler, found), end, first)
         return translator.search(first, end, condition, partial(self._add_parts, translator, False))
 
     def _add_parts(
-        self, translator: Translator, is_outer: bool, rows: Linear, *, has_sets: bool = True
+        self, translator: OperandEmitter, is_outer: bool, rows: Linear, *, has_sets: bool = True
     ) -> None:
         if self._has_sets and has_sets:
             translator.keep_sets(self._word(translator.assembler, lambda: rows, self._width - 1))
         self._locate_parts(translator, is_outer, lambda: rows)
 
-    def _locate_parts(self, translator: Translator, is_outer: bool, rows: Callable[[], Linear]) -> None:
+    def _locate_parts(self, translator: OperandEmitter, is_outer: bool, rows: Callable[[], Linear]) -> None:
         for word, (number, part) in enumerate(self._parts.items()):
             locate = partial(self._word, translator.assembler, rows, word)
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or is_outer)
@@ -312,7 +312,7 @@ class Pause:
     `keys` restricts the scan of a joined relation in between. A row whose column is NULL is held too.
     """
 
-    def __init__(self, reverse: Join, translator: Translator) -> None:
+    def __init__(self, reverse: Join, translator: OperandEmitter) -> None:
         self.source = HeldRows()
         self._parts = {number: part for number, part in translator.parts.items() if number >= 0}
         self._has_sets = translator.sets != TRUE
@@ -322,13 +322,13 @@ class Pause:
         )
         self.keys = Scanned(reverse, translator, ignores_sets=True)
 
-    def finish(self, scan: Scan) -> None:
+    def finish(self, scan: ProgramScan) -> None:
         """Keep the rows and the keys."""
         rows, products = scan.region(ops.ROWS), scan.binding.products
         products[self.source], products[self.source.n_rows_key] = rows, len(rows) // self._width
         products[self.keys] = _Found(scan)
 
-    def resume(self, translator: Translator) -> None:
+    def resume(self, translator: OperandEmitter) -> None:
         """Add the parts to a scan of `source`."""
         source, width = self.source, self._width
         places = array_slots(lambda binding: binding.products[source], width)

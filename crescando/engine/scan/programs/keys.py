@@ -13,9 +13,9 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import TRUE, Linear
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.operands import Translator
+from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand, array_slots
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.statement.shape import Term
 
 _NO_CODE = np.full(1, -1)
@@ -29,7 +29,7 @@ class Probes(NamedTuple):
     can_match: Linear
 
 
-def probes_of(translator: Translator, terms: Sequence[Term], keys: Sequence[Operand]) -> Probes:
+def probes_of(translator: OperandEmitter, terms: Sequence[Term], keys: Sequence[Operand]) -> Probes:
     """Return some expressions in the units or codes of some keys."""
     assembler, numbers, valid, fit = translator.assembler, [], TRUE, TRUE
     for term, key in zip(terms, keys, strict=True):
@@ -57,7 +57,7 @@ def translation(probe: Operand, key: Operand, binding: Binding) -> I64:
     return np.ascontiguousarray(codes) if len(codes) else _NO_CODE
 
 
-def _convert(probe: Operand, key: Operand, scan: Scan) -> None:
+def _convert(probe: Operand, key: Operand, scan: ProgramScan) -> None:
     """Convert computed strings, whose dictionary grows during the scan, or decimals of another scale."""
     _, converted, fits, numbers, valid = scan.registers()
     if probe.strings is not None and key.strings is not None:

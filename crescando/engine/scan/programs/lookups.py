@@ -28,7 +28,7 @@ from crescando.engine.scan.programs.calls import single_units
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.memos import Memo
 from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.statement.shape import Term
 from crescando.schema import DataType
 
@@ -191,7 +191,7 @@ class Lookup:
         binding.products[self] = memo
         return (memo.address,)
 
-    def _fill(self, scan: Scan) -> None:
+    def _fill(self, scan: ProgramScan) -> None:
         memo: Memo = scan.binding.products[self]
         if memo.writer.setdefault(None, scan) is not scan:
             return  # The scan will ask again.

@@ -30,7 +30,7 @@ from crescando.engine.scan.programs.grains import Grains
 from crescando.engine.scan.programs.intervals import Strings, are_comparable, interval_of, listed_keys
 from crescando.engine.scan.programs.lookups import Digit, Lookup, can_be_memoized
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.teams import Truth
 from crescando.engine.statement.relations import split_id
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
@@ -60,7 +60,7 @@ _FIRST_TEST = -(1 << 20)
 _ALL_MEMBERS = Slots(1, lambda binding: (wrapped((1 << len(binding.members)) - 1),))
 
 
-class Translator:
+class OperandEmitter:
     """Translates the expressions of one scan.
 
     `sample` is the execution that has caused the compilation. The parameters whose values become part of the
@@ -618,7 +618,7 @@ def _members(
     return binding.address(keys), len(keys)
 
 
-def _widen(facts: Facts, term: Term, low: int, high: int, scan: Scan) -> None:
+def _widen(facts: Facts, term: Term, low: int, high: int, scan: ProgramScan) -> None:
     """Handle a failed guard. The bounds grow faster than the data, so that they soon stop failing."""
     numbers = scan.registers()[0]
     least, greatest = int(numbers.min()), int(numbers.max())

@@ -14,19 +14,19 @@ from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.division import merged
 from crescando.engine.scan.programs.pages import Page
 from crescando.engine.scan.programs.routes import Route
-from crescando.engine.scan.programs.scans import Code, Scan, Steps
+from crescando.engine.scan.programs.scans import Code, ProgramScan, Steps
 
 Preparation = Callable[[Binding], Steps[None]]
 """Adds to the products of an execution."""
 
 
-def finished(code: Code, binding: Binding) -> Steps[Scan]:
+def finished(code: Code, binding: Binding) -> Steps[ProgramScan]:
     """Run a scan to its end."""
-    yield (scan := Scan(code, binding))
+    yield (scan := ProgramScan(code, binding))
     return (yield from merged(scan)) if scan.parts else scan
 
 
-def produce(code: Code, finish: Callable[[Scan], None], binding: Binding) -> Steps[None]:
+def produce(code: Code, finish: Callable[[ProgramScan], None], binding: Binding) -> Steps[None]:
     """Run a scan that precedes the last, and let `finish` add its products."""
     finish((yield from finished(code, binding)))
 
@@ -37,7 +37,7 @@ class Program:
 
     preparations: list[Preparation]
     last: Code
-    finish: Callable[[Scan], list[list[Page]]]
+    finish: Callable[[ProgramScan], list[list[Page]]]
     n_bytes: int
     route: Route
     not_null: dict[int, set[int]]

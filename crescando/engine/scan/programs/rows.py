@@ -11,9 +11,9 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TRUE, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import DeclinedError, UnsupportedError
-from crescando.engine.scan.programs.operands import Translator
+from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.totals import GroupKeys, order_key
 from crescando.engine.statement.relations import FirstRows, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Sort, Term
@@ -42,7 +42,7 @@ class OutputRows:
     """
 
     def __init__(
-        self, translator: Translator, shape: Shape, wanted: FirstRows | None, *, is_join: bool
+        self, translator: OperandEmitter, shape: Shape, wanted: FirstRows | None, *, is_join: bool
     ) -> None:
         assembler, terms = translator.assembler, [each.term for each in shape.projections]
         self._limit = None if shape.limit is None else shape.limit.index
@@ -81,7 +81,9 @@ class OutputRows:
         assert self._limit is not None
         return (binding.parameters[self._limit],)
 
-    def _keep_best(self, translator: Translator, shape: Shape, limit: Slots, groups: list[Linear]) -> None:
+    def _keep_best(
+        self, translator: OperandEmitter, shape: Shape, limit: Slots, groups: list[Linear]
+    ) -> None:
         assembler, sorts = translator.assembler, list[tuple[Term, Operand, bool]]()
         for each in self._order:
             term = shape.projections[each.output].term
@@ -111,7 +113,7 @@ class OutputRows:
         assembler.output.is_backward = is_descending and _is_scanned_column(translator, term, operand)
         assembler.keep(assembler.emit(ops.BEST, keys, *groups, x=limit, y=bound))
 
-    def _make_room(self, scan: Scan) -> bool:
+    def _make_room(self, scan: ProgramScan) -> bool:
         """Drop the rows that can no longer be in the result; return whether most have gone."""
         n_rows = len(scan.region(ops.ROWS)) // self._width
         if n_rows < ROWS_MAX:
@@ -127,7 +129,7 @@ class OutputRows:
         scan.count_evaluated(n_rows)
         return True
 
-    def finish(self, scan: Scan) -> list[tuple[int, list[Value]]]:
+    def finish(self, scan: ProgramScan) -> list[tuple[int, list[Value]]]:
         """Return the number of rows and the columns, for the read or for each member of its team."""
         indexes = range(len(self._columns))
         scan.binding.charge(2 * scan.region(ops.ROWS).nbytes)
@@ -135,7 +137,7 @@ class OutputRows:
             (len(rows), [self._value(scan, rows.T, x) for x in indexes]) for rows in self._wanted_rows(scan)
         ]
 
-    def _wanted_rows(self, scan: Scan) -> list[I64]:
+    def _wanted_rows(self, scan: ProgramScan) -> list[I64]:
         rows, n_groups = scan.region(ops.ROWS).reshape(-1, self._width), scan.frame[ops.N_GROUPS]
         if self._has_partitions and len(heaps := scan.region(ops.HEAP)):
             rows = rows[rows[:, 1] <= heaps.reshape(n_groups, -1)[:, 0][rows[:, 0]]]
@@ -149,11 +151,11 @@ class OutputRows:
             return parts
         return [each[self._first_rows(scan, each.T, scan.binding.parameters[self._limit])] for each in parts]
 
-    def _value(self, scan: Scan, words: I64, index: int) -> Value:
+    def _value(self, scan: ProgramScan, words: I64, index: int) -> Value:
         operand, word = self._columns[index]
         return operand.value(scan.binding, words[word], words[word + 1] != 0 if operand.is_nullable else None)
 
-    def _first_rows(self, scan: Scan, words: I64, limit: int) -> I64:
+    def _first_rows(self, scan: ProgramScan, words: I64, limit: int) -> I64:
         """Return the first rows in order. It reads further sort columns only while some of them tie."""
         rows, keys = np.arange(words.shape[1]), list[I64]()
         for sort in self._order if limit and len(rows) > 1 else ():
@@ -175,7 +177,7 @@ class OutputRows:
         return rows[:limit]
 
 
-def _ascending(translator: Translator, operand: Operand, is_descending: bool) -> Linear:
+def _ascending(translator: OperandEmitter, operand: Operand, is_descending: bool) -> Linear:
     """Return keys that ascend in the order of a sort column, whose NULL is less than any value."""
     keys = translator.assembler.choose(operand.valid, order_key(translator, operand), constant(KEY_MIN))
     return ~keys if is_descending else keys
@@ -192,13 +194,13 @@ def _candidates(keys: list[I64], limit: int) -> I64:
     return np.concatenate([*found, tied])
 
 
-def _is_scanned_column(translator: Translator, term: Term, operand: Operand) -> bool:
+def _is_scanned_column(translator: OperandEmitter, term: Term, operand: Operand) -> bool:
     if not (isinstance(term, ColumnRef) and operand.origin and operand.form is Form.UNITS):
         return False
     return translator.parts[split_id(term.column)[0]].places == PLACES
 
 
-def _keep_first_of_partitions(translator: Translator, wanted: FirstRows) -> list[Linear]:
+def _keep_first_of_partitions(translator: OperandEmitter, wanted: FirstRows) -> list[Linear]:
     """Keep the rows that are among the first of their partition so far; return their groups and keys."""
     assembler, order = translator.assembler, translator.operand(wanted.order)
     if order.form not in _ORDERED or 2 * len(wanted.partition) >= ops.KEYS_MAX:

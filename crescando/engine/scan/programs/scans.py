@@ -30,7 +30,7 @@ _FRAME_WORDS_MAX = 1 << 17
 _QUICK_GROWTH_MAX = 1 << 20
 """Up to this many words, a region grows fourfold, which saves suspensions and copies."""
 
-Handler = Callable[["Scan"], None]
+Handler = Callable[["ProgramScan"], None]
 """Deals with a scan that an instruction has suspended."""
 
 
@@ -58,7 +58,7 @@ class Output:
     is_backward: bool = False
     is_divisible: bool = True
     rows_have_groups: bool = False
-    when_full: dict[int, Callable[[Scan], bool]] = field(default_factory=dict)
+    when_full: dict[int, Callable[[ProgramScan], bool]] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)
@@ -79,12 +79,12 @@ class Code:
         return self.template.nbytes + _OBJECT_BYTES * (len(self.slots) + len(self.handlers))
 
 
-class Scan:
+class ProgramScan:
     """A frame, which the kernel can advance.
 
     Attributes
     ----------
-    parts : list of Scan
+    parts : list of ProgramScan
         The scans that have taken over its later zones, in order.
     error : Exception or None
         What `resume` has raised. The scan cannot continue then.
@@ -112,7 +112,7 @@ class Scan:
                 words += each.bind(binding)
             arguments = np.array(words, np.int64)
         self.code, self.binding, self._arguments, self.work = code, binding, arguments, 0
-        self.parts: list[Scan] = []
+        self.parts: list[ProgramScan] = []
         self.is_part = False
         self.error: Exception | None = None
         self._grown: dict[int, I64] = {}
@@ -123,9 +123,9 @@ class Scan:
         )
         self.address: int = kernels.selected(start)(self.frame, code.template, arguments)
 
-    def add_part(self) -> Scan:
+    def add_part(self) -> ProgramScan:
         """Return a new part, which has the same arguments."""
-        part = Scan(self.code, self.binding, self._arguments)
+        part = ProgramScan(self.code, self.binding, self._arguments)
         part.is_part = True
         self.parts.append(part)
         return part
@@ -194,5 +194,5 @@ class Scan:
         self.set_region(number, grown, len(used), self.extent(number))
 
 
-Steps = Generator[Scan | None, Any, T]
+Steps = Generator[ProgramScan | None, Any, T]
 """Yields each scan that must be run to its end, or None for a pause in other work."""

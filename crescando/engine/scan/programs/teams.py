@@ -25,7 +25,7 @@ from crescando.engine.scan.programs.assembler import Assembler, Linear, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.intervals import Strings, interval_of, listed_keys
 from crescando.engine.scan.programs.parts import Operand, array_slots
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.statement.relations import Grouped
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import terms_of
@@ -162,7 +162,7 @@ def evaluated(assembler: Assembler, term: Term, columns: dict[int, Operand], sam
             return _tabulated(assembler, term, column, operand)
     true, false = assembler.scratch(), assembler.scratch()
 
-    def run(scan: Scan) -> None:
+    def run(scan: ProgramScan) -> None:
         binding, (_, trues, falses, *inputs) = scan.binding, scan.registers()
         values = {
             column: operand.value(binding, numbers, mask != 0 if operand.is_nullable else None)

@@ -32,9 +32,9 @@ from crescando.engine.scan.programs.division import listed_pairs
 from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
 from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.first_groups import can_be_first
-from crescando.engine.scan.programs.operands import Translator
+from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
-from crescando.engine.scan.programs.scans import Handler, Scan
+from crescando.engine.scan.programs.scans import Handler, ProgramScan
 from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, FirstGroups, Term
 from crescando.errors import ReadFailedError
@@ -66,7 +66,7 @@ class Groups(NamedTuple):
     the program itself needs their values.
     """
 
-    scan: Scan
+    scan: ProgramScan
     words: I64
     n_groups: int
     are_final: bool
@@ -83,7 +83,7 @@ Total = I64 | Accumulator | Value
 """The counts of the groups, the states of another aggregate, or its values for groups that are held."""
 
 
-def order_key(translator: Translator, operand: Operand) -> Linear:
+def order_key(translator: OperandEmitter, operand: Operand) -> Linear:
     """Return integers that are equal where the values are, and sort like them unless they are codes."""
     if operand.form is Form.FLOAT:
         return translator.assembler.emit(ops.FLOAT_KEY, operand.numbers)
@@ -117,7 +117,7 @@ class GroupKeys:
     the next word has its validity.
     """
 
-    def __init__(self, translator: Translator, keys: Sequence[Term]) -> None:
+    def __init__(self, translator: OperandEmitter, keys: Sequence[Term]) -> None:
         self._translator, self._inputs = translator, list[Linear]()
         self.placed: list[tuple[Operand, int]] = []
         assembler = translator.assembler
@@ -155,7 +155,9 @@ class Found(NamedTuple):
 class Totals:
     """The instructions that group the rows of a scan, and the functions that read their results."""
 
-    def __init__(self, translator: Translator, keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> None:
+    def __init__(
+        self, translator: OperandEmitter, keys: Sequence[Term], aggregates: Sequence[Aggregate]
+    ) -> None:
         group_keys = GroupKeys(translator, keys)
         self._keys, self._member_word = (
             group_keys.placed,
@@ -174,7 +176,7 @@ class Totals:
         """Whether every total follows from the words of its group."""
         self._initial = np.array(translator.assembler.output.initial_group, np.int64)[:, None]
 
-    def finish(self, scan: Scan, *, are_final: bool, are_held: bool = False) -> Found:
+    def finish(self, scan: ProgramScan, *, are_final: bool, are_held: bool = False) -> Found:
         """Return the groups."""
         words, positions, offsets = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T, None, None
         if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
@@ -226,7 +228,7 @@ class Totals:
 class _Emitter:
     """Emits the aggregates. Each method returns the function that computes the total."""
 
-    def __init__(self, translator: Translator, aggregates: Sequence[Aggregate]) -> None:
+    def __init__(self, translator: OperandEmitter, aggregates: Sequence[Aggregate]) -> None:
         self._translator, self._assembler = translator, translator.assembler
         self._group: Linear | None = None
         self._waiting: list[Callable[[Linear], object]] = []
@@ -436,6 +438,6 @@ def _completed(accumulator: Accumulator, groups: Groups) -> Accumulator:
     return accumulator
 
 
-def _demote(facts: Facts, term: Term, scan: Scan) -> None:
+def _demote(facts: Facts, term: Term, scan: ProgramScan) -> None:
     facts.irregular.add(term)
     raise OutdatedError

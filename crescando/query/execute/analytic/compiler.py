@@ -54,7 +54,7 @@ _SORTED_SERIES_MAX = 1 << 24
 """A longer series is not sorted, because its query probably relies on LIMIT to stop it."""
 
 
-class Program(NamedTuple):
+class CompiledQuery(NamedTuple):
     """A compiled statement."""
 
     sql: str
@@ -118,7 +118,7 @@ class QueryCompiler:
             for n, (query, columns) in enumerate((fragments or {}).items())
         }
 
-    def program(self, query: plan.Query) -> Program:
+    def program(self, query: plan.Query) -> CompiledQuery:
         """Compile a query, or raise `StatementError`."""
         self._typing.statement(query)
         self._context.effect_queries = subqueries_with_effects(query)
@@ -133,7 +133,7 @@ class QueryCompiler:
             [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
             for each in extracts
         ]
-        return Program(
+        return CompiledQuery(
             measuring.plain(sql),
             fields,
             parameters,

@@ -13,7 +13,7 @@ from itertools import count
 from typing import Any
 
 from crescando.query.execute.analytic import measuring, routines
-from crescando.query.execute.analytic.compiler import Program
+from crescando.query.execute.analytic.compiler import CompiledQuery
 
 IDLE_MAX = 128
 
@@ -44,7 +44,7 @@ class Connection:
     It passes its `number` to each callback and routine; see `callbacks.Caller`.
     """
 
-    def __init__(self, cursor: Any, program: Program, key: Hashable) -> None:
+    def __init__(self, cursor: Any, program: CompiledQuery, key: Hashable) -> None:
         self.cursor, self._sql, self.key, self.number = cursor, program.sql, key, next(_NUMBERS)
         # Users' strings are parameters, so only calls can match.
         for name in (
@@ -94,7 +94,7 @@ class ConnectionPool:
         """The most recently used comes first."""
 
     @contextmanager
-    def connection(self, program: Program, key: Hashable) -> Iterator[Connection]:
+    def connection(self, program: CompiledQuery, key: Hashable) -> Iterator[Connection]:
         """Lend a connection. It is closed if it has no `reuse_key`, or if the block fails."""
         connection = self._take(program, key)
         try:
@@ -106,7 +106,7 @@ class ConnectionPool:
             connection.release_rows()
             self._put_back(connection)
 
-    def _take(self, program: Program, key: Hashable) -> Connection:
+    def _take(self, program: CompiledQuery, key: Hashable) -> Connection:
         with self._lock:
             for index, each in enumerate(self._idle):
                 if each.key == key:

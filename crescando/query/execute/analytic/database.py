@@ -31,7 +31,7 @@ from crescando.query.execute.analytic import lists, long_values, measuring, memo
 from crescando.query.execute.analytic.admission import Admission
 from crescando.query.execute.analytic.callbacks import Caller
 from crescando.query.execute.analytic.cancellation import Cancellation
-from crescando.query.execute.analytic.compiler import Program
+from crescando.query.execute.analytic.compiler import CompiledQuery
 from crescando.query.execute.analytic.connections import ConnectionPool, reuse_key
 from crescando.query.execute.analytic.exchange import column_of, table_of
 from crescando.query.execute.analytic.extracts import Pages
@@ -130,7 +130,7 @@ def installed_database() -> Database:
     return _instances.get(os.getpid()) or THREADS.call(database)
 
 
-def check_program(program: Program) -> None:
+def check_program(program: CompiledQuery) -> None:
     """Call `Database.check` outside the worker of a query."""
     THREADS.call(lambda: database().check(program))
 
@@ -172,7 +172,7 @@ class Database:
             self.root.execute(f"SET disabled_optimizers = '{names}'")
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
-    def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
+    def run(self, program: CompiledQuery, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
         """Run a query over the pages of its extracts and return the result columns."""
         try:
             return self._run(program, tables, cancellation)
@@ -182,7 +182,7 @@ class Database:
         # Optimizers can be disabled only for a whole instance.
         return Database(is_fallback=True)._run(program, tables, cancellation)
 
-    def _run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
+    def _run(self, program: CompiledQuery, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
         is_exempt = bool(program.bindings.routines or program.session)
         n_bytes = sum([column_bytes(x) for pages in tables for page in pages for x in page._columns])
         n_bytes *= 0 if is_exempt else _INPUT_FACTOR
@@ -206,7 +206,11 @@ class Database:
             )
 
     def _watched(
-        self, program: Program, inputs: _Inputs, cancellation: Cancellation, reservation: PoolReservation
+        self,
+        program: CompiledQuery,
+        inputs: _Inputs,
+        cancellation: Cancellation,
+        reservation: PoolReservation,
     ) -> list[Column]:
         """Make one attempt, which the pool's backstop can interrupt."""
         attempt = Cancellation()
@@ -226,7 +230,7 @@ class Database:
             raise
 
     def _execute(
-        self, program: Program, inputs: _Inputs, cancellation: Cancellation, guard: ClientGuard
+        self, program: CompiledQuery, inputs: _Inputs, cancellation: Cancellation, guard: ClientGuard
     ) -> Any:
         if self._admission.has_one:
             self._limit.fit(inputs.reserved_bytes, inputs.vector_bytes)
@@ -277,7 +281,7 @@ class Database:
         finally:  # A traceback would keep them.
             batches.clear()
 
-    def check(self, program: Program) -> None:
+    def check(self, program: CompiledQuery) -> None:
         """Raise the errors that DuckDB finds before it evaluates any row."""
         tables = [
             [Answer.of(Position(0), x.columns, [null_column(x.schema.column(c), 0) for c in x.columns])]
@@ -310,7 +314,7 @@ class Database:
         )
         self._callbacks.add(callback)
 
-    def _translated(self, error: Exception, program: Program) -> CrescandoError:
+    def _translated(self, error: Exception, program: CompiledQuery) -> CrescandoError:
         duckdb, line = self._duckdb, str(error).partition("\n")[0]
         if line.startswith("Out of Memory"):
             return self._limit.exceeded()

@@ -8,7 +8,7 @@ from typing import Any
 from crescando.expressions.expression import Literal, identity_of
 from crescando.expressions.parameters import Value
 from crescando.query.execute.analytic.cancellation import Cancellation
-from crescando.query.execute.analytic.compiler import Program, QueryCompiler
+from crescando.query.execute.analytic.compiler import CompiledQuery, QueryCompiler
 from crescando.query.logical import plan, walk
 from crescando.query.typer import KeptTypes, TypedColumn
 
@@ -34,9 +34,11 @@ class Programs:
         self.root, self._fragments, self._types = root, fragments, types
         self._parameters = walk.parameters([term for each in queries for term in each.terms()])
         self._is_reusable = all(map(_is_reusable, queries))
-        self._recent: dict[Hashable, Program] = {}
+        self._recent: dict[Hashable, CompiledQuery] = {}
 
-    def get(self, values: Mapping[int | str, Value], cancellation: Cancellation | None = None) -> Program:
+    def get(
+        self, values: Mapping[int | str, Value], cancellation: Cancellation | None = None
+    ) -> CompiledQuery:
         """Return the program for some values, of which those that only fragments use make no difference."""
         key = self.key(values)
         if (program := self._recent.get(key)) is None:

@@ -32,7 +32,7 @@ from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import bindings
 from crescando.protocol.requests import SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
-from crescando.query.execute.analytic.compiler import Program, QueryCompiler
+from crescando.query.execute.analytic.compiler import CompiledQuery, QueryCompiler
 from crescando.query.execute.analytic.database import database
 from crescando.query.execute.analytic.extracts import (
     ExtractFetch,
@@ -61,7 +61,7 @@ _URGENT_S = 1.0
 """How long an urgent query waits for the current catalog before it uses the cached one."""
 
 
-def _given_rows(query: Query, program: Program, position: Position) -> dict[TableExtract, list[Answer]]:
+def _given_rows(query: Query, program: CompiledQuery, position: Position) -> dict[TableExtract, list[Answer]]:
     """Return the extracts of the relations that carry their own rows."""
     given = {each.schema.name: each.rows for each in walk.scans(query)}
     return {
@@ -98,7 +98,9 @@ def run_interruptibly(
         worker.cancel()
 
 
-def _guarded_on_error(use: Callable[[Program], T], program: Program, guarded: Callable[[], Program]) -> T:
+def _guarded_on_error(
+    use: Callable[[CompiledQuery], T], program: CompiledQuery, guarded: Callable[[], CompiledQuery]
+) -> T:
     """Use a program. If a row fails, which a guard or limit might have excluded, use the one with guards."""
     try:
         return use(program)
@@ -139,7 +141,7 @@ class AnalyticQuery:
         dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
 
-        def execute(worker: Cancellation, end_s: float, program: Program) -> Answer:
+        def execute(worker: Cancellation, end_s: float, program: CompiledQuery) -> Answer:
             duck = database()
             stored = [each for each in program.extracts if not is_system_table(each.schema)]
             fetch, fetched = ExtractFetch(stored, end_s, worker), []
@@ -183,7 +185,7 @@ class AnalyticQuery:
     def explain(self, dispatcher: Dispatcher, params: Params) -> list[str]:
         """Describe the extracts and the query that DuckDB would run."""
 
-        def lines(program: Program) -> list[str]:
+        def lines(program: CompiledQuery) -> list[str]:
             extracts = [f"  t{n}: {extract}" for n, extract in enumerate(program.extracts)]
             return ["DuckDB over extracts at one log position", *extracts, f"  query: {program.sql}"]
 
@@ -195,7 +197,7 @@ class AnalyticQuery:
         params: Params,
         cancellation: Cancellation,
         seconds: float,
-        use: Callable[[Program], T],
+        use: Callable[[CompiledQuery], T],
         planned_for: PlannedFor | None = None,
     ) -> T:
         """Compile and use the query; start again if a table changes in between."""
@@ -211,7 +213,7 @@ class AnalyticQuery:
                 refreshing.result(seconds)
             return verified(dispatcher.catalog(), planned_for)
 
-        def guarded(query: Query) -> Program:
+        def guarded(query: Query) -> CompiledQuery:
             return QueryCompiler(values, cancellation, uses_guards=True).program(with_late_outputs(query))
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.

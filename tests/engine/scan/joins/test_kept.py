@@ -13,7 +13,7 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.joins import kept, translations
 from crescando.engine.scan.programs.joins import InPlace, Scanned
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.states import ALIVE, TableState
 from crescando.engine.storage import zones
 from crescando.errors import DeadlineError
@@ -195,7 +195,7 @@ def test_a_filter_on_the_parent_skips_the_zones_of_its_children(key):
         for first, end, expected in (0, 200_000, 200), (200_000, 210_000, 600):
             ids = range(first, end)
             store.table("c").insert(pa.table(rows(ids, [each // 4 + 9_000 for each in ids]))).result()
-            with spy(Scan, "__init__") as scans:
+            with spy(ProgramScan, "__init__") as scans:
                 found = store.sql(
                     f"SELECT count(*) FROM c JOIN p USING ({key}) WHERE p.id BETWEEN 58950 AND 59099"
                 )

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs import division, totals
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.statement.row_errors import NO_MEMORY
 from crescando.errors import QueryMemoryError
 from crescando.runtime.scan_threads import HelperPool
@@ -42,7 +42,7 @@ def divided():
 def is_unchanged(recorded, workers, reads=None):
     expected = recorded.answers(reads)
     assert not isinstance(expected[0], str)
-    with spy(Scan, "add_part") as parts:
+    with spy(ProgramScan, "add_part") as parts:
         found = recorded.answers(reads, workers)
     assert parts.called
     return found == expected
@@ -74,12 +74,12 @@ def test_a_commit_check_is_answered_although_a_part_finds_no_memory(store, error
     recorded = Recorded(store, ["SELECT count(*), sum(n) FROM t WHERE id > 5"])
     expected, errors = recorded.answers(), [error]
 
-    def add_part(scan, add=Scan.add_part):
+    def add_part(scan, add=ProgramScan.add_part):
         if errors:
             raise errors.pop()
         return add(scan)
 
-    with patch.object(Scan, "add_part", add_part):
+    with patch.object(ProgramScan, "add_part", add_part):
         assert recorded.answers(workers=BackwardWorkers()) == expected
     assert not errors
 

@@ -6,7 +6,7 @@ import pytest
 
 import crescando
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
 
@@ -33,7 +33,7 @@ def last_scan(store, where):
     with in_cycles():
         expected = store.sql(sql).rows()
     for _ in range(2):
-        with spy(Scan, "__init__") as scans:
+        with spy(ProgramScan, "__init__") as scans:
             assert store.sql(sql).rows() == expected
     return scans.call_args_list[0].args[0]
 

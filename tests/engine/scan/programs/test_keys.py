@@ -9,7 +9,7 @@ import pytest
 import crescando
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs import joins
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import METHODS, routed, spy
 from tests.sql.paths import in_duckdb, in_storage
@@ -34,7 +34,7 @@ def store():
 def test_string_keys_select_the_rows_of_the_scanned_table(store, monkeypatch, n_keys, looked_up_max):
     monkeypatch.setattr(joins, "_LOOKED_UP_MAX", looked_up_max)
     sql = f"SELECT count(*), sum(f.id + d.id) FROM f JOIN d USING (name) WHERE d.id < {n_keys}"
-    with routed("scanned"), spy(Scan, "__init__") as scans:
+    with routed("scanned"), spy(ProgramScan, "__init__") as scans:
         found = in_storage(store, sql).rows()
 
     assert found == in_duckdb(store, sql).rows()

@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.engine.scan.programs import totals, zone_totals
-from crescando.engine.scan.programs.scans import Scan
+from crescando.engine.scan.programs.scans import ProgramScan
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
 from tests.sql.paths import in_duckdb
@@ -38,7 +38,7 @@ def compared(store, sql):
     with in_cycles():
         expected = (in_duckdb(store, sql) if " JOIN " in sql else store.sql(sql)).rows()
     store.sql(sql)
-    with spy(Scan, "__init__") as scans:
+    with spy(ProgramScan, "__init__") as scans:
         assert repr(store.sql(sql).rows()) == repr(expected), sql
     return [each.args[0] for each in scans.call_args_list]
 

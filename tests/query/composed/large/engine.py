@@ -58,7 +58,7 @@ PATHS = {
     "deferred scans": ("crescando.engine.scan.generations.Generation.start", None),
     "programs from the log": (f"{_PROGRAMS}.cache.Programs.begin", None),
     "programs on the short way": ("crescando.composition.readers._outcome", None),
-    "reads that the short way declines": ("crescando.composition.readers.Scan.decline", None),
+    "reads that the short way declines": ("crescando.composition.readers.ReplicaScan.decline", None),
     "programs that are reused": (
         f"{_PROGRAMS}.prepared.Prepared.program",
         lambda prepared, *_: bool(prepared.programs),

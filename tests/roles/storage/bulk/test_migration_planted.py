@@ -15,7 +15,7 @@ from crescando.roles.storage.bulk.migration import RangeTransfers
 from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer
 from crescando.roles.storage.bulk.migration_sender import OutgoingTransfer
 from crescando.roles.storage.bulk.migration_worker import Barrier, SetRanges, TakeSnapshot, TransferWorker
-from crescando.roles.storage.cycles import CycleResult, Execution
+from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.roles.storage.reporting import Reporter
 from crescando.scopes import cut, subtract
 from tests.roles.storage.bulk import test_migration as test_moves
@@ -49,19 +49,19 @@ def never_deletes(patch: Patch) -> None:
 
 def exports_before_its_batch(patch: Patch) -> None:
     """The image is taken at the beginning of the cycle: it misses the updates before it there."""
-    run = Execution.run
+    run = CycleWork.run
 
-    def hasty(self: Execution, engine: Engine, clock: Any = None) -> CycleResult:
+    def hasty(self: CycleWork, engine: Engine, clock: Any = None) -> CycleResult:
         order = sorted(range(len(self.steps)), key=lambda at: not isinstance(self.steps[at], TakeSnapshot))
         steps = tuple(self.steps[at] for at in order)
         sizes = tuple(self.written_bytes[at] for at in order)
         return run(_replaced(self, steps, sizes), engine, clock)
 
-    patch(Execution, "run", hasty)
+    patch(CycleWork, "run", hasty)
 
 
-def _replaced(work: Execution, steps: tuple[Any, ...], sizes: tuple[int, ...]) -> Execution:
-    return Execution(
+def _replaced(work: CycleWork, steps: tuple[Any, ...], sizes: tuple[int, ...]) -> CycleWork:
+    return CycleWork(
         steps,
         work.upto,
         work.cancelled,
