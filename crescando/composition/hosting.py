@@ -303,6 +303,9 @@ class Processes:
         """Run a slice of a deferred scan, in its thread."""
         if getattr(work.scan, "is_waiting", False):
             POOL.pause()
+        if use_stopwatch := getattr(work.scan, "use_stopwatch", None):
+            began_s = worked_s()
+            use_stopwatch(lambda: worked_s() - began_s)
         return work.run(clock=perf_counter, on_fault=log_scan_fault if SURVIVES_SCAN_FAULTS else None)
 
     def on_direct_fault(self, error: Exception) -> None:

@@ -19,6 +19,7 @@ from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.engine.base import Partials, Rows
 from crescando.engine.parallel import SERIAL, Workers
+from crescando.engine.scan import crowds
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
 from crescando.memory.pool import RETRY_S
@@ -51,15 +52,6 @@ YOUNG_WORK = 4_000_000
 
 FAIR_TURN = 4
 """One in this many slices goes to the scans that have waited longest, so that none starves."""
-
-CROWD = 64
-"""Beyond this many waiting scans of a shape, the log is faster, because it indexes their constants."""
-
-LONG_CROWD, SHARED_WORK = 4, 3_000_000
-"""The same for a shape whose last execution took this much work, much of which the log's path shares."""
-
-GROUPING_BYTES = 16 << 20
-"""A scan that needs this much memory spends its time on its own groups, which a cycle cannot share."""
 
 _SCOPE = (FULL_RING,)
 _RANK, _TURN, _IS_PREPARED = attrgetter("rank"), attrgetter("turn"), attrgetter("is_prepared")
@@ -167,21 +159,17 @@ class Readers:
 
     def is_crowded(self, shape: object) -> bool:
         """Return whether another scan of a shape should take the log."""
-        return bool(self._waiting[CROWD:]) and self._n_of_shape(shape) > CROWD
-
-    def _n_of_shape(self, shape: object) -> int:
-        return [each.reads[0][0] is shape for each in self._waiting[:]].count(True)
+        if not self._waiting[crowds.TEAM - 1 :]:
+            return False
+        same = [x for each in self._waiting[:] if each.reads[0][0] is shape for x in each.executions[:1]]
+        return bool(same) and crowds.takes_log(same[0].prepared, len(same))
 
     def run(self, scan: ReplicaScan) -> None:
         """Start a scan that has no waiter yet, with a first slice in this thread.
 
         Most scans end within it, and a change of threads would cost more than they do.
         """
-        prepared = scan.executions[0].prepared
-        may_share = prepared.work > SHARED_WORK and prepared.facts.peak_bytes < GROUPING_BYTES
-        if may_share and self._n_of_shape(scan.reads[0][0]) >= LONG_CROWD:
-            scan.decline()
-        elif not self._ends_inline(scan):
+        if not self._ends_inline(scan):
             self.submit([scan])
 
     def resume(self, scans: Sequence[ReplicaScan]) -> None:

@@ -32,7 +32,7 @@ from crescando.engine.join_plan import JoinPlan
 from crescando.engine.memory import UNRESERVED_BYTES, Pool
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan, make_plan
-from crescando.engine.scan import executors
+from crescando.engine.scan import crowds, executors
 from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
@@ -126,6 +126,7 @@ _COUNTERS = (
     "rows_scanned",
     "program_reads",
     "program_declines",
+    "shared_reads",
 )
 
 
@@ -446,7 +447,9 @@ class ScanEngine(OldEngineMethods):
                 n_reads[shape.table] += sum(
                     [each.n_reads_of(shape.table) for each in self._generations.pending]
                 )
-            is_few = not executors.is_crowd(_n_operations(own), n_reads[shape.table])
+            is_few = not crowds.is_crowd(
+                self._programs.measured(plan), _n_operations(own), n_reads[shape.table]
+            )
             if is_few and self._can_be_programs(plan, singles(own)):
                 found.add(key)
         return found
@@ -594,10 +597,14 @@ class ScanEngine(OldEngineMethods):
         shapes = by_shape(entries)
         n_operations = sum(len(members) for _, members in shapes)
         groups = self._group(table, [each for each in shapes if each[0].kind is Kind.READ], builder)
+        members = [(self._programs.measured(each.plan), len(each.members)) for each in groups]
         # The live table has reported the failures of the writes.
         unreported = ResultBuilder(each.sender for each in entries)
         groups += self._group(table, [each for each in shapes if each[0].kind is not Kind.READ], unreported)
         yield from self._reading_cycles().run(run, groups, n_operations, builder, may_wait=True)
+        n_reads = {prepared: n for prepared, n in members if prepared is not None}
+        if run.spent_s is not None and n_reads and len(n_reads) == len(members):
+            crowds.record_cycle(n_reads, run.spent_s())
 
     def _reading_cycles(self) -> ReadingCycles:
         return ReadingCycles(self._evaluator, self._workers, self._block_rows, self._counters)

@@ -12,9 +12,6 @@ from crescando.engine.storage.table import ScanTable
 PROGRAM_ROWS_MIN = 1 << 15
 """On a smaller table, only joins and long reads run as programs."""
 
-CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
-"""More reads of one shape in a batch, or of one table in progress, are matched faster together in a cycle."""
-
 ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
 """A program tests about this many keys while the log routes and finds one, or carries one further read."""
 
@@ -39,11 +36,6 @@ def prefers_lookups(table: ScanTable, parameters: tuple[object, ...], n_reads: i
     """Return whether a read that `names_keys` should take the log, with the other reads of its statement."""
     n_keys = sum([len(each) for each in parameters if isinstance(each, tuple)])
     return table.n_stored >= n_keys * ROWS_PER_LOOKUP + (n_reads - 1) * ROWS_PER_LOGGED_READ
-
-
-def is_crowd(n_of_shape: int, n_of_table: int) -> bool:
-    """Return whether so many reads share a cycle."""
-    return n_of_shape > CROWD_OF_SHAPE or n_of_table > CROWD_OF_TABLE
 
 
 def described(reason: str | None) -> str:

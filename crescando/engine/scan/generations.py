@@ -77,6 +77,8 @@ class CycleRun(NamedTuple):
     cancelled: Cancelled
     must_pause: Callable[[], bool]
     reservation: Reservation
+    spent_s: Callable[[], float] | None = None
+    """Returns the CPU time that a generation has had."""
 
 
 Runner = Callable[[CycleRun, ResultBuilder], Iterator[bool]]
@@ -117,6 +119,8 @@ class Generation:
         self.n_written = 0
         self.cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         self._n_uncancelled = 0
+        self._earlier_slices_s = 0.0
+        self._slice_s: Callable[[], float] = float
         self._is_complete = False
         self._should_pause: Callable[[], bool]
         self._run: Runner
@@ -169,8 +173,16 @@ class Generation:
                 lambda: self.cancelled,
                 self.must_pause,
                 self._reservation,
+                self._spent_s,
             )
             yield from self._run(run, self._builder)
+
+    def use_stopwatch(self, elapsed_s: Callable[[], float]) -> None:
+        """See `engine.base.DeferredScan`."""
+        self._slice_s = elapsed_s
+
+    def _spent_s(self) -> float:
+        return self._earlier_slices_s + self._slice_s()
 
     def must_pause(self) -> bool:
         """Whether the current `resume` should return."""
@@ -186,6 +198,7 @@ class Generation:
                     break
             else:
                 self._is_complete = True
+        self._earlier_slices_s += self._slice_s()
         return self._take_results()
 
     def _take_results(self) -> list[Results]:

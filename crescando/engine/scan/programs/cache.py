@@ -61,6 +61,11 @@ class Programs:
             prepared = self._by_plan[id(plan)] = Prepared(plan, tables)
         return prepared
 
+    def measured(self, plan: object) -> Prepared | None:
+        """Like `prepared`, but only if the work of an execution is known. Any thread may call this."""
+        prepared = self._by_plan.get(id(plan))
+        return prepared if prepared is not None and prepared.is_supported and prepared.work else None
+
     def begin(self, prepared: Prepared, operation: Operation, copies: TableStates) -> Execution:
         """Begin a valid read on the current state of the tables."""
         lease, states = self._open(prepared, copies)

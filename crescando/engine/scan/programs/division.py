@@ -84,7 +84,7 @@ def _merged_groups(scan: ProgramScan) -> Steps[tuple[ProgramScan, list[I64]]]:
 
 
 def _merging(output: Output) -> Code:
-    """Return the code that adds the groups in the product `ProgramScan` to its own, and collects their numbers."""
+    """Return code that adds the groups in the product `ProgramScan` to its own, and lists their numbers."""
     assembler, width, n_keys = Assembler(), len(output.initial_group), output.n_keys
     assembler.output = Output(n_keys, output.initial_group, output.n_regions, is_divisible=False)
     groups = array_slots(lambda binding: binding.products[ProgramScan], width)

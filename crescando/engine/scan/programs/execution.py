@@ -113,6 +113,7 @@ class Execution:
                 self.prepared.team_work = self.work
             else:
                 self.prepared.work = self.work
+                self.prepared.n_apart -= 1
             self.prepared.facts.peak_bytes = self.binding.peak_bytes or self.prepared.facts.peak_bytes
             self.prepared.has_short_steps = not self.prepared.facts.has_slow_calls
             self._counters["program_reads"] += len(stop.value)

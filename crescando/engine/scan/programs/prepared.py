@@ -49,6 +49,8 @@ class Prepared:
         None if it cannot have teams.
     work, team_work : int
         That of its latest execution for one read, and for a team.
+    n_apart : int
+        How many more of its reads run as programs even in a crowd; see `scan.crowds`.
     """
 
     def __init__(self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable]) -> None:
@@ -72,6 +74,7 @@ class Prepared:
         filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
         self._outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
         self.facts, self.work, self.team_work = Facts(), 0, 0
+        self.n_apart = 0
         self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
         self.programs: list[Program] = []
         self.n_bytes, self.has_short_steps = 0, False
