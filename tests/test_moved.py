@@ -79,6 +79,12 @@ def test_unknown_names_are_still_errors():
     assert not hasattr(import_module("crescando.cluster"), "missing")
 
 
+def test_private_paths_and_names_have_no_alias():
+    with pytest.raises(ModuleNotFoundError):
+        import_module("crescando.transport.tending")
+    assert not hasattr(import_module("crescando.transport.keepalive"), "Tending")
+
+
 def test_every_renamed_name_is_an_alias():
     for path, pairs in RENAMED.items():
         module = import_module(f"crescando.{path}")
