@@ -25,11 +25,11 @@ from crescando.engine import kernels
 SOURCES = Path(kernels.__file__).resolve().parent
 
 FIRST = (
-    "comparing",
-    "rows",
     "program_columns",
     "program_groups",
     "programs",
+    "comparing",
+    "rows",
     "zones",
     "limits",
     "query_sets",

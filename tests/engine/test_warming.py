@@ -204,16 +204,16 @@ os.wait()
 
 def test_each_module_is_switched_in_when_it_is_ready(tmp_path):
     compiled_module(comparing)
-    for path in warming.folder().glob("comparing_compiled.*"):
+    for path in warming.folder().glob("program*_compiled.*"):
         shutil.copy(path, tmp_path)
-    cache.mark_ready(tmp_path, 1)
+    cache.mark_ready(tmp_path, 3)
     program = """
 import time
 from crescando import warming
 from crescando.engine import kernels
-from crescando.engine.kernels import comparing, grouping
+from crescando.engine.kernels import grouping, programs
 warming.warm_kernels(compiles=False)
-while kernels.selected(comparing.select) is comparing.select:
+while kernels.selected(programs.advance) is programs.advance:
     time.sleep(0.05)
 print(kernels.active(), kernels.selected(grouping.group_order) is grouping.group_order)
 """
