@@ -12,6 +12,7 @@ from crescando.errors import CrescandoError
 from crescando.query.cut import schedule
 from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Reading
+from crescando.query.cut.remainder import Remainder
 from crescando.query.execute.analytic.compiler import QueryCompiler
 from crescando.query.executor import READERS
 from tests.composition.direct_scans import through_the_log
@@ -166,7 +167,8 @@ def test_an_error_in_a_row_that_the_remainder_skips_is_not_reported(store):
     assert [n for (n,) in store.sql(query)] == [None, 9, 4, 3, 1]
 
 
-def test_the_program_is_kept_until_a_constant_of_the_remainder_changes(store):
+def test_the_program_is_kept_until_a_constant_of_the_remainder_changes(store, monkeypatch):
+    monkeypatch.setattr(Remainder, "interpreted", lambda *_, **__: None)  # The interpreter needs no program.
     query = "SELECT sum(count(*)) OVER () FROM sales WHERE id < {} GROUP BY id % 2 LIMIT {}"
     for bound in range(10, 13):
         with_cut(store, query.format(bound, 1))

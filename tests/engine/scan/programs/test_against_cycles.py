@@ -232,7 +232,7 @@ def test_a_transaction_adds_its_own_rows_to_the_result_of_a_program(store):
                 expected = outcome(session.sql, query)
             assert outcome(session.sql, query) == expected, query
         session.sql("ROLLBACK")
-    assert ended.call_count >= 7
+    assert sum(call.args[0].results is not None for call in ended.call_args_list) >= 7
 
 
 def test_the_results_of_programs_and_cycles_merge(monkeypatch):
@@ -252,7 +252,7 @@ def test_the_results_of_programs_and_cycles_merge(monkeypatch):
             with patch.object(ScanEngine, "_can_be_programs", only_in_one):
                 assert outcome(store.sql, query) == expected, query
     assert len(set(engines)) == 2
-    assert ended.call_count >= 7
+    assert sum(call.args[0].results is not None for call in ended.call_args_list) >= 7
 
 
 def test_a_planted_bug_is_found(store, monkeypatch):

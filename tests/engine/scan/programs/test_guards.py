@@ -79,16 +79,17 @@ def store():
 
 @pytest.fixture
 def run(store, monkeypatch):
-    """Repeats a query until a program has ended, and compares each result with the reference."""
+    """Repeats a query until a program has answered it or met its error, and checks each result."""
     ended, end = [], Execution.end
     monkeypatch.setattr(Execution, "end", lambda self: ended.append(self) or end(self))
 
-    def run(query):
+    def run(query, may_decline=False):
         expected = reference(store, query)
         ended.clear()
         for _ in range(50):
             assert outcome(store.sql, query) == expected
             if ended:
+                assert any(each.results for each in ended) or may_decline or isinstance(expected, str | type)
                 return
         raise AssertionError("the query has no program")
 
@@ -153,7 +154,7 @@ def test_a_shape_that_keeps_filling_large_memos_is_left_to_cycles(store, run, mo
     query = "SELECT count(*) FROM t WHERE s LIKE '%{}%'"
     for pattern in 1, 1, 1, 1, 2:
         run(query.format(pattern))
-    run(query.format(3))
+    run(query.format(3), may_decline=True)
 
     with spy(Execution, "proceed") as proceeded:
         assert store.sql(query.format(4999)).rows() == [(1,)]
