@@ -194,7 +194,12 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
         What tests the last condition: ``numba``, ``numexpr`` or ``numpy``; empty if nothing is tested.
         The choice of numexpr depends on the number of candidate rows, which is estimated.
     executor : str
-        What executes a read, and why. `steps` and `paths` describe a cycle, even for a program.
+        What executes a read, and why.
+    program, listing : tuple of str
+        The steps and the instructions of a read's prepared program, if it can run as one.
+    is_program : bool
+        Whether that program runs. `n_blocks`, `paths`, `steps` and `evaluator` then describe the cycle that
+        would replace it, and are not printed.
     """
 
     statement: str = ""
@@ -207,18 +212,22 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
     steps: tuple[str, ...] = ()
     evaluator: str = ""
     executor: str = ""
+    program: tuple[str, ...] = ()
+    listing: tuple[str, ...] = ()
+    is_program: bool = False
 
     def __str__(self) -> str:
         if self.fault:
             return f"not executed: {self.fault}"
+        steps, paths = (self.program, ()) if self.is_program else (self.steps, self.paths)
+        blocks = "" if self.is_program else f" in {self.n_blocks:,} blocks"
         lines = [
-            f"{self.statement} on {self.table}, {self.n_rows:,} rows in {self.n_blocks:,} blocks, "
-            f"{self.kernels} kernels",
+            f"{self.statement} on {self.table}, {self.n_rows:,} rows{blocks}, {self.kernels} kernels",
             *([f"executor: {self.executor}"] if self.executor else []),
-            *(f"{number}. {step}" for number, step in enumerate(self.steps, 1)),
+            *(f"{number}. {step}" for number, step in enumerate(steps, 1)),
             *(
                 f"{'unused' if index else 'chosen'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
-                for index, path in enumerate(self.paths)
+                for index, path in enumerate(paths)
             ),
         ]
         return "\n  ".join(lines)

@@ -32,7 +32,7 @@ from crescando.engine.parallel import Workers
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, is_join
 from crescando.engine.statement.relations import NO_JOINS
-from crescando.engine.statement.shape import Operation, Shape
+from crescando.engine.statement.shape import JoinShape, Operation, Shape
 from crescando.errors import PluginError, StatementError
 from crescando.registry import Plugin
 from crescando.types import ProcessId, Scope
@@ -154,6 +154,8 @@ class _EngineAdapter(_PluginProxy):
         return {"pinned_bytes": 0, "staged_rows": 0, "loads": 0, **self._call("statistics")}
 
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Any:
+        if isinstance(shape, JoinShape):
+            return Explained(fault=f"{self._plugin} cannot explain a join")
         explain = self._optional("explain")
         return explain(shape, parameters) if explain else Explained(fault=f"{self._plugin} lacks explain()")
 

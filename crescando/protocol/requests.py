@@ -176,7 +176,7 @@ class Explanation(msgspec.Struct, frozen=True, array_like=True):
 
     def __str__(self) -> str:
         plan = f"{self.process}: {self.explained}"
-        if self.explained.fault:
+        if self.explained.fault or self.explained.is_program:  # The estimates are those of cycles.
             return plan
         return (
             f"{plan}\n  {self.cycle_operations:.0f} operations per {1000.0 * self.cycle_s:.1f} ms cycle; "

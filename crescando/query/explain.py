@@ -1,4 +1,4 @@
-"""EXPLAIN and EXPLAIN ANALYZE."""
+"""EXPLAIN, with its options ANALYZE and VERBOSE."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from crescando.query.execute.direct import wait_for
 from crescando.query.execute.joins import JoinScheduler, SharedJoin
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.rounds import JoinStatement
-from crescando.query.execute.plans import PlanContext, SqlPlan, measured
+from crescando.query.execute.plans import EXPLAINING, PlanContext, SqlPlan, measured
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, TableQuery
 from crescando.schema import DataType
@@ -49,9 +49,14 @@ class Explain(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         plan = self._planner(PlanContext(run.dispatcher.home, self._parsed, run.catalog()))
-        lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
+        token = EXPLAINING.set(self._parsed)
+        try:
+            lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
+            declined = declined_paths(plan, run, params)
+        finally:
+            EXPLAINING.reset(token)
         figures = [each for each in lines if each.startswith(("Remainder: ", "Ran: ", "Total: "))]
-        lines = [*lines[: len(lines) - len(figures)], *declined_paths(plan, run, params), *figures]
+        lines = [*lines[: len(lines) - len(figures)], *declined, *figures]
         page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
         return _PlanLines(Position(0), Position(0), page)
 

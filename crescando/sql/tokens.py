@@ -104,6 +104,22 @@ class TokenCursor:
                 return phrase
         return ""
 
+    def explain_options(self) -> tuple[bool, bool]:
+        """Consume the options of EXPLAIN, and return whether ANALYZE and VERBOSE are set."""
+        if self.key() != "(" or self.key(1) in ("select", "with", "values", "table", "("):
+            return bool(self.accept("analyze", "analyse")), bool(self.accept("verbose"))
+        options = {"analyze": False, "verbose": False}
+        separator = self.expect("(")
+        while separator != ")":
+            name = self.accept("analyze", "analyse", "verbose").replace("analyse", "analyze")
+            if not name and self.key().isidentifier():
+                raise self.unsupported(f"EXPLAIN {self.key().upper()}", "the options are ANALYZE and VERBOSE")
+            if not name:
+                raise self.error("expected ANALYZE or VERBOSE")
+            options[name] = self.accept("true", "on", "false", "off") not in ("false", "off")
+            separator = self.expect(",", ")")
+        return options["analyze"], options["verbose"]
+
     def expect(self, *phrases: str) -> str:
         """Like `accept`, but raise a syntax error unless one of the phrases comes next."""
         if found := self.accept(*phrases):

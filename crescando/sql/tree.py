@@ -387,6 +387,8 @@ class Parsed:
     """The `Bound` statement that has built the tree, if `text` is not in the store's dialect."""
     is_analyze: bool = False
     """Whether its EXPLAIN also executes it."""
+    is_verbose: bool = False
+    """Whether its EXPLAIN lists the instructions of programs."""
     _owner: _TreeOwner | None = None
 
     def own_tree(self) -> None:

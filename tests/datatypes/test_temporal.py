@@ -187,7 +187,7 @@ def test_a_computed_bound_becomes_a_parameter():
         store.sql("CREATE TABLE t (at timestamptz)")
         for bound in ("now() - interval '1 day'", "current_date", "date '2024-01-01'"):
             assert "chosen range: at > ?" in str(
-                store.sql(f"EXPLAIN SELECT * FROM t WHERE at > {bound}").rows()
+                store.sql(f"EXPLAIN DELETE FROM t WHERE at > {bound}").rows()
             )
         for n in (1, 2, 3):
             store.sql("INSERT INTO t VALUES (now() - interval '1 hour')")

@@ -107,3 +107,9 @@ def test_explain_names_the_executor_of_a_join(store):
     (line,) = [each for each in plan if each.startswith("executor: ")]
     assert line.startswith("executor: a prepared program")
     assert line.endswith("; after a row error or a refusal, DuckDB")
+
+
+def test_a_join_is_listed_or_has_a_reason_in_any_cluster(store):
+    plan = str(store.sql("EXPLAIN VERBOSE SELECT count(*) FROM sales JOIN shops s ON s.id = shop"))
+
+    assert "NUMBER keys=()" in plan or (not is_alone(store) and "no listing, since" in plan)

@@ -191,8 +191,8 @@ def test_filters_reach_the_table_of_a_view_in_duckdb(shared):
     with shared.subsession(execution="duckdb") as forced:
         lines = repr(forced.sql("EXPLAIN SELECT rank() OVER (ORDER BY id) FROM large WHERE user_id = 2"))
     scan = next(line for line in lines.splitlines() if "scan orders" in line)
-    assert "col('cents') > 100" in scan
-    assert "col('user_id') == 2" in scan
+    assert "cents > 100" in scan
+    assert "user_id = 2" in scan
 
 
 def test_a_view_keeps_its_order(store):

@@ -8,6 +8,7 @@
 3. Replays the operations in log order on copies of the dirty rows, and stores the final versions (`write`).
 4. Builds the results for each sender (`results`).
 
+Joins and most scans outside a crowd run as `programs` instead; `executors` and `crowds` make that choice.
 `fast_paths` executes very small batches without a cycle, `generations` defers long reads to a snapshot, and
 `bulk` implements bulk loads, range snapshots and pins.
 """

@@ -773,6 +773,8 @@ class ScanEngine(OldEngineMethods):
         table = self._tables.get(shape.table)
         if table is None:
             return Explained(fault=f"table {shape.table} does not exist")
+        if isinstance(shape, JoinShape):
+            return self._explain_join(shape, table, parameters)
         plan = self._plan(shape, table)
         if isinstance(plan, Exception):
             return Explained(fault=str(plan))
@@ -785,7 +787,29 @@ class ScanEngine(OldEngineMethods):
         if not plan.is_read:
             return found
         reason = executors.reason_for_cycle(plan, table, is_long=table.n_stored >= self._long_rows)
-        return replace(found, executor=executors.described(reason))
+        if reason in (None, executors.SHORT):
+            with np.errstate(all="ignore"):
+                program = self._programs.describe(plan, parameters)
+            if isinstance(program, str):
+                reason = program
+            else:
+                found = replace(found, program=program.steps, listing=program.listing)
+        if reason is None:
+            return replace(
+                found, executor="a prepared program; in a crowd of reads, a cycle", is_program=True
+            )
+        return replace(found, executor=f"a cycle, since {reason}")
+
+    def _explain_join(self, shape: JoinShape, table: ScanTable, parameters: tuple[Any, ...]) -> Explained:
+        found = Explained("join", table.schema.name, table.n_rows, kernels=kernels.active(), is_program=True)
+        plan = None if shape.copies else self._plan_of_read(shape)
+        if plan is None:
+            return replace(found, listing=("no listing, since this process cannot run the join alone",))
+        with np.errstate(all="ignore"):
+            program = self._programs.describe(plan, parameters)
+        if isinstance(program, str):
+            return replace(found, listing=(f"no listing, since {program}",))
+        return replace(found, program=program.steps, listing=program.listing)
 
     def digest(self, table: int, key_range: KeyRange) -> bytes:
         """Return an order-independent digest of the rows in a key range; see `Engine.digest`."""

@@ -15,6 +15,9 @@ PROGRAM_ROWS_MIN = 1 << 15
 ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
 """A program tests about this many keys while the log routes and finds one, or carries one further read."""
 
+SHORT = "it is short and takes the log"
+"""The reason for a cycle that does not apply to a read which skips the log."""
+
 
 def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool) -> str | None:
     """Return why a read runs in a cycle even if it is alone, or None if it runs as a program."""
@@ -24,7 +27,7 @@ def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool) -> str
         return "the compiled kernels are not loaded"
     if is_long or (plan.reduces_rows and not plan.is_simple and table.n_stored >= PROGRAM_ROWS_MIN):
         return None
-    return "it is short, unless it skips the log and runs as a prepared program"
+    return SHORT
 
 
 def names_keys(plan: ShapePlan, table: ScanTable) -> bool:
@@ -36,10 +39,3 @@ def prefers_lookups(table: ScanTable, parameters: tuple[object, ...], n_reads: i
     """Return whether a read that `names_keys` should take the log, with the other reads of its statement."""
     n_keys = sum([len(each) for each in parameters if isinstance(each, tuple)])
     return table.n_stored >= n_keys * ROWS_PER_LOOKUP + (n_reads - 1) * ROWS_PER_LOGGED_READ
-
-
-def described(reason: str | None) -> str:
-    """Return `Explained.executor` for the result of `reason_for_cycle`."""
-    if reason is None:
-        return "a prepared program; in a crowd of reads, a cycle with the following steps"
-    return f"a cycle, since {reason}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence, Sized
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -30,6 +31,9 @@ from crescando.sql.tree import Parsed
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 """The input of expressions that have no table."""
+
+EXPLAINING: ContextVar[Parsed] = ContextVar("explaining")
+"""The EXPLAIN in progress, whose options apply at any depth of its plan."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,9 +222,18 @@ def constant(expression: Expr, values: ParamValues, clause: str, bound: BoundTer
     return RowEvaluator([""], ONE_ROW, clause, values, bound).scalar(expression)
 
 
-def access_paths(run: StatementRun, request: Request) -> list[str]:
+def access_paths(run: StatementRun, request: Request, *, skips_log: bool = False) -> list[str]:
     """Return each storage process's plan for a request, as indented lines."""
-    return indented(str(Explanations(run.wait(run.dispatcher.backend.explain(request)))).splitlines())
+    lines: list[str] = []
+    for each in run.wait(run.dispatcher.backend.explain(request)):
+        plan = each.explained
+        if skips_log and plan.program and not plan.is_program:
+            executor = "a prepared program; a cycle if it takes the log, as its first execution does"
+            plan = msgspec.structs.replace(plan, executor=executor, is_program=True)
+        lines += str(msgspec.structs.replace(each, explained=plan)).splitlines()
+        if plan.is_program and EXPLAINING.get().is_verbose:
+            lines += indented(plan.listing)
+    return indented(lines or [str(Explanations())])
 
 
 def measured(result: Sized, seconds: float) -> str:

@@ -245,7 +245,10 @@ class TableQuery(RequestPlan):
 
     def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"
-        return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self.bind(params)[0])]
+        session = run.dispatcher
+        skips_log = self.may_scan and session is session.home and session.has_replica
+        paths = access_paths(run, self.bind(params)[0], skips_log=skips_log)
+        return [f"{what} {self.schema.name} (native, shared scan)", *paths]
 
 
 def _names_keys(select: Select) -> bool:

@@ -58,9 +58,9 @@ def parse(text: str) -> Parsed:
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
     is_explain = bool(cursor.accept("explain query plan", "explain"))
-    is_analyze = is_explain and bool(cursor.accept("analyze"))
+    is_analyze, is_verbose = cursor.explain_options() if is_explain else (False, False)
     option = cursor.peek(cursor.peek().text == "(")
-    if is_explain and option.is_word("verbose", "format", *_DDL):
+    if is_explain and option.is_word("format", *_DDL):
         raise cursor.unsupported(f"EXPLAIN {option.text.upper()}")
     first = cursor.peek().text.lower()
     if first in _OTHER_STATEMENTS:
@@ -75,7 +75,9 @@ def parse(text: str) -> Parsed:
         raise cursor.error()
     if "." in cursor.keys:
         _drop_schemas(tree)
-    return Parsed(text, tree.linked(), keys, is_explain, cursor.locks, is_analyze=is_analyze)
+    return Parsed(
+        text, tree.linked(), keys, is_explain, cursor.locks, is_analyze=is_analyze, is_verbose=is_verbose
+    )
 
 
 def _drop_schemas(tree: Node) -> None:

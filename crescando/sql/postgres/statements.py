@@ -167,7 +167,7 @@ class Statement:
         As in `Translated`.
     """
 
-    _is_analyze = False
+    _is_analyze = _is_verbose = False
 
     def __init__(self, text: str) -> None:
         self.text, self._body = text, Node("empty")
@@ -215,12 +215,7 @@ class Statement:
     def _read_data_statement(self) -> None:
         reader = self.reader
         if is_explain := reader.accept("explain"):
-            hint = "use EXPLAIN or EXPLAIN ANALYZE without options"
-            self._is_analyze = bool(reader.accept("analyze", "analyse", "( analyze )"))
-            if reader.key() == "verbose":
-                raise reader.unsupported(f"EXPLAIN {reader.key().upper()}", hint)
-            if reader.key() == "(" and not reader.is_query():
-                raise reader.unsupported("EXPLAIN with options", hint)
+            self._is_analyze, self._is_verbose = reader.explain_options()
         node = self._body = reader.data_statement()
         self.kind = "explain" if is_explain else node.key if node.key in _WRITES else "query"
         self.tag = "SELECT" if self.kind == "query" else self.kind.upper()
@@ -251,7 +246,13 @@ class Statement:
         if tree.key != "create table" and self.kind == "ddl":
             is_locking = False
         template = Template(
-            self.text, tree, binder, is_explain=is_explain, is_analyze=self._is_analyze, is_locking=is_locking
+            self.text,
+            tree,
+            binder,
+            is_explain=is_explain,
+            is_analyze=self._is_analyze,
+            is_verbose=self._is_verbose,
+            is_locking=is_locking,
         )
         if SESSION_KEY in template.keys and not system:
             raise needs_server("a type such as regclass")

@@ -49,9 +49,10 @@ class Template:
         is_explain: bool,
         is_locking: bool,
         is_analyze: bool = False,
+        is_verbose: bool = False,
     ) -> None:
         self._text, self._tree, self._is_explain, self._is_locking = text, tree, is_explain, is_locking
-        self._is_analyze = is_analyze
+        self._is_analyze, self._is_verbose = is_analyze, is_verbose
         inputs, keys = binder.inputs, set[int]()
         self._n_parameters, self._patterns = inputs.n_parameters, list[int]()
         has_choice = False
@@ -135,5 +136,11 @@ class Template:
 
     def _parsed(self, tree: Node, keys: tuple[int, ...]) -> Parsed:
         return Parsed(
-            self._text, tree, keys, self._is_explain, locks=self._is_locking, is_analyze=self._is_analyze
+            self._text,
+            tree,
+            keys,
+            self._is_explain,
+            locks=self._is_locking,
+            is_analyze=self._is_analyze,
+            is_verbose=self._is_verbose,
         )

@@ -54,7 +54,7 @@ def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
         ("LEFT JOIN shops s ON s.id = a.shop WHERE region = 'north'", "Inner join shops"),
         ("LEFT JOIN shops s ON s.id = a.shop JOIN refunds r ON r.shop = s.id", "Inner join shops"),
         ("LEFT JOIN shops s ON s.id = a.shop WHERE coalesce(region, '') < 'a'", "Left join shops"),
-        ("JOIN shops s ON s.id = a.shop WHERE s.id = 3", "sales where col('sales.shop') == 3"),
+        ("JOIN shops s ON s.id = a.shop WHERE s.id = 3", "sales where sales.shop = 3"),
         ("LEFT JOIN shops s ON s.id = a.shop WHERE a.shop = 4", "Left join shops"),
     ],
 )

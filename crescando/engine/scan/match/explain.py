@@ -1,4 +1,4 @@
-"""Describe how one operation would be executed alone, for `ScanEngine.explain`.
+"""Describe how a cycle would execute one operation alone, for `ScanEngine.explain`.
 
 Nothing is executed: the matchers are built as for a batch of one, and selectivities come from a table sample.
 In a larger batch the engine may choose differently.
@@ -87,22 +87,23 @@ def explain(
     if rest:
         tester = "numexpr" if is_fused(rest, round(passing * max(blocks, default=0))) else "numpy"
         steps.append(f"filter with {tester}: {_conjunction(rest, names)}")
-    steps.extend(_output_steps(plan.shape, names))
+    steps.extend(output_steps(plan.shape, names))
     unused = sorted((each for each in paths.values() if each.text != chosen.text), key=lambda each: each.cost)
     return Explained(*head, len(blocks), (chosen, *unused), kernel_set, "", tuple(steps), tester)
 
 
-def _output_steps(shape: Shape, names: dict[int, str]) -> Iterator[str]:
+def output_steps(shape: Shape, names: dict[int, str]) -> Iterator[str]:
+    """Describe what a read does with its matching rows."""
     if shape.group_by:
-        yield f"group by {', '.join(_render(term, names) for term in shape.group_by)}"
+        yield f"group by {', '.join(render(term, names) for term in shape.group_by)}"
     if shape.aggregates:
         calls = (
-            f"{a.function}({'*' if a.term is None else _render(a.term, names)})" for a in shape.aggregates
+            f"{a.function}({'*' if a.term is None else render(a.term, names)})" for a in shape.aggregates
         )
         yield f"aggregate {', '.join(calls)}"
     if shape.limit is not None:
         sorts = (
-            _render(shape.projections[s.output].term, names) + " desc" * s.is_descending for s in shape.order
+            render(shape.projections[s.output].term, names) + " desc" * s.is_descending for s in shape.order
         )
         yield f"keep the first rows by {', '.join((*sorts, 'all output columns'))}"
 
@@ -118,7 +119,7 @@ def _kind(path: Path) -> str:
 
 def _text(path: Path, names: dict[int, str]) -> str:
     if isinstance(path, ComputedPath):
-        left = _render(path.term, names)
+        left = render(path.term, names)
         return " and ".join(f"{left} {operator} ?" for operator, _ in path.comparisons)
     return " and ".join(
         f"{names.get(part.column, '?')} {operator} ?"
@@ -128,17 +129,17 @@ def _text(path: Path, names: dict[int, str]) -> str:
 
 
 def _conjunction(terms: tuple[Term, ...], names: dict[int, str]) -> str:
-    return " and ".join(_render(term, names) for term in terms) or "every row"
+    return " and ".join(render(term, names) for term in terms) or "every row"
 
 
-def _render(term: Term, names: dict[int, str]) -> str:
+def render(term: Term, names: dict[int, str]) -> str:
     """Format an expression for display, truncating long ones."""
     if isinstance(term, ColumnRef):
         return names.get(term.column, "?")
     if isinstance(term, Parameter):
         return "?"
     assert isinstance(term, Apply)
-    args = [_render(each, names) for each in term.args[:4]]
+    args = [render(each, names) for each in term.args[:4]]
     is_word = term.op.isidentifier() and term.op not in ("and", "or", "in", "like")
     if len(term.args) == 2 and not is_word:
         text = f"({args[0]} {term.op} {args[1]})"

@@ -5,5 +5,5 @@ together. `cache.Programs` begins an `execution.Execution` on the `states` of th
 its tables are joined, and `compiler` translates the shape into scans, each of which is a list of instructions
 for `kernels.programs`. A program rests on `facts` about the data and checks them as it runs; if one fails,
 the read is compiled again. `batches` runs scans together or in parallel, and one execution can answer
-several joins of a shape; see `teams`.
+several joins of a shape; see `teams`. `description` and `disassembler` print a program for EXPLAIN.
 """

@@ -18,7 +18,8 @@ from crescando.engine import kernels
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
-from crescando.engine.scan.programs.scans import Code, Handler, Output
+from crescando.engine.scan.programs.instructions import DEFAULT_IMMEDIATES
+from crescando.engine.scan.programs.scans import Code, Handler, Output, Subject
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 14
 """The registers of the first fit the cache. The second amortizes a call of Python or of NumPy."""
@@ -82,6 +83,7 @@ class _Node:
     inputs: tuple[int, ...] = ()
     immediates: tuple[int | Slots, ...] = (0, 0, 0)
     handler: Handler | None = None
+    subject: Subject = ""
 
     @property
     def can_overwrite_input(self) -> bool:
@@ -110,15 +112,19 @@ class Assembler:
         self,
         operation: int,
         *inputs: Linear,
-        x: int | Slots = 0,
-        y: int | Slots = 0,
-        z: int = 0,
         handler: Handler | None = None,
+        subject: Subject = "",
+        **immediates: int | Slots,
     ) -> Linear:
-        """Add an instruction, unless it has no effect and an equal one exists."""
+        """Add an instruction, unless it has no effect and an equal one exists.
+
+        `instructions.SIGNATURES` names its immediates. Any other name raises `ValueError`.
+        """
+        x, y, z = {**DEFAULT_IMMEDIATES[operation], **immediates}.values()
         key = operation, inputs, x, y, z
         if operation >= ops.KEEP or key not in self._known:
             self._known[key] = self._add(operation, tuple(map(self._register, inputs)), (x, y, z), handler)
+            self._nodes[-1].subject = subject
         return Linear(self._known[key])
 
     def scratch(self) -> Linear:
@@ -130,7 +136,7 @@ class Assembler:
         if a.is_constant or b.is_constant:
             return b.plus(a.offset) if a.is_constant else a.plus(b.offset)
         a, b = (b, a) if a.factor == 1 else (a, b)
-        total = self.emit(ops.LINEAR, Linear(a.node), Linear(b.node), x=a.factor, y=b.factor)
+        total = self.emit(ops.LINEAR, Linear(a.node), Linear(b.node), a_factor=a.factor, b_factor=b.factor)
         return total.plus(a.offset + b.offset)
 
     def multiply(self, a: Linear, b: Linear) -> Linear:
@@ -145,7 +151,7 @@ class Assembler:
             return a
         if a.is_constant:
             return constant(a.offset % (1 << 64) // divisor)
-        return self.emit(ops.DIVIDE, Linear(a.node, a.factor), x=a.offset, y=divisor)
+        return self.emit(ops.DIVIDE, Linear(a.node, a.factor), offset=a.offset, divisor=divisor)
 
     def both(self, a: Linear, b: Linear) -> Linear:
         """Return the bitwise AND."""
@@ -171,7 +177,7 @@ class Assembler:
 
     def within(self, a: Linear, low: int, high: int) -> Linear:
         """Return the mask of the rows on which a number lies in a closed interval."""
-        return self.emit(ops.WITHIN, a, x=_interval(low, high))
+        return self.emit(ops.WITHIN, a, interval=_interval(low, high))
 
     def keep(self, mask: Linear) -> None:
         """Drop the rows outside a mask."""
@@ -179,18 +185,22 @@ class Assembler:
             return
         node, plain = self._nodes[mask.node], Linear(mask.node)
         if not mask.is_constant and node.operation == ops.WITHIN and mask in (plain, ~plain):
-            positions = self.emit(ops.KEEP, Linear(node.inputs[0]), x=node.immediates[0], y=mask != plain)
+            positions = self.emit(
+                ops.KEEP, Linear(node.inputs[0]), interval=node.immediates[0], is_inverted=mask != plain
+            )
         elif mask.factor == -1 and mask.offset == 0:
-            positions = self.emit(ops.KEEP, plain, x=_interval(0, 0), y=True)
+            positions = self.emit(ops.KEEP, plain, interval=_interval(0, 0), is_inverted=True)
         else:
-            positions = self.emit(ops.KEEP, mask, x=_interval(0, 0), y=True)
+            positions = self.emit(ops.KEEP, mask, interval=_interval(0, 0), is_inverted=True)
         self._ascending.add(positions.node)
         self._begin_level(positions)
 
     def expand(self, first: Linear, end: Linear | None) -> Linear:
         """Repeat each row for the numbers of its range, or else for those of its bits; return the numbers."""
         numbers = self.scratch()
-        self._begin_level(self.emit(ops.EXPAND, first, end or first, self.scratch(), numbers, y=end is None))
+        self._begin_level(
+            self.emit(ops.EXPAND, first, end or first, self.scratch(), numbers, is_bitwise=end is None)
+        )
         self._nodes[numbers.node].level += 1
         self.has_expanded = True
         return numbers
@@ -217,7 +227,7 @@ class Assembler:
     def collect(self, inputs: Sequence[Linear], n_wanted: Slots | None = None) -> None:
         """Append a row to the region of the rows, and end the scan if that has all that are wanted."""
         self.output.row_words = len(inputs)
-        self.emit(ops.COLLECT, *inputs, x=n_wanted or 0, y=n_wanted is not None)
+        self.emit(ops.COLLECT, *inputs, limit=n_wanted or 0, is_limited=n_wanted is not None)
 
     def _begin_level(self, positions: Linear) -> None:
         self._nodes[positions.node].level += 1
@@ -274,7 +284,7 @@ class Assembler:
         """Return the code of a scan, given its fixed arguments and its tests."""
         last_uses = self._last_uses()
         registers, free, n_registers = dict[int, int](), list[int](), 0
-        words, handlers = list[int](), dict[int, Handler]()
+        words, handlers, subjects = list[int](), dict[int, Handler](), dict[int, Subject]()
         slots, n_arguments, starts = {head: 0}, ops.FIXED_SLOTS, dict[int, int]()
         for index in sorted(last_uses):
             node = self._nodes[index]
@@ -290,6 +300,8 @@ class Assembler:
             starts[index] = len(words)
             if node.handler is not None:
                 handlers[len(words)] = node.handler
+            if node.subject:
+                subjects[starts[index]] = node.subject
             words += node.operation, ops.INPUTS + len(node.inputs), registers[index]
             for each in node.immediates:
                 if isinstance(each, Slots) and each not in slots:
@@ -307,7 +319,7 @@ class Assembler:
         header[ops.N_ARGUMENTS] = n_arguments + n_test_words
         n_words = self._place_arrays(header, n_registers)
         template = np.array([*header, *words, *self.output.initial_group], np.int64)
-        return Code(template, n_words, [*slots, *tests], handlers, self.output)
+        return Code(template, n_words, [*slots, *tests], handlers, subjects, self.output)
 
     def _header(self, tile_rows: int, table: int) -> list[int]:
         output, tile_rows = self.output, self.output.tile_rows or tile_rows

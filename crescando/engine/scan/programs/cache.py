@@ -7,15 +7,20 @@ from operator import attrgetter
 from typing import Any
 from weakref import ref
 
+from crescando.engine.guard import GUARD, call_with
 from crescando.engine.join_plan import JoinPlan
+from crescando.engine.memory import NoRoomError
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.executors import prefers_lookups
-from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Request, Resources
+from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
+from crescando.engine.scan.programs.description import Description, describe
 from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.facts import DeclinedError, UnsupportedError
 from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.states import Lease, States, TableState, TableStates
 from crescando.engine.statement.shape import FirstGroups, Operation, Shape
 from crescando.engine.storage.table import ScanTable
+from crescando.errors import CrescandoError
 
 PREPARED_MAX = 1_024
 """The shapes that an engine keeps; the oldest is evicted."""
@@ -98,6 +103,27 @@ class Programs:
             request = Request(parameters, states, first_groups=first_groups)
             executions += (Execution(prepared, request, self.resources, lease, self._counters),)
         return executions
+
+    def describe(self, plan: ShapePlan | JoinPlan, parameters: tuple[Any, ...]) -> Description | str:
+        """Describe the program of a read on the current state, or return why it has none."""
+        prepared = self.prepared(plan)
+        if not prepared.is_valid(parameters):
+            return "its parameters do not suit a program"
+        _lease, states = self._open(prepared, {})
+        binding = Binding(
+            Request(parameters, states), self.resources, prepared.facts, is_join=prepared.is_join
+        )
+        try:
+            return call_with(GUARD, binding, lambda: describe(prepared, binding))
+        except UnsupportedError:
+            return "programs do not support its shape"
+        except (NoRoomError, MemoryError):
+            return "there is no memory to compile its program"
+        except (DeclinedError, CrescandoError) as error:
+            return f"its program declines it: {error}"
+        finally:
+            if binding.reservation is not None:
+                binding.reservation.release()
 
     def _open(self, prepared: Prepared, copies: TableStates) -> tuple[Lease, dict[int, TableState]]:
         if self.states.retired:

@@ -65,7 +65,7 @@ class Call:
         inputs = [register for each in self._columns.values() for register in (each.numbers, each.valid)]
         inputs += [] if places is None else [places]
         numbers, valid, scales = assembler.scratch(), assembler.scratch(), assembler.scratch()
-        assembler.emit(ops.CALL, numbers, valid, scales, *inputs, handler=self._run)
+        assembler.emit(ops.CALL, numbers, valid, scales, *inputs, handler=self._run, subject=(self._term,))
         kind = self._term.type
         if self._scale is not None:
             return Operand(numbers, valid, kind, -UNITS_MAX, UNITS_MAX, self._scale, scales=scales)

@@ -26,7 +26,7 @@ from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
 from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable, array_slots
-from crescando.engine.scan.programs.program import Preparation, Program, produce
+from crescando.engine.scan.programs.program import Preparation, Program, Stage, produce
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Code, ProgramScan
@@ -94,6 +94,7 @@ class Compiler:
         ]
         self._comparands = Comparands(filter(None, terms), sample.parameters)
         self._preparations: list[Preparation] = []
+        self._stages: list[Stage] = []
         self._n_bytes = 0
         self._differing = frozenset(sample.facts.differing if sample.members else ())
 
@@ -118,6 +119,7 @@ class Compiler:
         program = Program(
             preparations=self._preparations,
             last=last,
+            stages=self._stages,
             finish=finish,
             n_bytes=self._n_bytes,
             route=self._route,
@@ -136,7 +138,9 @@ class Compiler:
             rows = self._open(relation, self._group(relation.source, restriction))
             if isinstance(held := rows.source, HeldGroups) and held.sets_key is not None:
                 sets = array_slots(lambda binding: binding.products[held.sets_key])
-                rows.translator.keep_sets(rows.translator.assembler.emit(ops.ELEMENT, PLACES, x=sets, y=1))
+                rows.translator.keep_sets(
+                    rows.translator.assembler.emit(ops.ELEMENT, PLACES, array=sets, stride=1)
+                )
             rows.keep([relation.where])
         else:
             own = self._filters[relation.number]
@@ -240,7 +244,7 @@ class Compiler:
         if translator.sets != TRUE:  # One member stands for all that agree with it.
             held.sets_key = object()
             translator.keep_sets(
-                translator.assembler.emit(ops.ARGUMENT, x=Slots(1, partial(_firsts, parameters)))
+                translator.assembler.emit(ops.ARGUMENT, value=Slots(1, partial(_firsts, parameters)))
             )
         totals = Totals(translator, grouped.keys, grouped.aggregates)
         self._add_producer(rows, partial(_hold, totals, held, parameters))
@@ -275,6 +279,7 @@ class Compiler:
         code = rows.translator.assembler.assemble(
             Slots(ops.FIXED_SLOTS, head), rows.tests, rows.relation.table
         )
+        self._stages.append(Stage(code, rows.relation.number, isinstance(source, StoredTable)))
         self._n_bytes += code.n_bytes
         return code
 

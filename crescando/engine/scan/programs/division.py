@@ -92,13 +92,15 @@ def _merging(output: Output) -> Code:
     def head(binding: Binding) -> tuple[int, int, int, int]:
         return 0, len(binding.products[ProgramScan]) // width, 0, TILE_ROWS
 
-    keys = [assembler.emit(ops.ELEMENT, PLACES, x=groups, y=width, z=word) for word in range(n_keys)]
+    keys = [
+        assembler.emit(ops.ELEMENT, PLACES, array=groups, stride=width, word=word) for word in range(n_keys)
+    ]
     numbers = assembler.emit(ops.NUMBER, *keys)
     for word, initial in list(enumerate(output.initial_group))[n_keys:]:
-        totals = assembler.emit(ops.ELEMENT, PLACES, x=groups, y=width, z=word)
+        totals = assembler.emit(ops.ELEMENT, PLACES, array=groups, stride=width, word=word)
         # Numbering a group has counted it as one row.
         totals = totals.plus(-1) if word == n_keys else totals
-        assembler.emit(ops.LEAST if initial == KEY_MAX else ops.ADD, numbers, totals, x=word)
+        assembler.emit(ops.LEAST if initial == KEY_MAX else ops.ADD, numbers, totals, word=word)
     assembler.emit(ops.COLLECT, numbers)
     return assembler.assemble(Slots(ops.FIXED_SLOTS, head), [], 0)
 

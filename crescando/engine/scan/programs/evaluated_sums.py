@@ -50,7 +50,8 @@ class EvaluatedSums:
     def emit(self, group: Linear) -> None:
         """Add the rows of each group to the sums."""
         inputs = [register for each in self._columns.values() for register in (each.numbers, each.valid)]
-        self._assembler.emit(ops.CALL, group, *inputs, handler=self._add)
+        summands = tuple([each.term for each in self._aggregates if each.term])
+        self._assembler.emit(ops.CALL, group, *inputs, handler=self._add, subject=summands)
         self._assembler.output.is_divisible, self._assembler.output.tile_rows = False, _TILE_ROWS
 
     def accumulator(self, aggregate: Aggregate, binding: Binding) -> Accumulator:

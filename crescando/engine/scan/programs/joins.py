@@ -81,7 +81,7 @@ class InPlace:
         for each in probes:
             key = assembler.add(key.times(KEY_FACTOR), each)
         slots = Slots(6, lambda binding: binding.states[table.id].indexes[columns][1])
-        places = assembler.emit(ops.KEPT, key, x=slots, y=table.layout)
+        places = assembler.emit(ops.KEPT, key, index=slots, layout=table.layout, subject=table.name)
         matches = assembler.both(matches, _is_found(assembler, places))
         self._trusts_index = number not in self._facts.inexact
         if not self._trusts_index:
@@ -230,7 +230,7 @@ class Scanned:
         if self._has_sets_by_key:
             # The few rows that remain after all intersections look up their partners.
             slots = Slots(4, lambda binding: binding.products[self].sets_by_key)
-            sets = assembler.emit(ops.STEPS, probes.numbers[0], x=slots)
+            sets = assembler.emit(ops.STEPS, probes.numbers[0], steps=slots)
             translator.intersect(assembler.both(sets, probes.can_match))
             self._locate_parts(translator, False, partial(self._find, assembler, *probes.numbers))
             return
@@ -242,7 +242,9 @@ class Scanned:
         if condition is not None and is_searched:
             accepted = self._has_partner(translator, found, condition)
         elif self._has_sets:
-            accepted = assembler.emit(ops.ELEMENT, found, x=array_slots(lambda x: x.products[self].sets), y=1)
+            accepted = assembler.emit(
+                ops.ELEMENT, found, array=array_slots(lambda x: x.products[self].sets), stride=1
+            )
         if self.only_intersects(join):
             translator.intersect(accepted)
         elif kind != "left":
@@ -263,7 +265,7 @@ class Scanned:
 
     def _find(self, assembler: Assembler, *keys: Linear) -> Linear:
         return assembler.emit(
-            ops.FIND, *keys, x=Slots(1, lambda binding: (binding.products[self].scan.address,))
+            ops.FIND, *keys, frame=Slots(1, lambda binding: (binding.products[self].scan.address,))
         )
 
     def _keep_absent(self, assembler: Assembler, probes: Probes) -> None:
@@ -273,7 +275,7 @@ class Scanned:
         may_be_present = assembler.either(has_null, assembler.both(is_present, probes.can_match))
         is_empty = Slots(1, lambda binding: (-(binding.products[self].scan.frame.item(ops.N_GROUPS) == 0),))
         is_absent = assembler.both(~may_be_present, probes.valid)
-        assembler.keep(assembler.either(is_absent, assembler.emit(ops.ARGUMENT, x=is_empty)))
+        assembler.keep(assembler.either(is_absent, assembler.emit(ops.ARGUMENT, value=is_empty)))
 
     def _range(self, assembler: Assembler, found: Linear) -> tuple[Linear, Linear]:
         """Return the first and the end of the rows of some groups."""
@@ -281,7 +283,9 @@ class Scanned:
             return found, found.plus(1)
         # The end of the last group follows the array in its memory.
         starts = array_slots(lambda binding: binding.products[self].starts)
-        first, end = (assembler.emit(ops.ELEMENT, found, x=starts, y=1, z=word) for word in (0, 1))
+        first, end = (
+            assembler.emit(ops.ELEMENT, found, array=starts, stride=1, word=word) for word in (0, 1)
+        )
         return first, end
 
     def _has_partner(self, translator: OperandEmitter, found: Linear, condition: Term) -> Linear:
@@ -303,7 +307,7 @@ class Scanned:
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer or is_outer)
 
     def _word(self, assembler: Assembler, rows: Callable[[], Linear], word: int) -> Linear:
-        return assembler.emit(ops.ELEMENT, rows(), x=self._rows, y=self._width, z=word)
+        return assembler.emit(ops.ELEMENT, rows(), array=self._rows, stride=self._width, word=word)
 
 
 class Pause:
@@ -333,7 +337,11 @@ class Pause:
         source, width = self.source, self._width
         places = array_slots(lambda binding: binding.products[source], width)
         if self._has_sets:
-            translator.sets = translator.assembler.emit(ops.ELEMENT, PLACES, x=places, y=width, z=width - 1)
+            translator.sets = translator.assembler.emit(
+                ops.ELEMENT, PLACES, array=places, stride=width, word=width - 1
+            )
         for word, (number, part) in enumerate(self._parts.items()):
-            locate = partial(translator.assembler.emit, ops.ELEMENT, PLACES, x=places, y=width, z=word)
+            locate = partial(
+                translator.assembler.emit, ops.ELEMENT, PLACES, array=places, stride=width, word=word
+            )
             translator.parts[number] = Part(part.source, locate, is_outer=part.is_outer)

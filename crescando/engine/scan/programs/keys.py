@@ -37,7 +37,7 @@ def probes_of(translator: OperandEmitter, terms: Sequence[Term], keys: Sequence[
         valid, is_string = assembler.both(valid, probe.valid), probe.form is Form.CODE
         if is_string and probe.origin is not None and probe.origin != key.origin:
             codes = array_slots(partial(translation, probe, key))
-            numbers.append(assembler.emit(ops.ELEMENT, probe.numbers, x=codes, y=1))
+            numbers.append(assembler.emit(ops.ELEMENT, probe.numbers, array=codes, stride=1))
         elif probe.origin is None if is_string else probe.scale != key.scale:
             converted, fits = assembler.scratch(), assembler.scratch()
             handler = partial(_convert, probe, key)

@@ -129,10 +129,18 @@ class Lookup:
         for each in self._digits:
             index = assembler.add(index.times(each.size), each.emit(assembler))
         wanted = ops.ANY_VALUE if self._is_nullable else ops.NOT_NULL_VALUE
-        numbers = assembler.emit(ops.LOOKUP, index, x=slots, y=self._width, z=wanted, handler=self._fill)
+        numbers = assembler.emit(
+            ops.LOOKUP,
+            index,
+            memo=slots,
+            width=self._width,
+            returns=wanted,
+            handler=self._fill,
+            subject=(self._term,),
+        )
         if self._is_nullable:
             valid = assembler.emit(
-                ops.LOOKUP, index, x=slots, y=self._width, z=ops.VALIDITY, handler=self._fill
+                ops.LOOKUP, index, memo=slots, width=self._width, returns=ops.VALIDITY, handler=self._fill
             )
         if self._has_codes:
             return Operand(numbers, valid, kind, form=Form.CODE, strings=self._dictionary)

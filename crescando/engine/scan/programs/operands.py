@@ -189,7 +189,7 @@ class OperandEmitter:
     def keep_sets(self, sets: Linear) -> None:
         """Remove the other members from the set of each row, and drop the rows that are left without any."""
         self.intersect(
-            self.assembler.both(sets, self.assembler.emit(ops.ARGUMENT, x=_ALL_MEMBERS))
+            self.assembler.both(sets, self.assembler.emit(ops.ARGUMENT, value=_ALL_MEMBERS))
             if self.sets == TRUE
             else sets
         )
@@ -283,7 +283,7 @@ class OperandEmitter:
                 low, high = with_room(*self._sample.states[operand.origin[0]].bounds(operand.origin[1]))
             inputs = name if operand.is_nullable else name[:1]
             handler = partial(_widen, self.facts, term, low, high)
-            guarded = self.assembler.emit(ops.GUARD, *inputs, x=low, y=high, handler=handler)
+            guarded = self.assembler.emit(ops.GUARD, *inputs, low=low, high=high, handler=handler)
             known = self._bounded[name] = guarded, max(low, operand.low), min(high, operand.high)
         return operand._replace(numbers=known[0], low=known[1], high=known[2])
 
@@ -345,7 +345,7 @@ class OperandEmitter:
         if not kind.is_textual and not self.facts.varying.isdisjoint(indexes_in([term])):
             valid = self._is_known(term)
             slots = Slots(1, partial(_argument, term, allows_null=valid != TRUE))
-            return plain_operand(self.assembler.emit(ops.ARGUMENT, x=slots), valid, kind)
+            return plain_operand(self.assembler.emit(ops.ARGUMENT, value=slots), valid, kind)
         if (value := self._constant(term)) is None:
             return None
         if not value.known()[0]:
@@ -366,7 +366,7 @@ class OperandEmitter:
         if constant_term not in self.facts.nullable:
             return TRUE
         return self.assembler.emit(
-            ops.ARGUMENT, x=Slots(1, lambda x: (-(x.scalar(constant_term) is not None),))
+            ops.ARGUMENT, value=Slots(1, lambda x: (-(x.scalar(constant_term) is not None),))
         )
 
     def _numbers(self, terms: Sequence[Term]) -> list[Operand] | None:
@@ -523,11 +523,11 @@ class OperandEmitter:
         if op == "in":
             assert isinstance(right, Parameter)
             members = Slots(2, partial(_members, right, strings, allows_null=allows_null))
-            holds = assembler.emit(ops.MEMBER, keys, x=members)
+            holds = assembler.emit(ops.MEMBER, keys, members=members)
             if allows_null:  # A value that a list with NULL lacks may still be in it.
                 is_complete = Slots(1, lambda x: (-(None not in (x.parameters[right.index] or ())),))
                 valid = assembler.both(
-                    valid, assembler.either(holds, assembler.emit(ops.ARGUMENT, x=is_complete))
+                    valid, assembler.either(holds, assembler.emit(ops.ARGUMENT, value=is_complete))
                 )
             if left.is_nullable:  # Not even NULL is in an empty list.
                 valid = assembler.either(valid, teams.with_empty_list(assembler, right, has_members=False))
@@ -535,7 +535,7 @@ class OperandEmitter:
         if left.form is Form.FLOAT:
             keys = assembler.emit(ops.FLOAT_KEY, keys)
         interval = interval_of([(op, right)], left.scale, strings, allows_null=allows_null)
-        return assembler.emit(ops.WITHIN, keys, x=Slots(2, interval)), valid
+        return assembler.emit(ops.WITHIN, keys, interval=Slots(2, interval)), valid
 
     def _memo(self, term: Term, *, as_units: bool = False, is_key: bool = False) -> Operand | None:
         if (term, as_units, is_key) not in self._memoized:

@@ -121,7 +121,8 @@ class StoredTable:
     """A table, by the key of its state. The program assumes that the columns in `not_null` have no NULL."""
 
     def __init__(self, table: int, state: TableState) -> None:
-        self.id = table
+        self.id, self.name = table, state.table.schema.name
+        self._names = {each.id: each.name for each in state.table.schema.columns}
         self.not_null: set[int] = set()
         self.layout = Slots(1, lambda binding: (binding.states[table].layout,))
         self.indexes = {column: index for index, column in enumerate(sorted(state.table.types))}
@@ -130,10 +131,15 @@ class StoredTable:
     def column(self, assembler: Assembler, column: int, kind: DataType, places: Linear) -> Operand:
         """Return a column at some places."""
         table, index, valid = self.id, self.indexes[column], TRUE
+        name = f"{self.name}.{self._names.get(column, '?')}"
         is_source = places == PLACES and not assembler.has_expanded
-        numbers = assembler.emit(ops.LOAD, places, x=self.layout, y=index, z=is_source)
+        numbers = assembler.emit(
+            ops.LOAD, places, layout=self.layout, column=index, is_source=is_source, subject=name
+        )
         if column in self._nullable:
-            valid = assembler.emit(ops.VALID, places, x=self.layout, y=index, z=is_source)
+            valid = assembler.emit(
+                ops.VALID, places, layout=self.layout, column=index, is_source=is_source, subject=name
+            )
         else:
             self.not_null.add(column)
         if not kind.is_textual:
@@ -165,11 +171,11 @@ class HeldGroups:
             known = value(binding).valid
             return _ALL_KNOWN if known is None else np.negative(known, dtype=np.int32)
 
-        valid = assembler.emit(ops.ELEMENT, places, x=array_slots(masks), y=1)
+        valid = assembler.emit(ops.ELEMENT, places, array=array_slots(masks), stride=1)
         if kind.is_wide_decimal:  # Most are sums, whose stored form is expensive and rarely needed.
             return Operand(places, valid, kind, form=Form.ROW, rows=value)
         array = array_slots(lambda binding: plain_numbers(value(binding)))
-        numbers = assembler.emit(ops.ELEMENT, places, x=array, y=1)
+        numbers = assembler.emit(ops.ELEMENT, places, array=array, stride=1)
         if not kind.is_textual:
             return plain_operand(numbers, valid, kind)
         return Operand(numbers, valid, kind, form=Form.CODE, strings=lambda x: value(x).get_dictionary())

@@ -72,7 +72,7 @@ class Prepared:
         self.is_valid = scalar_checker(shape, plan.parameters)
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
-        self._outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
+        self.outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
         self.facts, self.work, self.team_work = Facts(), 0, 0
         self.n_apart = 0
         self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
@@ -82,7 +82,7 @@ class Prepared:
 
     def program(self, binding: Binding) -> Program:
         """Return the program for an execution."""
-        route, outline = _NO_JOINS, self._outline
+        route, outline = _NO_JOINS, self.outline
         if len(outline.filters) > 1:
             route = Router(outline.methods, outline.filters, binding).route(outline.root)
         known = self.programs

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -31,12 +31,22 @@ def produce(code: Code, finish: Callable[[ProgramScan], None], binding: Binding)
     finish((yield from finished(code, binding)))
 
 
+class Stage(NamedTuple):
+    """A scan of a relation. Unless it `is_stored`, it reads the rows or groups of an earlier scan."""
+
+    code: Code
+    relation: int
+    is_stored: bool
+
+
 @dataclass(slots=True)
 class Program:
     """The code of a shape, for the executions that it `accepts`."""
 
     preparations: list[Preparation]
     last: Code
+    stages: list[Stage]
+    """All its scans in their order, for EXPLAIN."""
     finish: Callable[[ProgramScan], list[list[Page]]]
     n_bytes: int
     route: Route

@@ -111,7 +111,7 @@ class OutputRows:
             self.tightened, bound = split_id(term.column)[1], ops.LOW if is_descending else ops.HIGH
         # Later rows tend to have greater keys.
         assembler.output.is_backward = is_descending and _is_scanned_column(translator, term, operand)
-        assembler.keep(assembler.emit(ops.BEST, keys, *groups, x=limit, y=bound))
+        assembler.keep(assembler.emit(ops.BEST, keys, *groups, limit=limit, tightens=bound))
 
     def _make_room(self, scan: ProgramScan) -> bool:
         """Drop the rows that can no longer be in the result; return whether most have gone."""
@@ -220,5 +220,5 @@ def _keep_first_of_partitions(translator: OperandEmitter, wanted: FirstRows) -> 
         return (n_wanted if n_wanted <= PARTITION_ROWS_MAX else ops.HEAP_ROWS_MAX + 1,)
 
     groups = GroupKeys(translator, wanted.partition).number()
-    assembler.keep(assembler.emit(ops.BEST, keys, groups, x=Slots(1, count)))
+    assembler.keep(assembler.emit(ops.BEST, keys, groups, limit=Slots(1, count)))
     return [groups, keys]

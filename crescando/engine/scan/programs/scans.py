@@ -14,6 +14,7 @@ from crescando.engine.expressions.work import WORK
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.programs import start
 from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.statement.shape import Term
 
 T = TypeVar("T")
 
@@ -32,6 +33,9 @@ _QUICK_GROWTH_MAX = 1 << 20
 
 Handler = Callable[["ProgramScan"], None]
 """Deals with a scan that an instruction has suspended."""
+
+Subject = str | tuple[Term, ...]
+"""The name of what an instruction reads, or the expressions that it evaluates. Only listings use it."""
 
 
 @dataclass(slots=True)
@@ -63,12 +67,13 @@ class Output:
 
 @dataclass(slots=True, eq=False)
 class Code:
-    """An assembled scan. `slots` yields its arguments; `handlers` is by the position of the instruction."""
+    """An assembled scan. `slots` yields its arguments; `handlers` and `subjects` are by position."""
 
     template: I64
     n_words: int
     slots: list[Slots]
     handlers: dict[int, Handler]
+    subjects: dict[int, Subject]
     output: Output
     merging: Code | None = None
     """The code that merges the groups of its parts, once that is needed."""

@@ -114,7 +114,7 @@ def compared(
                     toggles[high + 1] = toggles.get(high + 1, 0) ^ members
         return _steps(binding, toggles)
 
-    return assembler.emit(ops.STEPS, keys, x=Slots(4, bind))
+    return assembler.emit(ops.STEPS, keys, steps=Slots(4, bind))
 
 
 def with_empty_list(assembler: Assembler, parameter: Term, *, has_members: bool) -> Linear:
@@ -130,7 +130,7 @@ def with_empty_list(assembler: Assembler, parameter: Term, *, has_members: bool)
             return (-is_empty(binding),)
         return (wrapped(sum([is_empty(each) << number for number, each in enumerate(binding.members)])),)
 
-    return assembler.emit(ops.ARGUMENT, x=Slots(1, bind))
+    return assembler.emit(ops.ARGUMENT, value=Slots(1, bind))
 
 
 def _single(interval: Any, member: Binding) -> list[tuple[int, int]]:
@@ -189,7 +189,7 @@ def _tabulated(assembler: Assembler, term: Term, column: int, strings: Operand) 
         return np.stack(_accepting(binding, term, {column: value}, len(codes)), axis=1)
 
     slots, codes = array_slots(table, 2), assembler.either(strings.numbers, ~strings.valid)
-    return Truth(*(assembler.emit(ops.ELEMENT, codes, x=slots, y=2, z=word) for word in (0, 1)))
+    return Truth(*(assembler.emit(ops.ELEMENT, codes, array=slots, stride=2, word=word) for word in (0, 1)))
 
 
 def _accepting(binding: Binding, term: Term, columns: dict[int, Value], n_rows: int) -> tuple[I64, I64]:

@@ -281,7 +281,7 @@ class _Emitter:
             word = self._words[operation, numbers] = len(self._output.initial_group)
             self._output.initial_group += initial
             self._merge(
-                lambda group: self._assembler.emit(operation, group, numbers, x=word, handler=handler)
+                lambda group: self._assembler.emit(operation, group, numbers, word=word, handler=handler)
             )
         return self._words[operation, numbers]
 
@@ -376,7 +376,9 @@ class _Emitter:
         region, self._output.n_regions = self._output.n_regions, self._output.n_regions + 2
         slots = Slots(1, lambda _: (n_values,))
         masks = [] if valid == TRUE else [valid]
-        self._merge(lambda group: self._assembler.emit(ops.LIST, group, numbers, *masks, x=region, y=slots))
+        self._merge(
+            lambda group: self._assembler.emit(ops.LIST, group, numbers, *masks, region=region, bound=slots)
+        )
         return region
 
     def _distinct_count(

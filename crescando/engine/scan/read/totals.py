@@ -1,4 +1,4 @@
-"""Aggregate a collector's pairs, or the bitmaps of up to 64 reads at a time, into `pipeline.slots`."""
+"""Aggregate a collector's pairs, or the bitmaps of up to 64 reads at a time, into `slots`."""
 
 from __future__ import annotations
 

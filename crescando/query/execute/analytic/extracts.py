@@ -22,6 +22,7 @@ from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.expressions.binder.arguments import read_template
+from crescando.expressions.display import as_sql
 from crescando.expressions.expression import ColumnName, Expr, connect
 from crescando.expressions.values.columns import column_from_list
 from crescando.memory.pool import POOL
@@ -125,7 +126,7 @@ class TableExtract:
             raise SchemaChanged
 
     def __str__(self) -> str:
-        where = "" if self.where is None else f" where {self.where!r}"
+        where = "" if self.where is None else f" where {as_sql(self.where)}"
         return f"scan {self.schema.name} ({', '.join(self.columns)}){where}"
 
 

@@ -19,9 +19,10 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.expressions.binder.template import Params
+from crescando.expressions.display import as_sql
 from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
 from crescando.expressions.parameters import NOW
-from crescando.protocol.requests import SchemaChanged
+from crescando.protocol.requests import Request, SchemaChanged
 from crescando.query.bind.binder import bind
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.columns import JoinColumn
@@ -30,12 +31,21 @@ from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableErro
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import Statistics
 from crescando.query.execute.joins.tree import Branch
-from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, indented
+from crescando.query.execute.plans import (
+    EXPLAINING,
+    DirectReads,
+    ParamValues,
+    PlanContext,
+    SqlPlan,
+    access_paths,
+    indented,
+)
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan
 from crescando.query.extras import has_duckdb as has_duckdb
 from crescando.sql.bound import Source, parsed_from
 from crescando.sql.clock import current_time
+from crescando.types import FULL_RING
 
 FALLBACK_ERRORS = (
     UnshareableError,
@@ -135,15 +145,24 @@ class SharedJoin(SqlPlan):
 def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:
     """Return the lines of EXPLAIN for a join, or raise one of `FALLBACK_ERRORS`."""
     counting = Statistics().sizes(Reader(run.dispatcher.home.unordered), template.schemas.values())
-    bound = template.bind(values, wait(counting, run.left_s, what="EXPLAIN"))[0]
+    bound, parameters, _ = template.bind(values, wait(counting, run.left_s, what="EXPLAIN"))
     steps = _describe(template.query, "Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
-    return ["Shared join at one log position (native, shared scan)", *indented(list(steps))]
+    lines = ["Shared join at one log position (native, shared scan)", *indented(list(steps))]
+    if EXPLAINING.get().is_verbose:
+        schema = template.schemas[bound.shape.table]
+        lines += access_paths(run, Request(bound.shape, parameters, (FULL_RING,), schema=schema))
+    return lines
 
 
 def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> Iterator[str]:
     source = branch.table.source
-    clauses = {"on": on, "where": branch.filters}
-    shown = "".join(f" {word} {_shown(query, terms)}" for word, terms in clauses.items() if terms)
+    statement, shown = EXPLAINING.get(), ""
+    if on:
+        # Released programs compare this clause of a plain EXPLAIN in the store's dialect.
+        is_sql = statement.source or statement.is_verbose
+        shown += f" on {_shown(query, on, as_sql if is_sql else repr)}"
+    if branch.filters:
+        shown += f" where {_shown(query, branch.filters)}"
     yield f"{verb} {'subquery' if isinstance(source, Body) else source.name}{shown}"
     below = [] if branch.inner is None else list(_describe(query, "Aggregate", branch.inner, []))
     for link in branch.links:
@@ -152,10 +171,10 @@ def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> It
     yield from indented(below + [f"Filter {_shown(query, [each])}" for each in branch.conditions])
 
 
-def _shown(query: JoinQuery, conditions: list[Expr]) -> str:
+def _shown(query: JoinQuery, conditions: list[Expr], notation: Callable[[Expr], str] = as_sql) -> str:
     def named(column: ColumnName) -> Expr:
         assert isinstance(column, JoinColumn)
         source = query.all_tables[column.table].source
         return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{column.name}")
 
-    return repr(with_columns(connect("and", *conditions), named))
+    return notation(with_columns(connect("and", *conditions), named))

@@ -148,15 +148,15 @@ def test_pushdown_does_not_change_random_joins(store, sqlite):
     [
         (
             "a JOIN b ON b.x = a.id WHERE a.id = 2",
-            ["a (id) where col('id') == 2", "b (x) where col('x') == 2"],
+            ["a (id) where id = 2", "b (x) where x = 2"],
         ),
-        ("a LEFT JOIN b ON a.x = 1 AND b.x = 2 WHERE b.s IS NULL", ["a (x)", "b (x, s) where col('x') == 2"]),
-        ("a, a z WHERE a.x = 1 AND z.id = 2", ["a (id, x) where (col('x') == 1) | (col('id') == 2)"]),
+        ("a LEFT JOIN b ON a.x = 1 AND b.x = 2 WHERE b.s IS NULL", ["a (x)", "b (x, s) where x = 2"]),
+        ("a, a z WHERE a.x = 1 AND z.id = 2", ["a (id, x) where x = 1 OR id = 2"]),
         ("a, a z WHERE a.x = 1", ["a (x)"]),
         ("a, b WHERE 1 / a.x = 1", ["a (x)", "b (id)"]),
         (
             "a WHERE NOT EXISTS (SELECT * FROM b WHERE a.x = 1 AND x = 2)",
-            ["a (x)", "b (x) where col('x') == 2"],
+            ["a (x)", "b (x) where x = 2"],
         ),
     ],
 )

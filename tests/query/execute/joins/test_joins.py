@@ -242,10 +242,10 @@ def test_table_sizes_choose_the_driving_table(store, monkeypatch):
     assert path() == [
         "Shared join at one log position (native, shared scan)",
         "  Aggregate f",
-        "    Inner join d on col('f.k') == col('d.k') where col('d.w') > 1",
+        "    Inner join d on col('f.k') == col('d.k') where d.w > 1",
     ]
     store.table("d").insert([(n, 3, "c", 0) for n in range(3, 300)]).result()
-    assert path()[1] == "  Aggregate d where col('d.w') > 1"
+    assert path()[1] == "  Aggregate d where d.w > 1"
 
 
 def test_a_row_error_fails_only_its_own_statement(store, duckdb):
