@@ -10,6 +10,7 @@ from time import time
 from typing import TYPE_CHECKING
 
 from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
+from crescando_postgres.activity.statements import StatementStatistics
 
 if TYPE_CHECKING:
     import crescando
@@ -62,6 +63,7 @@ class Backends:
 
     def __init__(self, store: crescando.Session) -> None:
         self.store, self.started_s = store, time()
+        self.statements = StatementStatistics()
         self._open: dict[int, Backend] = {}
         self._ended: dict[tuple[str, int], Totals] = {}
         self._lock = threading.Lock()

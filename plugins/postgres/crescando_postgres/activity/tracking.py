@@ -13,7 +13,7 @@ from crescando_postgres.auth import without_password
 LOGGED_LENGTH_MAX = 8192
 
 MONITORING = re.compile(
-    r"pg_(stat_activity|stat_database|locks|blocking_pids|cancel_backend|terminate_backend)"
+    r"pg_(stat_activity|stat_database|stat_statements|locks|blocking_pids|cancel_backend|terminate_backend)"
     r"|crescando_(followers|omissions)",
     re.IGNORECASE,
 )

@@ -1,4 +1,4 @@
-"""The system views of sessions, locks, databases and followers. Importing this module registers them."""
+"""The system views of sessions, statements, locks, databases and followers, registered on import."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from weakref import WeakKeyDictionary
 from crescando.transactions.lock_listing import Holder, awaited_kind, list_locks
 from crescando_postgres.access.roles import roles_of
 from crescando_postgres.activity.backends import ABORTED, ACTIVE, IDLE, Backend
+from crescando_postgres.activity.statements import Entry
 from crescando_postgres.auth import USER, without_password
 from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
+from crescando_postgres.errors import PgError
 from crescando_postgres.follow.freshness import all_statuses
 from crescando_postgres.follow.status import statuses
 from crescando_postgres.session.state import SessionState
@@ -86,6 +88,56 @@ def _details(backend: Backend) -> Row:
         "query": without_password(activity.query[:SHOWN_LENGTH_MAX]),
         "backend_type": "client backend",
     }
+
+
+def _statement_entries(session: SessionState) -> Iterator[tuple[int, int, Entry]]:
+    """Yield each entry after the OIDs of its role and database, which are 0 once those are dropped."""
+    roles = roles_of(session.store.schemas())
+    for each in session.backends.statements.entries():
+        role = roles.by_name.get(each.user)
+        yield role.oid if role else 0, session.snapshot.databases.get(each.database, 0), each
+
+
+@rows_of("pg_stat_statements", "session")
+def _statements(session: SessionState) -> Iterator[Row]:
+    roles, columns = roles_of(session.store.schemas()), RELATIONS["pg_stat_statements"].columns
+    zeros = {name: 0.0 if kind == "float8" else 0 for name, kind in columns.items()}
+    for role, database, each in _statement_entries(session):
+        is_visible, mean_s = roles.may_see(session.path.user, each.user), each.total_s / each.n_calls
+        yield {
+            **zeros,
+            "userid": role,
+            "dbid": database,
+            "toplevel": True,
+            "queryid": each.query_id if is_visible else None,
+            "query": each.query if is_visible else _HIDDEN,
+            "calls": each.n_calls,
+            "total_exec_time": 1e3 * each.total_s,
+            "min_exec_time": 1e3 * each.min_s,
+            "max_exec_time": 1e3 * each.max_s,
+            "mean_exec_time": 1e3 * mean_s,
+            "stddev_exec_time": 1e3 * max(0.0, each.squares / each.n_calls - mean_s**2) ** 0.5,
+            "rows": each.n_rows,
+            "stats_since": _timestamp(each.since_s),
+        }
+
+
+@FUNCTIONS.define("pg_stat_statements_reset", "oid? oid? int8? -> text", is_volatile=True)
+def _reset_statements(session: SessionState, userid: int = 0, dbid: int = 0, queryid: int = 0) -> str:
+    caller = roles_of(session.store.schemas()).by_name.get(session.path.user)
+    if caller is None or not caller.superuser:
+        raise PgError("42501", "permission denied for function pg_stat_statements_reset")
+    selected = [
+        each
+        for role, database, each in _statement_entries(session)
+        if userid in (0, role) and dbid in (0, database) and queryid in (0, each.query_id)
+    ]
+
+    async def discard() -> None:
+        session.backends.statements.discard(selected)
+
+    session.waits.append(discard)  # Only the loop may change the entries.
+    return ""
 
 
 def _listing(session: SessionState) -> dict[int, Holder]:

@@ -197,6 +197,14 @@ VIEWS = {
         written_lsn:text flushed_lsn:text received_tli:int4 last_msg_send_time:timestamptz
         last_msg_receipt_time:timestamptz latest_end_lsn:text latest_end_time:timestamptz slot_name:text
         sender_host:text sender_port:int4 conninfo:text""",
+    "pg_stat_statements": """userid dbid toplevel:bool queryid:int8 query:text plans:int8
+        total_plan_time:float8 min_plan_time:float8 max_plan_time:float8 mean_plan_time:float8
+        stddev_plan_time:float8 calls:int8 total_exec_time:float8 min_exec_time:float8 max_exec_time:float8
+        mean_exec_time:float8 stddev_exec_time:float8 rows:int8 shared_blks_hit:int8 shared_blks_read:int8
+        shared_blks_dirtied:int8 shared_blks_written:int8 local_blks_hit:int8 local_blks_read:int8
+        local_blks_dirtied:int8 local_blks_written:int8 temp_blks_read:int8 temp_blks_written:int8
+        blk_read_time:float8 blk_write_time:float8 wal_records:int8 wal_fpi:int8 wal_bytes:int8
+        stats_since:timestamptz""",
 }
 """The views of ``pg_catalog``."""
 

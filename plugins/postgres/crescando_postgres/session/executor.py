@@ -296,7 +296,9 @@ class Executor:
         self.activity.counts[kind] += outcome.affected
         verb, rows = "INSERT 0" if kind == "insert" else plan.translated.tag, outcome.returned
         tag = f"{verb} {outcome.affected}"
-        return Result(tag) if rows is None else Result(tag, plan.fields, rows, range(len(rows)))
+        if rows is None:
+            return Result(tag, n_affected=outcome.affected)
+        return Result(tag, plan.fields, rows, range(len(rows)))
 
     async def _renewed(
         self, plan: Plan, parameters: tuple[Any, ...], replan: Replan | None

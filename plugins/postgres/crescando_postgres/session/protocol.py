@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from operator import call
-from time import time
+from time import perf_counter, time
 from types import NoneType
 from typing import Any
 
@@ -80,6 +80,7 @@ class Session:
         self._executor = executor = Executor(store, output, parameters["user"], is_read_only, shared)
         self._transaction, self._settings = executor.transaction, executor.settings
         self._interrupts, self._activity = executor.interrupts, executor.activity
+        self._statistics, self._login = shared.backends.statements, ("", "")
         self._settings.is_superuser = self._is_superuser
         self._reported: dict[str, str] = {}
         self._reported_state: State | None = None
@@ -110,6 +111,7 @@ class Session:
         """Let other sessions see this one, and end it with `terminate`."""
         output, user, database = self._output, self._settings.user, self._settings.path.database
         host, port, *_ = output.transport.get_extra_info("peername") or (None, None)
+        self._login = user, database
         self._activity.label = f"[{output.process_id}] {user}@{database}"
         self._executor.backends.add(
             Backend(
@@ -238,8 +240,10 @@ class Session:
                 if self._settings.timeout_s:
                     self._start_timer()
                 replan = None if portal.source is None else partial(self._replan, portal)
+                began_s = perf_counter()
                 started = executor.start(plan, portal.parameters, True, replan)
                 result = portal.result = started if type(started) is Result else await started  # type: ignore[misc]
+                self._statistics.record(self._login, plan, result, began_s)
                 if result.indexes[FIRST_SLICE_ROWS:]:
                     await self._run_portal(portal, 0, True)
                 else:
@@ -401,6 +405,7 @@ class Session:
                 executor.check_not_failed(text)
             if self._settings.timeout_s:
                 self._start_timer()
+            began_s = perf_counter()
             plan = executor.planner.translate_now(text) or await executor.plan_alone(text)
             if type(plan.command) is Copy:
                 tag = await self._start_copy(plan.text, plan.command, is_last)
@@ -409,6 +414,7 @@ class Session:
             else:
                 started = executor.start(plan, (), is_last)
                 result = started if isinstance(started, Result) else await started
+                self._statistics.record(self._login, plan, result, began_s)
                 if result.fields:
                     formats = (1,) if result.is_binary else ()
                     self._output.write(_row_description(result.fields, formats))
@@ -524,7 +530,9 @@ class Session:
         if translated.kind == "query" and not (translated.is_locking or translated.reads_session):
             self._start_timer()
             replan = None if portal.source is None else partial(self._replan, portal)
+            began_s = perf_counter()
             portal.result = await self._executor.run(portal.plan, portal.parameters, False, replan)
+            self._statistics.record(self._login, portal.plan, portal.result, began_s)
 
     async def _replan(self, portal: Portal) -> tuple[Plan, tuple[Any, ...]]:
         """Repeat the Parse and Bind of a portal."""
@@ -605,7 +613,9 @@ class Session:
                 return
         elif result is None:
             replan = None if portal.source is None else partial(self._replan, portal)
+            began_s = perf_counter()
             result = portal.result = await self._executor.run(plan, portal.parameters, is_last, replan)
+            self._statistics.record(self._login, plan, result, began_s)
         if self._undescribed is not None:
             self._answer_describe()
         indexes = result.indexes[portal.position : portal.position + n_rows if n_rows else None]

@@ -74,6 +74,7 @@ class Result(msgspec.Struct):
     indexes: range = range(0)
     is_counted: bool = False
     is_binary: bool = False
+    n_affected: int = 0
 
 
 class Portal(msgspec.Struct, eq=False):

@@ -1,0 +1,118 @@
+"""The statistics behind ``pg_stat_statements``: one entry for each login, database and shape.
+
+A shape is a statement without its constants and comments.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from hashlib import blake2b
+from itertools import count
+from math import inf
+from time import perf_counter, time
+from typing import TYPE_CHECKING
+
+from crescando.sql.bound import Bound
+from crescando_postgres.auth import without_password
+
+if TYPE_CHECKING:
+    from crescando_postgres.session.statements import Plan, Result
+
+ENTRIES_MAX = 1_000
+"""When so many entries exist, the tenth with the least total time is discarded."""
+
+LENGTH_MAX, INSERT_LENGTH_MAX = 8_192, 1_024
+"""The characters that determine a shape. The rest of an INSERT is usually bulk data."""
+
+_RECENT_MAX = 8_192
+
+# A token may lack its end, since long statements are cut.
+_TOKENS = re.compile(
+    r"""(?P<blank> (?: \s | --[^\n]* | /\*.*?(?:\*/|\Z) )+ )
+    | (?P<constant> e'(?:[^'\\]|\\.?|'')*'? | '(?:[^']|'')*'? | \$\d+
+        | (?P<tag>\$\w*\$) .*? (?:(?P=tag)|\Z) | (?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)? )
+    | "[^"]*"? | by\ \d+\b(?:(?:\ asc|\ desc)?,\ ?\d+\b)* | \w[\w$]*""",
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
+_MARK = "\0"  # No statement contains it.
+_REPLACEMENTS: dict[str | None, str] = {"blank": " ", "constant": _MARK}
+_LISTS = re.compile(r"(\bin ?\(|\barray ?\[) ?-?\0(?: ?, ?-?\0)* ?(?=[])])", re.IGNORECASE)
+_ROWS = re.compile(r"(\bvalues ?\([^()]*\))(?: ?, ?(?:\([^()]*(?:\)|\Z)|\Z))+", re.IGNORECASE)
+
+
+def shape_of(statement: str) -> str:
+    """Replace constants and parameters with ``$1``, ``$2`` and so on, and lists with their first item."""
+    marked = _TOKENS.sub(lambda x: _REPLACEMENTS.get(x.lastgroup, x[0]), without_password(statement))
+    marked = _LISTS.sub(rf"\1{_MARK} /*, ... */", marked)
+    marked = _ROWS.sub(r"\1 /*, ... */", marked)
+    numbers = count(1)
+    return re.sub(_MARK, lambda _: f"${next(numbers)}", marked.strip())
+
+
+@dataclass(slots=True)
+class Entry:
+    """The successful executions of one shape. `squares` is the sum of their squared durations."""
+
+    user: str
+    database: str
+    query: str
+    since_s: float
+    n_calls: int = 0
+    n_rows: int = 0
+    total_s: float = 0.0
+    squares: float = 0.0
+    min_s: float = inf
+    max_s: float = 0.0
+
+    @property
+    def query_id(self) -> int:
+        """A hash of the shape that is the same on every server."""
+        return int.from_bytes(blake2b(self.query.encode(), digest_size=8).digest(), "big", signed=True)
+
+
+class StatementStatistics:
+    """The entries of one server. Any thread may call `entries`; the other methods belong to its loop."""
+
+    def __init__(self) -> None:
+        self._entries: dict[tuple[str, str, str], Entry] = {}
+        self._recent: dict[tuple[tuple[str, str], int], Entry] = {}
+        """By login and hash of a query string, which is then normalized only once."""
+
+    def record(self, login: tuple[str, str], plan: Plan, result: Result, began_s: float) -> None:
+        """Count an execution by a user in a database. `began_s` is a value of `perf_counter`."""
+        elapsed_s, kind, source = perf_counter() - began_s, plan.translated.kind, plan.translated.source
+        # Statements that differ only in their literals share the string of the first one.
+        text = source.lifted[0].text if type(source) is Bound and source.lifted else plan.text
+        text = text[: INSERT_LENGTH_MAX if kind == "insert" else LENGTH_MAX]
+        key = login, hash(text)
+        try:
+            entry = self._recent[key]
+        except KeyError:
+            entry = self._recent[key] = self._entry(*login, shape_of(text))
+        entry.n_rows += result.n_affected or len(result.indexes)
+        entry.total_s += elapsed_s
+        entry.squares += elapsed_s * elapsed_s
+        entry.min_s = elapsed_s if elapsed_s < entry.min_s else entry.min_s
+        entry.max_s = elapsed_s if elapsed_s > entry.max_s else entry.max_s
+        entry.n_calls += 1
+
+    def entries(self) -> list[Entry]:
+        """Return the entries, starting with the greatest total time."""
+        complete = [each for each in self._entries.copy().values() if each.n_calls]
+        return sorted(complete, key=lambda each: -each.total_s)
+
+    def discard(self, entries: list[Entry]) -> None:
+        """Remove some entries."""
+        self._recent.clear()
+        for each in entries:
+            self._entries.pop((each.user, each.database, each.query), None)
+
+    def _entry(self, user: str, database: str, shape: str) -> Entry:
+        if len(self._recent) >= _RECENT_MAX:
+            self._recent.clear()
+        if (key := (user, database, shape)) not in self._entries:
+            if len(self._entries) >= ENTRIES_MAX:
+                self.discard(self.entries()[ENTRIES_MAX * 9 // 10 :])
+            self._entries[key] = Entry(user, database, shape, time())
+        return self._entries[key]
