@@ -20,6 +20,7 @@ from typing import Any, cast
 
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
+from crescando.composition.readers import DirectTotals
 from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.plugin import refusal
 from crescando.engine.base import Engine
@@ -161,11 +162,13 @@ class Processes:
     def counters(self) -> dict[ProcessId, dict[str, int]]:
         """Return the monitoring counters of each running process."""
         counters: dict[ProcessId, dict[str, int]] = {}
+        direct = {} if self.sole_replica is None else self.sole_replica.totals
         for me, hosted in list(self._hosted.items()):
             core = hosted.core
             if isinstance(core, Storage) and hosted.engine is not None:
                 counters[me] = {
                     **hosted.engine.statistics(),
+                    **direct.get(me, DirectTotals()).counters(),
                     "pins": len(core.pins),
                     "queued": core.n_queued,
                     "commits": core.certifier.n_commits,

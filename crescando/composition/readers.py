@@ -10,6 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
 from queue import Empty, SimpleQueue
@@ -57,6 +58,27 @@ _SCOPE = (FULL_RING,)
 _RANK, _TURN, _IS_PREPARED = attrgetter("rank"), attrgetter("turn"), attrgetter("is_prepared")
 
 
+@dataclass(slots=True)
+class DirectTotals:
+    """The queries that were answered without the log, by key or by programs, and their elapsed time."""
+
+    n_lookups: int = 0
+    lookup_s: float = 0.0
+    n_queries: int = 0
+    n_reads: int = 0
+    query_s: float = 0.0
+
+    def counters(self) -> dict[str, int]:
+        """Return them as monitoring counters."""
+        return {
+            "lookups": self.n_lookups,
+            "lookup_us": int(self.lookup_s * 1e6),
+            "direct_queries": self.n_queries,
+            "direct_reads": self.n_reads,
+            "direct_us": int(self.query_s * 1e6),
+        }
+
+
 class ReplicaScan(DirectScan, gc=False, eq=False, kw_only=True):
     """The reads of one statement.
 
@@ -70,6 +92,8 @@ class ReplicaScan(DirectScan, gc=False, eq=False, kw_only=True):
         The number of the slice before its arrival, and that of its latest slice.
     rank : int
         The scan with the least runs next.
+    totals : DirectTotals or None
+        Counts it once it is answered, with the time since `began_s`.
     """
 
     reads: Reads = ()
@@ -79,6 +103,8 @@ class ReplicaScan(DirectScan, gc=False, eq=False, kw_only=True):
     arrival: int = 0
     turn: int = 0
     rank: int = 0
+    totals: DirectTotals | None = None
+    began_s: float = 0.0
 
     def is_prepared(self) -> bool:
         """Return whether its next slice takes no longer than its budget."""
@@ -105,6 +131,12 @@ class ReplicaScan(DirectScan, gc=False, eq=False, kw_only=True):
         self.n_bytes = n_bytes
         self.work, self.rank = work, work if work < LONG_WORK else LONG_WORK + self.arrival
         if is_done:
+            if (totals := self.totals) is not None:
+                # A call within one of the additions would let another thread interleave.
+                elapsed_s, n_reads = time.perf_counter() - self.began_s, len(self.executions)
+                totals.n_queries += 1
+                totals.n_reads += n_reads
+                totals.query_s += elapsed_s
             self.fulfil([_outcome(each.results, self.position) for each in self.executions])
             self.executions = ()
         return is_done

@@ -18,14 +18,14 @@ from typing import Any, cast
 
 from crescando.client.execution.direct import Reads
 from crescando.client.execution.local_rows import outcome_of
-from crescando.composition.readers import Readers, ReplicaScan, decline_all
+from crescando.composition.readers import DirectTotals, Readers, ReplicaScan, decline_all
 from crescando.engine.base import Engine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.shape import Shape
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.routing.rubberband.config import Rubberband
-from crescando.types import FULL_RING, Position
+from crescando.types import FULL_RING, Position, ProcessId
 
 INLINE_S = 0.02
 """After a cycle that took longer, as on a slow disk, the next one runs in the scan thread."""
@@ -42,6 +42,9 @@ class SoleReplica:
 
     def __init__(self, readers: Readers) -> None:
         self._readers = readers
+        self._totals = DirectTotals()
+        self.totals: dict[ProcessId, DirectTotals] = {}
+        """Those of each process that has been the sole replica."""
         self._postponed: list[ReplicaScan] | None = None
         """The scans that wait for the replica to open; None if new ones must not wait."""
         self._n_due = 0
@@ -63,15 +66,20 @@ class SoleReplica:
         """Return the last position that the rows reflect, and their physical values."""
         if self._engine is None:
             return None
+        began_s = perf_counter()
         with self.lock:
             rows = None if self._engine is None else self._engine.read_keys(shape, parameters)
-            return None if rows is None else (self._position, rows)
+            if rows is None:
+                return None
+            self._totals.n_lookups += 1
+            self._totals.lookup_s += perf_counter() - began_s
+            return self._position, rows
 
     def scan(self, reads: Reads) -> ReplicaScan | None:
         """Start reads of one state; see `Backend.scan_now`."""
         if self._readers.is_crowded(reads[0][0]):
             return None
-        scan = ReplicaScan(reads=reads)
+        scan = ReplicaScan(reads=reads, totals=self._totals, began_s=perf_counter())
         with self.lock:
             if self._engine is None:
                 if self._postponed is None:
@@ -97,6 +105,8 @@ class SoleReplica:
         is_plain = type(shape) is Shape and not scan.reads[1:]
         if is_plain and (rows := self._search(engine, shape, parameters)) is not None:
             scan.is_lookup = True
+            self._totals.n_lookups += 1
+            self._totals.lookup_s += perf_counter() - scan.began_s
             scan.fulfil([outcome_of(shape, rows, scan.position)])
         elif (executions := engine.begin_reads(scan.reads)) is not None:
             scan.executions = executions
@@ -176,6 +186,8 @@ class SoleReplica:
                 and config.owned_arcs(storage.me) == (FULL_RING,)
                 and type(engine) is ScanEngine
             )
+            if self._is_sole:
+                self._totals = self.totals.setdefault(storage.me, DirectTotals())
         may_serve = self._is_sole and not self._has_failed
         self._sole_engine = cast(ScanEngine, engine) if may_serve else None
         return may_serve

@@ -42,6 +42,12 @@ const FIGURES = [
   ["Memory", "memory_bytes", bytes, (totals) => `of ${bytes(totals.memory_limit)}`],
   ["Commits", "commits", rate, (totals) => `aborts ${rate(totals.aborts)}`],
   ["Feed lag", "feed_lag", count, (totals) => `${count(totals.feeds)} feeds`],
+  ["Direct lookups", "lookups", rate, (totals) => `mean ${duration(totals.lookup_latency_us)}`],
+  ["Direct queries", "direct_queries", rate, () => "programs that skip the log"],
+  ["Direct latency", "direct_latency_us", duration, () => "mean per direct query"],
+  ["Program reads", "program_reads", rate, (totals) => `declined ${rate(totals.program_declines)}`],
+  ["Shared reads", "shared_reads", rate, () => "in a common scan"],
+  ["Rows scanned", "rows_scanned", scaled(1000, "/s", " k/s", " M/s", " G/s"), () => "all executors"],
 ];
 const COLUMNS = [
   ["Rows", "rows", count],

@@ -12,7 +12,22 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, user_tables
 from crescando.types import RING_MAX
 
-_COUNTERS = ("operations", "cycles", "cycle_us", "commits", "aborts")
+_COUNTERS = (
+    "operations",
+    "cycles",
+    "cycle_us",
+    "commits",
+    "aborts",
+    "lookups",
+    "lookup_us",
+    "direct_queries",
+    "direct_reads",
+    "direct_us",
+    "program_reads",
+    "program_declines",
+    "shared_reads",
+    "rows_scanned",
+)
 _GAUGES = ("rows", "queued", "memory_bytes", "memory_limit", "feeds", "feed_lag")
 
 
@@ -120,9 +135,15 @@ def _figures(nodes: Sequence[Mapping[str, float]]) -> dict[str, float | None]:
     for key in (*_COUNTERS, *_GAUGES):
         known = [values[key] for values in nodes if key in values]
         figures[key] = (max(known) if key == "feed_lag" else sum(known)) if known else None
-    cycles = figures.pop("cycles")
-    for key, total in (("per_scan", figures["operations"]), ("latency_us", figures.pop("cycle_us"))):
-        figures[key] = total / cycles if cycles and total is not None else None
+    rates = {key: figures[key] or 0.0 for key in _COUNTERS}
+    # Of the reads that skip the log, a lookup scans nothing, and any other is a scan of its own.
+    for key, total, n in (
+        ("per_scan", rates["operations"] - rates["lookups"], rates["cycles"] + rates["direct_reads"]),
+        ("latency_us", rates["cycle_us"], rates["cycles"]),
+        ("direct_latency_us", rates["direct_us"], rates["direct_queries"]),
+        ("lookup_latency_us", rates["lookup_us"], rates["lookups"]),
+    ):
+        figures[key] = total / n if n else None
     return figures
 
 

@@ -105,6 +105,14 @@ def test_rates_are_summed_and_means_are_weighted_by_cycles():
     assert [node["latency_us"] for node in view["nodes"]] == [100, 500]
 
 
+def test_queries_that_skip_the_log_share_no_scan():
+    counters = {"operations": 801, "cycles": 1, "lookups": 300, "lookup_us": 600}
+    counters |= {"direct_queries": 250, "direct_reads": 500, "direct_us": 10_000}
+    before = sample(10, storage("s1", **dict.fromkeys(counters, 0)))
+    totals = view_of(sample(11, storage("s1", **counters)), before)["totals"]
+    assert (totals["per_scan"], totals["direct_latency_us"], totals["lookup_latency_us"]) == (1, 40, 2)
+
+
 @pytest.mark.parametrize(
     ("now_s", "host"),
     [

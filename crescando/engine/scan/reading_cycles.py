@@ -91,8 +91,19 @@ class ReadingCycles(NamedTuple):
             yield False
         for _ in cycle.report_in_steps(builder, self.workers, run.cancelled):
             yield False
-        self.counters["rows_scanned"] += cycle.n_scanned
+        count_cycle(self.counters, cycle, groups)
         return cycle.unanswered
+
+
+def count_cycle(counters: dict[str, int], cycle: Cycle, groups: list[ShapeGroup]) -> None:
+    """Count the rows that a finished cycle has scanned, and the reads that have shared them."""
+    counters["rows_scanned"] += cycle.n_scanned
+    if cycle.n_scanned and (n_answered := _n_scanning(groups) - _n_scanning(cycle.unanswered)) > 1:
+        counters["shared_reads"] += n_answered
+
+
+def _n_scanning(groups: list[ShapeGroup]) -> int:
+    return sum([len(each.members) for each in groups if each.plan.is_read and not each.plan.fixes_key])
 
 
 def _admission(reservation: Reservation) -> Iterator[bool]:

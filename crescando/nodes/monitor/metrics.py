@@ -28,6 +28,13 @@ _PER_PROCESS = {
     "queued": ("queued_operations", "Operations waiting for a scan cycle."),
     "cycles": ("scan_cycles_total", "Scan cycles executed."),
     "cycle_s": ("scan_seconds_total", "Elapsed time spent in scan cycles."),
+    "lookups": ("direct_lookups_total", "Queries answered by key, without the log."),
+    "lookup_s": ("direct_lookup_seconds_total", "Elapsed time of the direct lookups."),
+    "direct_queries": ("direct_queries_total", "Queries answered by programs, without the log."),
+    "direct_s": ("direct_query_seconds_total", "Elapsed time of the direct queries' reads, with waits."),
+    "program_reads": ("program_reads_total", "Reads answered by programs, from the log or not."),
+    "program_declines": ("program_declines_total", "Programs that ended without a result."),
+    "shared_reads": ("shared_reads_total", "Reads that one scan answered together with others."),
     "rows_scanned": ("scanned_rows_total", "Rows scanned."),
     "compactions": ("compactions_total", "Compactions of the existing tables."),
     "rows": ("rows", "Rows held by this replica."),
@@ -113,8 +120,9 @@ def _values(host: ProcessState) -> dict[str, float]:
         "has_leader": host.lead is not None,
         "position": host.position,
     }
-    if "cycle_us" in values:
-        values["cycle_s"] = values["cycle_us"] / 1e6
+    for name in ("cycle", "lookup", "direct"):
+        if f"{name}_us" in values:
+            values[f"{name}_s"] = values[f"{name}_us"] / 1e6
     # A negative position means that there is none yet.
     return {key: value for key, value in values.items() if value >= 0}
 

@@ -215,6 +215,7 @@ def test_reads_at_different_positions_share_one_scan():
 
     assert answers == {n: bag([(k,) for k in range(i + 1)]) for i, n in enumerate(numbers)}
     assert bench.engine.statistics()["rows_scanned"] - scanned == 200
+    assert bench.engine.statistics()["shared_reads"] == 5
 
 
 def test_key_reads_and_small_tables_are_not_deferred_but_growing_strings_are():

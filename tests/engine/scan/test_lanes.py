@@ -107,6 +107,7 @@ def test_writes_do_not_separate_floating_joins_from_their_team():
     with spy(Execution, "for_team") as formed:
         assert len(set(log.finish())) == 1
     assert [len(each.args[1]) for each in formed.call_args_list] == [teams.MEMBERS_MIN]
+    assert log.engine.statistics()["shared_reads"] == teams.MEMBERS_MIN
 
 
 def test_a_floating_join_reads_the_last_state_before_its_table_is_dropped():

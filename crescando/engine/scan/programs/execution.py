@@ -111,6 +111,7 @@ class Execution:
             self.results = stop.value
             if self.binding.members:
                 self.prepared.team_work = self.work
+                self._counters["shared_reads"] += len(stop.value)
             else:
                 self.prepared.work = self.work
                 self.prepared.n_apart -= 1
