@@ -60,7 +60,7 @@ from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.prepared import Prepared
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.scan.read.collector import Collector
-from crescando.engine.scan.reading_cycles import ReadingCycles
+from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.writer import WriteTally
@@ -929,7 +929,7 @@ class ScanEngine(OldEngineMethods):
             # Even a write that changes no row may have added strings.
             table.n_changed += cycle.n_dirty + 1
         self._counters["dirty_rows"] += cycle.n_dirty
-        self._counters["rows_scanned"] += cycle.n_scanned
+        count_cycle(self._counters, cycle, groups)
         if cycle.unanswered:
             self._execute_on(table, cycle.unanswered, n_operations, builder, cancelled)
 
