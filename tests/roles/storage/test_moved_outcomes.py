@@ -6,16 +6,17 @@ import random
 
 import numpy as np
 import pytest
-from crescando.engine.written import Count, Written, join_written
-from crescando.roles.ledger import OutcomeCache
-from crescando.roles.messages import Inquire
-from crescando.roles.reporting import Reporter
 
 from crescando.engine.base import Failed
 from crescando.engine.statement import Column
+from crescando.engine.write_results import Count, Written, join_written
+from crescando.protocol.messages import Inquire
 from crescando.protocol.migration import RetainedOutcomes
-from crescando.roles import ledger, reporting
 from crescando.roles.limits import StorageLimits
+from crescando.roles.storage import outcome_cache as ledger
+from crescando.roles.storage import reporting
+from crescando.roles.storage.outcome_cache import OutcomeCache
+from crescando.roles.storage.reporting import Reporter
 from crescando.schema import DataType
 from crescando.types import KeyRange, ProcessId
 from tests.engine.reports import reports
