@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from crescando.composition import hosting
-from tests.scale import FULL
+from tests.scale import FULL, full_only
 
 # The same examples in every run, at any speed.
 settings.register_profile(
@@ -20,6 +20,17 @@ settings.load_profile("seeded")
 
 # A fault in a scan must stop its process here, since the fallback of a join would hide it.
 hosting.SURVIVES_SCAN_FAULTS = False
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem(obj):
+    """Mark the cases that ``quick_cases`` or ``quick_cover`` omits as ``full_only``."""
+    items = yield
+    if not FULL and isinstance(items, list) and hasattr(obj, "select_quick_cases"):
+        cases = [item for item in items if not item.get_closest_marker("full")]
+        for item in set(cases).difference(obj.select_quick_cases(cases)):
+            item.add_marker(full_only)
+    return items
 
 
 @pytest.hookimpl(trylast=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import PurePosixPath
 
 CORES = ("consensus", "routing", "engine", "transport.framing", "transport.codec")
@@ -65,16 +66,22 @@ def module_name(path: str) -> str:
     return ".".join(parts[:-1] if parts and parts[-1] == "__init__" else parts)
 
 
+@lru_cache(maxsize=1)
+def _nodes(tree: ast.Module) -> list[ast.AST]:
+    """Walk a module once for all rules."""
+    return list(ast.walk(tree))
+
+
 def imports(path: str, tree: ast.Module) -> Iterator[Import]:
     """Give every import; ``from a import b`` counts as ``a.b``, be it a name or a module."""
     package = list(PurePosixPath(path).with_suffix("").parts[:-1])
     lazy_nodes = {
         id(child)
-        for node in ast.walk(tree)
+        for node in _nodes(tree)
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda) or _is_type_checking(node)
         for child in ast.walk(node)
     }
-    for node in ast.walk(tree):
+    for node in _nodes(tree):
         lazy = id(node) in lazy_nodes
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -143,7 +150,7 @@ def _check_code_carrying(path: str, tree: ast.Module, found: list[Import]) -> It
             yield Fault(path, item.line, "code", f"{item.module} carries code between processes")
         if item.module in {f"builtins.{call}" for call in CODE_CARRYING_CALLS}:
             yield Fault(path, item.line, "code", f"{item.module} runs text")
-    for node in ast.walk(tree):
+    for node in _nodes(tree):
         if not isinstance(node, ast.Call):
             continue
         called = node.func
@@ -169,11 +176,11 @@ def _check_purity(path: str, tree: ast.Module, found: list[Import]) -> Iterator[
             yield Fault(path, item.line, "purity", "a core uses numpy.random")
     hashing = {
         id(child)
-        for node in ast.walk(tree)
+        for node in _nodes(tree)
         if isinstance(node, ast.FunctionDef) and node.name == "__hash__"
         for child in ast.walk(node)
     }
-    for node in ast.walk(tree):
+    for node in _nodes(tree):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             whole = f"{node.value.id}.{node.attr}"
             if node.value.id == "random" and node.attr != "Random":

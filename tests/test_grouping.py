@@ -5,6 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from tests.scale import full_only
+
 GROUPED = """
 import pathlib, pytest
 
@@ -21,12 +25,15 @@ def run_on_two_workers(directory):
     subprocess.run(command, cwd=directory, env=variables, check=True, capture_output=True, timeout=180)
 
 
+@pytest.mark.slow
 def test_a_group_runs_on_one_worker(tmp_path):
     (tmp_path / "test_grouped.py").write_text(GROUPED)
     run_on_two_workers(tmp_path)
     assert len(list(tmp_path.glob("*.ran"))) == 1
 
 
+@full_only
+@pytest.mark.slow
 def test_a_file_runs_on_one_worker(tmp_path):
     (tmp_path / "conftest.py").write_text("from tests.conftest import pytest_collection_modifyitems")
     for name in "ab":

@@ -128,6 +128,7 @@ PLANTED_IMPORTS = [
 ]
 
 
+@pytest.mark.slow
 def test_every_import_contract_finds_a_planted_import(tmp_path):
     shutil.copytree(ROOT / "crescando", tmp_path / "crescando", ignore=shutil.ignore_patterns("__pycache__"))
     for module, imported in PLANTED_IMPORTS:

@@ -53,6 +53,7 @@ def test_every_old_path_has_the_definitions_of_its_successor():
                 assert getattr(before, name) is value, f"{old}.{name}"
 
 
+@pytest.mark.slow
 def test_every_import_form_works_in_a_new_interpreter():
     program = """
 import sys, crescando

@@ -8,6 +8,7 @@ import pytest
 
 from crescando.scopes import common, covers, cut, merged, subtract
 from crescando.types import RING_MAX, KeyRange, Scope
+from tests.scale import quick_cases
 
 WIDTH = 24
 
@@ -22,6 +23,7 @@ def positions(ranges: object) -> list[int]:
     return [at for low, high in ranges for at in range(low, high + 1)]  # type: ignore[attr-defined]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(200))
 def test_ranges_are_what_their_positions_are(seed: int) -> None:
     rng = random.Random(seed)

@@ -9,6 +9,7 @@ from crescando import ForeignKey
 from crescando.catalog.names import DATABASE_ENTRY, Namespace, resolve_name
 from crescando.cli.interpreter import Interpreter
 from crescando.errors import RefusedError, UnknownTableError
+from tests.scale import quick_cases
 
 # The qualifier as it is written, and the prefix of the stored name.
 SPELLINGS = [
@@ -79,6 +80,7 @@ def test_reads(shared, store, csv, spelling, prefix):
     assert found == {interface: [(PREFIXES.index(prefix),)] for interface in found}
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(("spelling", "prefix"), SPELLINGS)
 def test_writes_and_definitions(shared, csv, spelling, prefix):
     store, before = shared, set(shared.tables())

@@ -184,6 +184,7 @@ PROBES = (
 )
 
 
+@pytest.mark.slow
 def test_the_output_of_pg_dump_keeps_its_meaning(tmp_path, capsys):
     if reason := differential.postgres_unavailable():
         pytest.skip(reason)

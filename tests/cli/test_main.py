@@ -188,6 +188,7 @@ def test_wrong_arguments_end_with_2(arguments: list[str]) -> None:
     assert ended.value.code == 2
 
 
+@pytest.mark.slow
 def test_module_runs_as_a_program() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "crescando", "demo", "--help"],

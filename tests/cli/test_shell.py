@@ -46,6 +46,7 @@ sys.exit(main(["shell"]))
 """
 
 
+@pytest.mark.slow
 def test_a_session_in_a_pseudo_terminal(tmp_path):
     terminal, child = pty.openpty()
     history, unread = tmp_path / "history", bytearray()

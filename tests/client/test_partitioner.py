@@ -14,6 +14,7 @@ from crescando.errors import PluginError, StatementError
 from crescando.schema import select_partition
 from crescando.testing.acceptance import check_flights, launched
 from tests.client.partitioners import Stripes, installed
+from tests.scale import full_only
 
 SMALL = {"routers": 1, "storages": 3, "supers": 1, "replication": 2, "timeout_s": 120}
 NUMBERS = count()
@@ -215,6 +216,7 @@ def test_recovery_moves_and_backup_need_no_plugin(tmp_path):
             assert store.table(schema.name).count("id BETWEEN 4 AND 7") == 4
 
 
+@full_only
 def test_nodes_in_other_processes_need_no_plugin(tmp_path, monkeypatch):
     monkeypatch.setenv("CRESCANDO_KERNELS", "numpy")
     settings = (

@@ -29,6 +29,7 @@ def test_every_public_name_exists() -> None:
         crescando.opne  # noqa: B018
 
 
+@pytest.mark.slow
 def test_extras_are_loaded_only_when_needed() -> None:
     program = (
         "import sys, crescando\n"
@@ -58,6 +59,7 @@ def test_the_former_names_of_write_batches_are_aliases() -> None:
     assert crescando.Store.transact is crescando.Store.submit_write_batch
 
 
+@pytest.mark.slow
 def test_the_package_and_its_pytest_plugin_load_no_layer() -> None:
     program = (
         "import sys, crescando.testing.plugin\n"

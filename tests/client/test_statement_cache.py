@@ -22,6 +22,7 @@ from crescando.schema import HashPartition
 from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
+from tests.scale import quick_cover
 
 NOON = dt.datetime(2013, 7, 1, 12, tzinfo=dt.UTC)
 EAST = dt.timezone(dt.timedelta(hours=2))
@@ -58,6 +59,7 @@ def sent(table, call, value):
     return request.shape, repr(request.parameters)
 
 
+@quick_cover
 @every_type
 @pytest.mark.parametrize("key", ["id", "x"])
 def test_a_cached_call_sends_what_a_first_call_would(kind, key):

@@ -162,6 +162,7 @@ def test_threads_share_a_session() -> None:
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.slow
 def test_a_forked_child_is_refused() -> None:
     opened = Opened()
     table = opened.store.create_table(FLIGHTS)

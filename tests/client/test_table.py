@@ -31,6 +31,7 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
+from tests.scale import full_only
 
 UTC = dt.UTC
 MOMENT = dt.datetime(2013, 7, 4, 18, tzinfo=UTC)
@@ -414,6 +415,7 @@ COLUMNS = {
 }
 
 
+@full_only
 def test_comparisons_equal_sqlite_whatever_the_spelling() -> None:
     """K29, K30, K32, K33: literals are typed once, for every operator."""
     base = sqlite3.connect(":memory:")

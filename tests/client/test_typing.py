@@ -51,6 +51,7 @@ def test_the_program_runs():
 
 
 @full_only
+@pytest.mark.slow
 def test_mypy_reports_exactly_the_misuses(tmp_path):
     pytest.importorskip("mypy")
     (tmp_path / "program.py").write_text(PROGRAM)

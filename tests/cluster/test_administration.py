@@ -30,6 +30,7 @@ from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 from tests.cluster.stores import COUNTERS, N_COUNTERS, events_until, with_counters
 from tests.cluster.test_failures import wait_for
+from tests.scale import full_only
 
 SECONDS = 60.0
 """Longer than anything here takes on any machine."""
@@ -337,6 +338,7 @@ def test_events_come_in_order_and_go_on_behind_a_position(store: crescando.Store
     assert next(stream) == event
 
 
+@full_only
 def test_a_stream_goes_on_although_supers_die() -> None:
     spec = ClusterSpec(supers=3, super_=SuperTiming(suspicion_s=3.0, ping_s=0.1))
     with crescando.open(spec=spec, seed=1) as store:

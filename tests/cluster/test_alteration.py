@@ -418,6 +418,7 @@ store.sql("ALTER TABLE b ALTER v TYPE TEXT")
 
 
 @full_only
+@pytest.mark.slow
 def test_recovery_keeps_finished_rewrites_and_discards_an_unfinished_one(tmp_path):
     assert subprocess.run([sys.executable, "-c", CRASH, tmp_path], timeout=120, check=False).returncode == 3
     with crescando.open(tmp_path, storages=2, replication=2) as store:

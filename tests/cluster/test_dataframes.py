@@ -20,6 +20,7 @@ from crescando.demo.flights import DATA_FILE, DISTRIBUTION, KEY
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from tests.scale import full_only, quick_cases, quick_cover
 
 
 @pytest.fixture(scope="module")
@@ -150,6 +151,7 @@ def write(store, name, rows, way, **options):
 WAYS = ["insert", "upsert", "transaction", "load"]
 
 
+@quick_cover
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("container", CONTAINERS)
 def test_random_frame_round_trips(store, container, way):
@@ -184,6 +186,7 @@ def comparable(value):
     return dt.datetime.combine(value, dt.time()) if type(value) is dt.date else value
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("container", CONTAINERS)
 def test_any_type_into_any_column_is_exact_or_rejected_by_name(container):
     rng, n_accepted = random.Random(container), 0
@@ -214,6 +217,7 @@ def test_every_write_can_keep_nan(store, way):
     assert math.isnan(table.select().column("v")[0])
 
 
+@full_only
 def test_flights_from_read_csv(store):
     frame = pd.read_csv(distribution(DISTRIBUTION).locate_file(DATA_FILE))
     flights = store.create_table("flights", like=frame, primary_key=KEY)

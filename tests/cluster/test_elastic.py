@@ -22,7 +22,7 @@ from tests.cluster.mixed_load import SCHEMA, Mixed
 from tests.cluster.stores import COUNTERS, N_COUNTERS, events_until
 from tests.cluster.test_failures import replicas_agree, wait_for
 from tests.cluster.test_standbys import accuse
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 SECONDS = 300.0
 """Longer than anything here takes on any machine."""
@@ -109,6 +109,7 @@ def test_the_oracle_notices_a_write_that_is_missing() -> None:
             load.check()
 
 
+@full_only
 def test_every_transformation_and_several_at_once_under_load() -> None:
     with opened(2) as store:
         cluster = store.cluster
@@ -148,6 +149,7 @@ def counted(store: crescando.Store[Cluster]) -> int:
     return store.table("counters").count()
 
 
+@full_only
 def test_two_administrators_at_once_both_have_their_way() -> None:
     with with_counters(2) as store:
         other = Administration(store.cluster.connect)

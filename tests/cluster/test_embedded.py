@@ -385,6 +385,7 @@ def test_two_stores_of_one_process_are_independent() -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.slow
 def test_a_forked_child_is_refused_and_the_parent_goes_on(store: crescando.Store) -> None:
     table = store.table("counters")
     handle = table.update("k = 1", "v = v + 1")
@@ -430,6 +431,7 @@ print("end", flush=True)
         pytest.param("store.cluster.kill('router/r1')", marks=full_only),
     ],
 )
+@pytest.mark.slow
 def test_an_interpreter_that_ends_without_close_is_silent(rest: str) -> None:
     program = FORGETFUL.replace("SESSION", rest)
     with subprocess.Popen(

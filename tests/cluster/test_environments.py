@@ -5,6 +5,8 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 import crescando
 
 
@@ -51,6 +53,7 @@ with crescando.open() as store:
 """
 
 
+@pytest.mark.slow
 def test_embedded_store_needs_no_unix_or_optional_module():
     done = subprocess.run([sys.executable, "-c", PORTABLE], capture_output=True, text=True, timeout=120)
     assert done.stdout == "2\n", done.stderr

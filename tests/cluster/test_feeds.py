@@ -16,7 +16,7 @@ from crescando.catalog.constraints import Index
 from crescando.client.feeds import subscription
 from crescando.engine.scan.write import capture
 from crescando.spec import ClusterSpec, StorageLimits
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cover, scaled
 
 WAIT_S = 60
 
@@ -78,6 +78,7 @@ def write(rng, table):
     return table.delete("id % 7 = ?", (n,))
 
 
+@quick_cover
 @pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
 @pytest.mark.parametrize(
     "layout", [pytest.param({}, marks=full_only), {"storages": 3, "replication": 2}, {"engine": "kv"}]

@@ -60,6 +60,7 @@ def test_a_load_ends_when_nobody_stages_any_more(store: Store[Cluster]) -> None:
             part.finish()
 
 
+@full_only
 def test_a_pin_lasts_as_long_as_any_of_its_parts_is_read(store: Store[Cluster]) -> None:
     pinned = store.pin("seen", lease_s=LEASE_S)
     first, *others = parts = pinned.parts("seen", 20)

@@ -18,6 +18,7 @@ from crescando.certificates import Authority
 from crescando.client.futures import eventloop
 from crescando.query.execute.running import StatementRun
 from crescando.transactions import retry
+from tests.scale import full_only, quick_cover
 
 ENDLESS = "WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r) SELECT count(*) FROM r"
 JOIN = "SELECT a.n - b.n FROM a JOIN b USING (id) WHERE a.id = 1 AND b.id = 1"
@@ -191,6 +192,7 @@ async def time_out(handle):
         await asyncio.wait_for(handle, 0.02)
 
 
+@quick_cover
 @pytest.mark.parametrize("how", ["sql", "sql_many", "cancel", "wait_for"])
 @pytest.mark.parametrize(
     "write",
@@ -325,6 +327,7 @@ def run_program(program, *arguments):
     return done.stdout
 
 
+@pytest.mark.slow
 def test_pending_writes_of_every_kind_finish_at_exit(tmp_path):
     program = """
         import asyncio, multiprocessing, sys, threading, time
@@ -373,6 +376,8 @@ def test_pending_writes_of_every_kind_finish_at_exit(tmp_path):
         assert store.tables() == ("t", "u")
 
 
+@full_only
+@pytest.mark.slow
 def test_a_slow_write_reaches_the_disk_of_a_store_that_is_never_closed(tmp_path):
     program = """
         import sys, time

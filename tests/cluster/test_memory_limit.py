@@ -15,6 +15,7 @@ from crescando.routing.events import Dropped
 from crescando.spec import ClusterSpec, HealingPolicy, RouterLimits, StorageLimits, SuperTiming
 from tests.cluster.test_failures import wait_for
 from tests.durability.sample import stage
+from tests.scale import full_only
 
 LIMIT = 1_000_000
 
@@ -113,6 +114,7 @@ def test_deleting_a_few_numeric_rows_frees_their_memory():
         assert table.select("v", order_by="k").column("v") == values[1000:].tolist()
 
 
+@full_only
 def test_pipelined_inserts_are_either_written_or_refused():
     with open_store(storages=2, replication=2, router=RouterLimits(sender_bytes=100_000)) as store:
         table, written = create(store), []

@@ -25,7 +25,7 @@ from crescando.errors import (
     RefusedError,
 )
 from tests.engine.compiled import using
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 Store = crescando.Store[Any]
 Use = Callable[[Store], object]
@@ -189,6 +189,7 @@ def try_every_use(store: Store, outcomes: Counter[str]) -> None:
             outcomes["answered"] += 1
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("interrupted", USES)
 def test_every_use_ends_at_any_point_of_every_other(store: Store, interrupted: str) -> None:
     outcomes, points, stride = Counter[str](), count(), scaled(29, 1)

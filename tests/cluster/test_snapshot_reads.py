@@ -8,6 +8,7 @@ import crescando
 from crescando import agg, col
 from crescando.errors import NoQuorumError, UnknownTableError
 from tests.cluster.stores import N_COUNTERS, with_counters
+from tests.scale import full_only
 
 
 def test_a_session_reads_its_own_writes_without_waiting_for_them() -> None:
@@ -87,6 +88,7 @@ def test_without_a_majority_of_routers_everything_fails_fast_and_says_why() -> N
             assert later.value.applied == "no"
 
 
+@full_only
 def test_a_store_without_a_majority_closes_at_once() -> None:
     store = with_counters(routers=3)
     for router in ("router/r1", "router/r2"):

@@ -25,6 +25,7 @@ from crescando.testing.conformance import BroadcastSubject, check_broadcast
 from crescando.transport.network import StreamTransport
 from crescando.types import ProcessId
 from tests.consensus.sequencer import Append, Sequencer, Stored
+from tests.scale import full_only
 
 R1, R2 = ProcessId("router", "r1", 1), ProcessId("router", "r2", 1)
 SPEC = ClusterSpec(routers=3, super_=SuperTiming(suspicion_s=120))
@@ -85,6 +86,7 @@ def test_a_consensus_plugin_serves_an_embedded_store_and_its_data_directory(tmp_
         assert store.table("flights").count() == count
 
 
+@full_only
 def test_a_consensus_plugin_serves_real_processes_and_mismatches_are_refused(
     installed, tmp_path, monkeypatch
 ):

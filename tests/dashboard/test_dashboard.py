@@ -20,6 +20,7 @@ from crescando.types import ProcessId
 from tests.dashboard.browser import CHROMIUM, browse
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.nodes.scraping import get
+from tests.scale import full_only
 
 MARKUP = "<img src=x onerror=alert(1)>&amp;"
 
@@ -197,6 +198,7 @@ def test_the_command_reports_a_cluster_that_is_down(tmp_path, monkeypatch):
     assert set(view["totals"].values()) == {None}
 
 
+@full_only
 def test_the_demo_keeps_its_dashboard_after_the_report(monkeypatch, capsys):
     views = []
     monkeypatch.setattr("crescando.cli.main.QUICK_ROWS", 2000)

@@ -10,6 +10,7 @@ import crescando
 from crescando import DataType
 from crescando.datatypes.array_literals import ELEMENTS_MAX, join_array, split_array
 from crescando.errors import CrescandoError
+from tests.scale import full_only
 
 ASCENDING = {
     "bool": [False, True],
@@ -109,6 +110,7 @@ def test_oversized_arrays_are_refused(store, expression):
     assert caught.value.sqlstate == "54000"
 
 
+@full_only
 def test_a_select_list_can_generate_a_million_rows(store):
     query = "SELECT count(*), max(n) FROM (SELECT generate_series(1, 1000000) AS n) AS series"
     assert store.sql(query).rows() == [(1_000_000, 1_000_000)]

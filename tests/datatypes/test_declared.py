@@ -19,6 +19,7 @@ from crescando.client.data.intake import convert_rows
 from crescando.errors import FileError, TypeMismatchError
 from crescando.sql.column_input import input_of
 from tests.datatypes.spellings import KEY
+from tests.scale import quick_cover
 
 
 @pytest.fixture(scope="module")
@@ -184,6 +185,7 @@ def test_null_markers_are_null_in_a_uuid_column(store, load):
     assert stored(store) == [None, KEY]
 
 
+@quick_cover
 @pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet", "xlsx"])
 @pytest.mark.parametrize(
     ("kind", "values"), [("interval", ["1:30", "0", "0.5"]), ("interval[]", ["{1h,0.5}"])]

@@ -16,6 +16,7 @@ from crescando.datatypes.registry import register
 HERE, PACKAGE = Path(__file__).parent, Path(crescando.__file__).parent
 
 
+@pytest.mark.slow
 def test_a_new_type_is_one_module(tmp_path):
     copy = tmp_path / "crescando"
     (copy / "datatypes").mkdir(parents=True)

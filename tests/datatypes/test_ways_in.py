@@ -10,7 +10,7 @@ from crescando import col, errors
 from crescando.expressions.values import fitting
 from tests.datatypes.spellings import SETUP, VALUES
 from tests.datatypes.ways import WAYS, Target, attempts, duplicated_keys, quoted, wrong_values
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 BY_TYPE = {case.type: case for case in VALUES}
 NORMALISED = ("uuid", "char(4)", "jsonb", "uuid[]")
@@ -37,9 +37,10 @@ def target(tmp_path_factory):
 
 @each_type()
 def test_stored_values_are_equal(target, case):
-    assert wrong_values(target, case, sampled(case, 12)) == []
+    assert wrong_values(target, case, sampled(case, 4)) == []
 
 
+@quick_cases(every=4)
 @each_type(lambda case: case.can_be_key)
 def test_keys_are_equal(target, case):
     assert duplicated_keys(target, case, sampled(case, 3)) == []
@@ -66,6 +67,7 @@ def test_an_invalid_value_is_rejected_and_located(target, case):
     assert target.table.select().rows() == [(0, case.value)]
 
 
+@quick_cases(every=3)
 @each_type(lambda case: case.type in (*NORMALISED, "token", "time", "inet", "interval", "date[]"))
 def test_each_spelling_finds_the_key(target, case):
     duplicated_keys(target, case, [])

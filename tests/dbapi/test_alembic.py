@@ -189,6 +189,7 @@ def test_a_failed_revision_leaves_the_previous_version(config, store):
 
 
 @full_only
+@pytest.mark.slow
 def test_alembic_is_imported_only_by_its_user():
     program = """
 import sys, sqlalchemy

@@ -14,6 +14,7 @@ from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql as pg
 
 import crescando
+from tests.scale import quick_cover
 
 HOUR = dt.timedelta(hours=1)
 KEY = uuid.UUID(int=0xAB << 100)
@@ -158,6 +159,7 @@ def test_json_operators(connection):
         assert connection.scalar(sa.select(expression)) == expected, str(expression)
 
 
+@quick_cover
 @pytest.mark.parametrize("is_translated", [False, True])
 @pytest.mark.parametrize("schema", ["app", "Two.Words"])
 def test_a_table_in_a_schema_is_not_confused_with_its_namesake(store, connection, schema, is_translated):

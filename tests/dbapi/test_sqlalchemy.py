@@ -18,6 +18,7 @@ import crescando
 from crescando import dbapi
 from crescando.certificates import Authority
 from crescando.dbapi.dialect import CrescandoDialect
+from tests.scale import quick_cover
 
 pytestmark = pytest.mark.filterwarnings("error::sqlalchemy.exc.SAWarning", "error::crescando.dbapi.Warning")
 
@@ -202,6 +203,7 @@ def test_generated_keys(engine, store, t, has_identity):
         assert connection.scalar(t.insert().returning(t.c.id)) == 1
 
 
+@quick_cover
 @pytest.mark.parametrize(
     "supply",
     [
@@ -287,6 +289,7 @@ def test_on_conflict(engine, insert):
 
 
 @pytest.mark.parametrize("pre_ping", [False, True])
+@pytest.mark.slow
 def test_a_forked_child_replaces_inherited_connections(tmp_path, pre_ping):
     Authority.create(tmp_path, cluster="shop")
     with crescando.open() as served:

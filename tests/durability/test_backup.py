@@ -24,6 +24,7 @@ from crescando.spec import ClusterSpec, StorageLimits
 from tests.durability import sample
 from tests.durability.torture_backups import back_up_during_ddl
 from tests.nodes.clusters import until
+from tests.scale import full_only, quick_cases
 
 
 @pytest.fixture
@@ -155,6 +156,7 @@ def test_backups_during_ddl_restore_to_states_that_existed(tmp_path):
         assert back_up_during_ddl(store, tmp_path, 3, seed=1)["backups"] == 3
 
 
+@full_only
 def test_ddl_checker_notices_a_missing_row(tmp_path, monkeypatch):
     read = crescando.Session.read_pinned
     monkeypatch.setattr(crescando.Session, "read_pinned", lambda *x: itertools.islice(read(*x), 0))
@@ -193,6 +195,7 @@ main(sys.argv[1:])
     assert subprocess.run(arguments, timeout=120, check=False).returncode == -signal.SIGKILL
 
 
+@pytest.mark.slow
 def test_killed_backup_is_not_restored_and_can_be_repeated(tmp_path):
     sample.write_crashed(tmp_path / "db")
     killed("backup._pinned_chunks", 2, "backup", tmp_path / "saved", tmp_path / "db")
@@ -205,6 +208,8 @@ def test_killed_backup_is_not_restored_and_can_be_repeated(tmp_path):
     assert not list(tmp_path.glob("saved/**/*.parquet"))
 
 
+@full_only
+@pytest.mark.slow
 def test_killed_restore_is_completed_by_the_next_one(saved, tmp_path):
     killed("Load.commit", 1, "restore", saved, tmp_path / "new")
     with crescando.open(tmp_path / "new") as store:
@@ -250,6 +255,7 @@ NUMBERS = {"numbers": lambda k: {"k": k, "n": k % 100}}
 MIXED = NUMBERS | {"strings": lambda k: {"k": k, "s": k.astype(str)}, "keyless": lambda k: {"n": k}}
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(("tables", "size"), [(NUMBERS, (1, 1)), (MIXED, (3, 2))], ids=["one", "replicated"])
 def test_backup_of_a_full_store_restores_under_its_limit(tmp_path, tables, size):
     with limited(1_500_000, *size) as store:
@@ -274,6 +280,7 @@ def test_restore_that_does_not_fit_leaves_nothing(tmp_path, monkeypatch):
         assert store.tables() == ()
 
 
+@full_only
 def test_refused_chunks_are_staged_once_when_there_is_room():
     with limited(1_000_000) as store:
         fill(store, NUMBERS)

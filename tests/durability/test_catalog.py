@@ -16,7 +16,7 @@ from crescando.routing.events import TableChanged
 from crescando.spec import ClusterSpec
 from tests.durability import sample, shop
 from tests.nodes.clusters import until
-from tests.scale import full_only
+from tests.scale import full_only, quick_cases
 
 STORES = Path(__file__).parent / "stores"
 SAVED = STORES / "backup-3-catalog"
@@ -62,6 +62,7 @@ def test_checkpoint_during_a_rewrite_is_recovered_and_not_reused(tmp_path, expec
 
 
 @full_only
+@pytest.mark.slow
 def test_catalog_survives_sigkill(tmp_path, expected):
     program = f"""
 import os, crescando
@@ -104,6 +105,7 @@ def test_backup_restores_and_can_be_backed_up_again(tmp_path, expected):
         check(second, expected)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("n_calls", [0, 3])
 def test_restore_that_is_interrupted_among_the_constraints(monkeypatch, expected, n_calls):
     alter, calls = backups.alter_table, iter(range(n_calls, -9, -1))

@@ -113,6 +113,7 @@ def test_unrelated_directory_is_left_alone(tmp_path):
     assert os.listdir(tmp_path) == ["notes.txt"]
 
 
+@pytest.mark.slow
 def test_second_store_on_a_directory_is_refused(db):
     with crescando.open(db):
         with pytest.raises(DiskError, match="in use"):

@@ -11,6 +11,7 @@ from crescando.registry import select
 from crescando.routing import BaseConfig
 from tests.durability import sample
 from tests.nodes.clusters import until
+from tests.scale import quick_cases
 
 ROWS = sample.ROWS | {"thirds": [(k,) for k in range(6)]}
 
@@ -34,6 +35,7 @@ def test_fixture_with_plug_ins_opens(tmp_path):
         assert store.table("thirds").count("k = 4") == 1
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("routing", ["rubberband", Apart])
 def test_crash_and_clean_close(tmp_path, routing):
     sample.write_crashed(tmp_path / "db", sample.write_partitioned, routing=routing, storages=3)

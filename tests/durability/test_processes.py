@@ -24,9 +24,10 @@ ROWS = {"k": list(range(1000))}
 
 
 def test_embedded_store_is_killed(tmp_path):
-    assert torture.kill_embedded(tmp_path, scaled(2, 4))["acknowledged"] > 0
+    assert torture.kill_embedded(tmp_path, scaled(1, 4))["acknowledged"] > 0
 
 
+@full_only
 def test_whole_cluster_is_killed(tmp_path):
     assert torture.kill_cluster(tmp_path, scaled(1, 2), routers=1)["acknowledged"] > 0
 
@@ -101,6 +102,7 @@ def test_peers_read_only_within_a_generation(tmp_path):
             assert serve_file(disk, ReadFile("", path, 0)).is_refused
 
 
+@full_only
 def test_program_that_never_closes_its_store_ends_quietly(tmp_path):
     program = """
 import crescando, sys

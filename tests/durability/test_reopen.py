@@ -12,6 +12,7 @@ from crescando.durability.format import VERSION
 from crescando.spec import ClusterSpec, Durability
 from tests.durability import sample
 from tests.nodes.clusters import until
+from tests.scale import full_only, quick_cases
 
 SHAPES = [{}, {"storages": 3, "replication": 2, "routers": 3}, {"spec": ClusterSpec(storages=2, engine="kv")}]
 
@@ -26,6 +27,7 @@ def test_fixture_of_every_format_opens(tmp_path, version, shape):
         assert not store.begin_load("events", job="unfinished").ticket.is_committed
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("first", SHAPES)
 def test_rows_survive_a_crash_and_every_later_shape(tmp_path, first):
     sample.write_crashed(tmp_path / "db", **first)
@@ -62,6 +64,7 @@ def test_checkpoints_trim_the_log_while_serving(tmp_path, storages):
         assert store.table("t").count("n = 19") == 1000
 
 
+@full_only
 def test_ring_and_routers_change_after_reopening(tmp_path):
     sample.write_crashed(tmp_path / "db")
     with crescando.open(tmp_path / "db", routers=3) as store:

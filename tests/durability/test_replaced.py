@@ -183,6 +183,7 @@ def test_a_failed_backup_does_not_clean_up_its_successor(tmp_path, monkeypatch):
     assert files(target) == before
 
 
+@pytest.mark.slow
 def test_a_forked_child_does_not_keep_the_lock_of_its_dead_parent(tmp_path):
     program = """
 import os, pathlib, sys

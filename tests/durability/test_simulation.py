@@ -12,14 +12,14 @@ from crescando.durability.recovery import Recovery
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan import ScanEngine
 from crescando.routing.ecast.application import Application
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.worlds.durable import run_durable_seed
 from tests.testing.worlds.restarts import SITUATIONS, run_restart_seed
 
 pytestmark = pytest.mark.simulation
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("CRESCANDO_DISK_SEEDS", scaled(3, 20)))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("CRESCANDO_DISK_SEEDS", scaled(2, 20)))))
 def test_seed(seed):
     verdict = run_durable_seed(seed, engine=ScanEngine if seed % 4 == 1 else KvEngine, to_rest=seed % 25 == 2)
     assert verdict.violations == []
@@ -34,6 +34,7 @@ PLANTS = {
 }
 
 
+@quick_cases("missing fsync")
 @pytest.mark.parametrize(("owner", "name", "bug", "known_seed"), PLANTS.values(), ids=PLANTS)
 def test_planted_bug_is_found(monkeypatch, owner, name, bug, known_seed):
     monkeypatch.setattr(owner, name, bug)
@@ -61,6 +62,7 @@ def _promise_is_lowered(founding, state, count):
     return restart_ring.restart_config(founding, state, count)
 
 
+@full_only
 @pytest.mark.parametrize(
     ("bug", "finding"),
     [(_settings_decide_if_a_member_is_absent, "copies: rows have"), (_promise_is_lowered, "copies: health")],

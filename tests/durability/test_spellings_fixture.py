@@ -15,6 +15,7 @@ import crescando
 from crescando import col
 from tests.client.partitioners import installed
 from tests.durability import sample
+from tests.scale import quick_cases
 
 STORES = Path(__file__).parent / "stores"
 KEY, OTHER = "5d1c0e7a-93bf-4a26-8c44-e0f1a2b3c4d5", "F7E6D5C4-B3A2-4190-8F7E-6D5C4B3A2190"
@@ -53,6 +54,7 @@ def old(request, tmp_path):
         yield store, "logged" if is_restored else request.param
 
 
+@quick_cases(every=2)
 def test_rows_survive_updates_rewrites_and_backups(old, tmp_path):
     store, name = old
     assert store.table(name).select(order_by="n").rows() == ROWS

@@ -97,6 +97,7 @@ def test_volumes_that_were_started_separately_are_not_merged(tmp_path):
         assert hosts.verify() == set(range(BATCH, 2 * BATCH))
 
 
+@full_only
 def test_detached_nodes_import_nothing_from_the_working_directory(tmp_path):
     hosts = Hosts(tmp_path, storages=1, replication=1, supers=2)
     (tmp_path / "crescando").mkdir()

@@ -37,7 +37,7 @@ from crescando.engine.statement.operations import singles
 from crescando.engine.statement.shape import Apply, Kind
 from crescando.engine.storage.segment import Block
 from tests.engine.differential import Play, Shares
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 pytestmark = pytest.mark.differential
 
@@ -56,6 +56,7 @@ def play(seed: int, shares: Shares, others: Sequence[int], n_batches: int = BATC
     game.close()
 
 
+@quick_cases("1")
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 def test_random_batches_equal_the_oracle_and_sqlite(chunk: int, kernels_in_turn: str) -> None:
     shares = Shares()
@@ -66,6 +67,7 @@ def test_random_batches_equal_the_oracle_and_sqlite(chunk: int, kernels_in_turn:
     shares.check()
 
 
+@full_only
 def test_all_layouts_give_the_same_answers_to_the_same_batches() -> None:
     shares = Shares()
     for seed in range(100_000, scaled(100_001, 100_012)):
@@ -303,6 +305,7 @@ PLANTS: list[tuple[Plant, int, tuple[int, ...]]] = [
 ]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(("plant", "first", "others"), PLANTS, ids=[plant.__name__ for plant, _, _ in PLANTS])
 def test_a_planted_bug_is_found(
     plant: Plant, first: int, others: tuple[int, ...], monkeypatch: pytest.MonkeyPatch

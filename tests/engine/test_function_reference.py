@@ -13,6 +13,7 @@ from crescando.engine.functions import registry
 from crescando.engine.functions.reference import reference_table
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
+from tests.scale import quick_cases
 
 REFERENCE = (Path(__file__).parents[2] / "docs" / "reference" / "functions.md").read_text(encoding="utf-8")
 SPELLINGS = [
@@ -52,6 +53,7 @@ def table(request):
         yield made
 
 
+@quick_cases("scan")
 def test_spellings_agree(table):
     assert {sql.partition("(")[0] for sql, _ in SPELLINGS} > {
         x for x, y in registry.NAMES.items() if y.parameters

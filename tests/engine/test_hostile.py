@@ -39,12 +39,12 @@ from tests.engine.hostile import Attack, attack, honest_shape, valid_text
 from tests.engine.oracle import Effect, Oracle
 from tests.engine.sqlite_twin import SqliteTwin
 from tests.engine.workbench import CLIENT, Bench, apply, count_calls, par, table
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 pytestmark = pytest.mark.differential
 
 SEED = 20_250
-ATTACKS = scaled(160, 1_600)
+ATTACKS = scaled(64, 1_600)
 
 CALLS_MAX = 2_000_000
 """Function calls allowed for one input, from parsing to the result."""
@@ -256,6 +256,7 @@ def test_wide_predicates_are_answered(op: str, n_columns: int, n_terms: int) -> 
     assert sorted(found) == (list(range(50)) if op == "+" else list(range(21, 50)))
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("kind", ["lists", "sums", "equalities and more"])
 def test_a_plan_weighs_as_much_as_its_predicate_and_not_its_square(kind: str) -> None:
     """Each access path knows the other conjuncts: of thousands, not all that could be are paths."""
@@ -321,6 +322,7 @@ def test_many_branches_need_the_memory_of_one(op: str, kind: DataType) -> None:
     assert peak < 6 << 20
 
 
+@full_only
 def test_many_outputs_need_the_memory_of_some(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "VALUES_MAX", 1 << 18)
     bench = Bench(table(), block_rows=1 << 16)

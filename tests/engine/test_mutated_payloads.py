@@ -29,7 +29,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.generator import as_column
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 REFUSED = (msgspec.MsgspecError, ValueError, IndexError, TypeError, RecursionError)
 """What `roles.storage.core` takes for a malformed payload."""
@@ -111,6 +111,7 @@ def parameters(shape: Shape, random: Random) -> tuple[Any, ...]:
     return tuple(columns)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("seed", range(scaled(2, 8)))
 def test_a_changed_payload_is_refused_or_executed(seed: int) -> None:
     random, seen = Random(f"payloads {seed}"), Counter[str]()

@@ -21,6 +21,7 @@ from crescando.schema import DataType
 from tests.engine.generator import World
 from tests.engine.oracle import COMPARISONS, order
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import full_only, quick_cases, quick_cover
 
 BOOL, INT64, FLOAT64, STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
@@ -72,6 +73,7 @@ def test_membership_with_null_leaves_the_rest_unknown(kind: DataType) -> None:
     assert keys(bench, apply("is_unknown", member), (values[0], None)) == set(range(1, len(values) + 1))
 
 
+@full_only
 def test_a_predicate_cuts_a_table_into_three_parts() -> None:
     """Rows of p, of NOT p and of p IS UNKNOWN are all rows, none twice; an error fails all three."""
     n_whole = n_failed = 0
@@ -107,6 +109,7 @@ NUMERIC_EDGES = [
 ]
 
 
+@quick_cover
 @pytest.mark.parametrize("values", NUMERIC_EDGES)
 @pytest.mark.parametrize("op", list(COMPARISONS))
 def test_an_index_prunes_nothing_that_a_full_scan_finds(values: list[Any], op: str) -> None:
@@ -124,6 +127,7 @@ def test_an_index_prunes_nothing_that_a_full_scan_finds(values: list[Any], op: s
         assert keys(bench, apply("is_true", test), constant) == expected
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(("left", "right"), list(product(SAMPLES, SAMPLES)))
 def test_each_pair_of_types_compares_as_the_model_or_is_refused_alike(
     left: DataType, right: DataType

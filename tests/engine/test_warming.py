@@ -16,6 +16,7 @@ from crescando import warming
 from crescando.engine.kernels import comparing, probing
 from crescando.warming import assistant, cache
 from tests.engine.compiled import compiled_module
+from tests.scale import full_only
 
 _PROGRAM = """
 import logging, sys
@@ -35,11 +36,14 @@ def _run(**environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, env=os.environ | environment, check=True)
 
 
+@pytest.mark.slow
 def test_the_numpy_kernels_stay_where_they_are_asked_for() -> None:
     done = _run(CRESCANDO_KERNELS="numpy")
     assert done.stdout.split() == ["numpy"]
 
 
+@full_only
+@pytest.mark.slow
 def test_a_place_that_cannot_be_written_to_means_numpy_and_one_line(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     done = _run(XDG_CACHE_HOME=str(tmp_path / "file"), CRESCANDO_KERNELS="")
@@ -49,6 +53,7 @@ def test_a_place_that_cannot_be_written_to_means_numpy_and_one_line(tmp_path: Pa
     assert "NumPy kernels" in told[0]
 
 
+@pytest.mark.slow
 def test_a_broken_numba_means_numpy_and_one_line(tmp_path: Path) -> None:
     pytest.importorskip("numba")
     (tmp_path / "numba").mkdir()
@@ -112,6 +117,8 @@ def test_nothing_is_compiled_where_numpys_kernels_are_asked_for(monkeypatch: pyt
     assert warming.compiling() is None
 
 
+@full_only
+@pytest.mark.slow
 def test_disabled_jit_means_numpy(tmp_path):
     done = _run(NUMBA_DISABLE_JIT="1", XDG_CACHE_HOME=str(tmp_path), CRESCANDO_KERNELS="")
 
@@ -172,6 +179,7 @@ def test_no_second_compiler_starts_while_one_runs(tmp_path, monkeypatch):
     assert loaded == [tmp_path]
 
 
+@pytest.mark.slow
 def test_the_compiler_imports_nothing_from_the_working_directory(tmp_path):
     (tmp_path / "platform.py").write_text("raise SystemExit('imported from the working directory')")
     (tmp_path / "crescando.py").write_text("raise SystemExit('imported from the working directory')")
@@ -182,6 +190,8 @@ def test_the_compiler_imports_nothing_from_the_working_directory(tmp_path):
     assert "Compile the scan kernels" in done.stdout
 
 
+@full_only
+@pytest.mark.slow
 def test_a_child_forked_while_the_kernels_load_gets_them():
     compiled_module(probing)
     program = """
@@ -202,6 +212,7 @@ os.wait()
     assert subprocess.check_output(command, env=environment, timeout=300) == b"numba\n"
 
 
+@pytest.mark.slow
 def test_each_module_is_switched_in_when_it_is_ready(tmp_path):
     compiled_module(comparing)
     for path in warming.folder().glob("program*_compiled.*"):
@@ -226,6 +237,7 @@ print(kernels.active(), kernels.selected(grouping.group_order) is grouping.group
     assert cache.compiled_modules()[-3:] == list(assistant.MODULES)
 
 
+@full_only
 def test_the_assistant_delivers_its_modules(tmp_path, monkeypatch):
     pytest.importorskip("numba")
     monkeypatch.setattr(assistant, "MODULES", ("posting_compiled",))

@@ -16,6 +16,7 @@ from pyarrow import feather
 import crescando
 from crescando.errors import FileError
 from tests.files.test_load import parquet
+from tests.scale import quick_cover
 
 
 def workbook(prepare=None, **sheets):
@@ -141,6 +142,7 @@ def folder(root, contents):
     return root
 
 
+@quick_cover
 @pytest.mark.parametrize("pattern", ["", "**", "*/*/part-*"])
 @pytest.mark.parametrize(
     ("suffix", "encode"),

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 
 from crescando import DataType
+from tests.scale import quick_cases
 
 CLEAN = "id,city,zip_code,price,day\n1,Zürich,08001,1234.5,2024-01-31\n2,Köln,50667,,2024-02-03\n"
 ROWS = [(1, "Zürich", "08001", 1234.5, date(2024, 1, 31)), (2, "Köln", "50667", None, date(2024, 2, 3))]
@@ -254,6 +255,7 @@ def test_layouts(files, content, options, names, rows):
     assert files.rows() == rows
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_random_fields_across_block_boundaries(files, small_blocks, encoding):
     rng, buffer = random.Random(encoding), io.StringIO()

@@ -8,12 +8,14 @@ import pytest
 
 import crescando
 from tests.files.test_forms import column
+from tests.scale import quick_cover
 
 
 def values(files):
     return [row[1] for row in files.rows()]
 
 
+@quick_cover
 @pytest.mark.parametrize(
     ("fields", "numbers", "mark", "hint"),
     [

@@ -10,7 +10,7 @@ import crescando
 from crescando.mirror import Mirror, RawRow
 from crescando.mirror.changes import KeyedChanges
 from tests.mirror.source import Source, convert, stored
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 
 def compare(seed: int, storages: int, bytes_max: int | None) -> None:
@@ -29,6 +29,7 @@ def compare(seed: int, storages: int, bytes_max: int | None) -> None:
         assert not store._dispatcher.backend.stored_catalog().drafts
 
 
+@quick_cases("1-*", "2-*")
 @pytest.mark.parametrize(("seed", "storages", "bytes_max"), [(1, 1, None), (2, 1, 3000), (3, 3, 6000)])
 def test_random_changes(seed: int, storages: int, bytes_max: int | None) -> None:
     for offset in range(scaled(1, 6)):

@@ -21,7 +21,7 @@ from crescando.spec import ClusterSpec
 from crescando.transactions.guarded import guarded_write
 from crescando.transactions.layout import TableLayout
 from tests.mirror.source import INT, STRING, convert, create, stored, table
-from tests.scale import scaled
+from tests.scale import quick_cases, quick_cover, scaled
 
 SMALL = 2_000
 
@@ -179,6 +179,7 @@ def test_concurrent_reads_balance(storages):
             each.result()
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 def test_a_transaction_outlasts_the_replacement_of_its_tables(store, level):
     mirror, reader, total = started(store), store.subsession(), 0
@@ -268,6 +269,7 @@ DDL = (
 )
 
 
+@quick_cover
 @pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"])
 @pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 def test_sql_cannot_change_a_followed_table(store, dialect, begin):

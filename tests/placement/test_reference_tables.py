@@ -14,6 +14,7 @@ from crescando.routing.rubberband.healing import RingHealer
 from crescando.spec import ClusterSpec
 from crescando.types import REFERENCE_RANGE
 from tests.placement import shop
+from tests.scale import full_only, quick_cases
 
 
 def opened(*path, **options):
@@ -51,6 +52,7 @@ def assert_replicas_equal(store, table):
         )
 
 
+@quick_cases("4-3")
 @pytest.mark.parametrize(("storages", "replication"), [(2, 1), (4, 1), (4, 3), (3, 3)])
 def test_joins_run_where_the_rows_are(oracle, copied, storages, replication):
     with opened(storages=storages, replication=replication) as store:
@@ -76,6 +78,7 @@ def test_a_planted_placement_bug_is_found(oracle, monkeypatch):
         assert shop.answers(store) != shop.answers(oracle)
 
 
+@full_only
 def test_joins_are_right_before_the_tables_are_shared(oracle, copied, monkeypatch):
     monkeypatch.setattr(RingHealer, "plan_sharing", lambda *_: None)
     with opened(storages=3, replication=1) as store:
@@ -97,6 +100,7 @@ def test_one_process_answers_for_one_tenant_or_for_reference_tables(query):
         assert sum(n > before[x] for x, n in shop.counted(store, "operations").items()) == 1
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("query", [shop.LOCAL[0], shop.LOCAL[5], "SELECT good, sum(n) FROM lines GROUP BY 1"])
 def test_each_range_is_scanned_once(oracle, query):
     def scanned(store):
@@ -135,6 +139,7 @@ def test_constraints_span_placements():
         assert_replicas_equal(store, "goods")
 
 
+@full_only
 def test_moves_and_a_repair_under_load(oracle):
     with opened(storages=1, replication=1) as store:
         shop.create(store)
@@ -262,6 +267,7 @@ def test_bad_parameters(statement, message, dialect):
             store.sql(statement)
 
 
+@full_only
 def test_an_unchanged_table_is_not_copied_again_for_other_replicas(oracle, copied):
     query = [shop.OTHERS[3]]
     with opened(storages=4, replication=3) as store:

@@ -11,6 +11,7 @@ from crescando.engine.statement.shape import Column
 from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.result_block import FEW_ROWS, SLICE_ROWS, SLICES_MAX, ResultBlock
 from crescando.schema import ColumnDef, DataType
+from tests.scale import quick_cases
 
 N_ROWS = 9 * SLICE_ROWS + 5
 """More than are ever made at once."""
@@ -31,6 +32,7 @@ def listed() -> dict[DataType, list[object]]:
     }
 
 
+@quick_cases(every=5)
 @pytest.mark.parametrize("seed", range(5))
 def test_any_rows_are_those_of_the_columns(listed: dict[DataType, list[object]], seed: int) -> None:
     chance = random.Random(seed)

@@ -26,7 +26,7 @@ from crescando.roles.storage import certification
 from crescando.transactions import update_guards as updates
 from crescando.transactions.atomic import write
 from crescando.transactions.atomic.order import SessionOrder
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 COLUMNS = {
     "b": ("BOOLEAN NOT NULL", ["TRUE", "FALSE"], ["NOT b", "i8 > 0", "100 / i32 > 1", "NULL", "s LIKE 'a%'"]),
@@ -145,6 +145,7 @@ def compare(store, seed, n_statements):
     return causes
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(("storages", "replication"), scaled([(1, 1), (3, 2)], [(1, 1), (3, 1), (3, 2)]))
 @pytest.mark.parametrize("seed", scaled([1], range(2)))
 def test_guards_agree_with_the_engine(storages, replication, seed):
@@ -250,6 +251,7 @@ def test_a_split_insert_and_an_update_beside_a_writer(store, commits):
             commits.clear()
 
 
+@full_only
 def test_do_update_of_many_rows(store, commits):
     rows = ", ".join(f"({n}, 32767)" for n in range(600))
     sql = f"INSERT INTO t (id, n) VALUES {rows} ON CONFLICT DO UPDATE SET n = n + excluded.n"

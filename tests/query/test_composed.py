@@ -18,7 +18,7 @@ from crescando.query.rewrite.splits import Split
 from tests.query.composed.comparison import Comparison, differences, postgres
 from tests.query.composed.queries import Statement
 from tests.query.composed.statements import Statements
-from tests.scale import full_only
+from tests.scale import full_only, quick_cases
 from tests.sql.differential import postgres_unavailable
 
 
@@ -30,6 +30,7 @@ def oracle():
         yield connection
 
 
+@quick_cases("own dialect")
 @pytest.mark.parametrize("seed", [5, 3], ids=["PostgreSQL's dialect on three storages", "own dialect"])
 def test_all_executors_agree(oracle, seed):
     counts = Counter()
@@ -52,6 +53,7 @@ def test_a_query_survives_an_internal_error_of_duckdb(oracle):
         assert any(call.kwargs.get("is_fallback") for call in opened.call_args_list)
 
 
+@full_only
 def test_a_wrong_rewrite_is_found(oracle, monkeypatch):
     divide = Split.__init__
 
@@ -141,6 +143,7 @@ BUGS = {
 }
 
 
+@quick_cases(every=6)
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_found(oracle, bug):
     with Comparison(oracle, 4) as comparison:
@@ -161,6 +164,7 @@ def test_a_planted_bug_is_found(oracle, bug):
 
 @full_only
 @pytest.mark.usefixtures("oracle")
+@pytest.mark.slow
 def test_a_stopped_run_reports_its_count():
     command = [sys.executable, "-m", "tests.query.composed", "--seeds=20", "--jobs=2"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:

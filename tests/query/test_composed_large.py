@@ -50,6 +50,7 @@ def test_the_numpy_kernels_agree_on_small_zones(run, seed):
     assert counts[CUTOFFS]
 
 
+@full_only
 def test_a_kept_lookup_that_misses_appended_rows_is_found(run, monkeypatch):
     uncovered = KeptIndex.uncovered
     monkeypatch.setattr(KeptIndex, "uncovered", lambda *args: [x for x in uncovered(*args) if x[0] == 0])
@@ -59,6 +60,7 @@ def test_a_kept_lookup_that_misses_appended_rows_is_found(run, monkeypatch):
     assert difference.found.error is None
 
 
+@full_only
 def test_bounds_that_miss_an_update_are_found(run, monkeypatch):
     note = Zones.note_update
     monkeypatch.setattr(

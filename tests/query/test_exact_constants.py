@@ -10,6 +10,7 @@ import crescando
 from crescando import col, lit
 from crescando.errors import ReadFailedError, TypeMismatchError
 from crescando.expressions.parser import parse_output
+from tests.scale import quick_cover
 from tests.sql.paths import BOTH_PATHS, in_duckdb
 
 LITERALS = "3", "3.0", "3.00", "3e0", "3.0000000000000001", "0.0", "0e0", "-0e0"
@@ -26,6 +27,7 @@ def store():
         yield opened
 
 
+@quick_cover
 @pytest.mark.parametrize(
     ("query", "output"),
     [

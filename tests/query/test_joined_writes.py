@@ -12,7 +12,7 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.query.writes import JoinedWrite
-from tests.scale import scaled
+from tests.scale import quick_cases, quick_cover, scaled
 
 KEYS = {"simple": ", PRIMARY KEY (id)", "composite": ", PRIMARY KEY (g, id)", "keyless": ""}
 T = "(1, 1, 10, 'a'), (2, 1, NULL, NULL), (3, 2, 30, 'c'), (4, 3, 11, 'a')"
@@ -64,6 +64,7 @@ def rows(result):
     return sorted(result.fetchall() if isinstance(result, sqlite3.Cursor) else result.rows(), key=repr)
 
 
+@quick_cases("composite", "keyless")
 @pytest.mark.parametrize("key", KEYS)
 def test_statements_agree_with_sqlite(shared, key):
     for sql in STATEMENTS:
@@ -192,6 +193,7 @@ def test_unrelated_writers_cause_no_conflict(store, sql, unrelated):
     assert store.sql("SELECT n FROM t WHERE id = 1").rows() == [(15,)]
 
 
+@quick_cover
 @pytest.mark.parametrize(
     "swap", ["UPDATE p SET {0} = 3 - {0}", "UPDATE p SET {0} = o.{0} FROM p o WHERE o.id = 3 - p.id"]
 )
@@ -225,6 +227,7 @@ def test_concurrent_increments(store):
     assert store.sql("SELECT n FROM t WHERE id = 1").rows() == [(10 + 15 * scaled(3, 30),)]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("key", KEYS)
 def test_many_rows(shared, key):
     n = scaled(2_000, 100_000)

@@ -89,7 +89,7 @@ def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
         return shared[-1]
 
     monkeypatch.setattr(executor.Executor, "_lifted", at_first_sight)
-    seeds = [n for n in range(1500) if lift(generator.statement(n).sql)][: scaled(50, 100)]
+    seeds = [n for n in range(1500) if lift(generator.statement(n).sql)][: scaled(20, 100)]
     with differential.own_paths() as paths:
         assert not differential.compare(paths, [], seeds).differences
     assert sum(map(bool, shared)) > len(seeds) // 5

@@ -22,6 +22,7 @@ from crescando.query.execute.analytic.admission import Admission
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.spec import ClusterSpec, StorageLimits
 from crescando.transactions.growth import LocalGrowth
+from tests.scale import full_only, quick_cases, quick_cover
 
 MIB, N_ROWS = 1 << 20, 2_000
 
@@ -45,6 +46,7 @@ def small_store(request):
         yield filled(opened)
 
 
+@quick_cases("CASE *", "length(repeat*")
 @pytest.mark.parametrize(
     "expression",
     [
@@ -76,6 +78,7 @@ def test_a_row_error_in_a_batch_fails_the_read(store):
         store.sql("SELECT max(length(repeat('x', 20000 + id / (id - 1500)))) FROM t")
 
 
+@full_only
 def test_an_aggregate_of_long_strings_needs_the_memory_of_a_batch(store):
     tracemalloc.start()
     try:
@@ -87,6 +90,7 @@ def test_an_aggregate_of_long_strings_needs_the_memory_of_a_batch(store):
     assert peak < 10 * guard.BATCH_BYTES
 
 
+@quick_cover
 @pytest.mark.parametrize(
     "sql",
     [
@@ -145,6 +149,7 @@ def test_a_failed_returning_list_undoes_its_write_in_a_transaction():
         assert store.sql("SELECT n FROM t ORDER BY id").rows() == [(5,), (2,)]
 
 
+@quick_cases("1-*")
 @pytest.mark.parametrize("prefix", ["", "BEGIN"])
 def test_an_update_that_storage_cannot_hold_is_refused(small_store, prefix):
     if prefix:
@@ -164,6 +169,7 @@ def test_equal_and_unchanged_values_need_no_room(small_store):
     assert small_store.sql("SELECT count(DISTINCT name), min(length(name)) FROM t").rows() == [(5, 40000)]
 
 
+@full_only
 def test_the_table_api_measures_the_rows_that_an_update_accepts(small_store):
     table = small_store.table("t")
     with pytest.raises(MemoryFullError):

@@ -22,6 +22,7 @@ from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.query.execute.running import StatementRun
 from tests.engine.compiled import using
+from tests.scale import quick_cases, quick_cover
 
 MIB, N_ROWS = 1 << 20, 600_000
 
@@ -63,6 +64,7 @@ def runner(store, is_blocking):
     return store.sql if is_blocking else lambda sql: store.sql_nowait(sql).result()
 
 
+@quick_cover
 @pytest.mark.parametrize("is_blocking", [True, False], ids=["short way", "log"])
 @pytest.mark.parametrize("name", LARGE)
 def test_a_large_query_waits_for_room_while_small_ones_and_writes_pass(store, leave_free, name, is_blocking):
@@ -80,6 +82,7 @@ def test_a_large_query_waits_for_room_while_small_ones_and_writes_pass(store, le
     until(lambda: POOL.reserved_bytes == 0)
 
 
+@quick_cover
 @pytest.mark.parametrize("is_blocking", [True, False], ids=["short way", "log"])
 @pytest.mark.parametrize("sql", [*LARGE.values(), "SELECT * FROM short"], ids=[*LARGE, "in the cycle"])
 def test_a_query_that_cannot_fit_fails_alone(store, leave_free, sql, is_blocking):
@@ -117,6 +120,7 @@ def test_computed_strings_are_reserved(store, leave_free):
         store.sql("SELECT id, repeat(id::text, 50) FROM t")
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("name", LARGE)
 def test_a_timeout_ends_a_wait_for_memory(store, leave_free, name):
     store.sql(LARGE[name])
@@ -157,6 +161,7 @@ def test_explain_analyze_and_the_statistics_report_reservations(store):
         assert max(each.get("query_bytes", 0) for each in store.cluster.statistics().values()) == 20 * MIB
 
 
+@quick_cases("log-join", "short way-scan")
 @pytest.mark.parametrize(
     "sql",
     [

@@ -177,6 +177,7 @@ def test_write_with_many_rows_in_a_subquery_agrees_with_the_query(store):
             assert deleted(store, "wide", where) == expected
 
 
+@pytest.mark.slow
 def test_first_parses_of_a_process_can_be_concurrent():
     program = """
 import threading, time

@@ -7,6 +7,7 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
+from tests.scale import quick_cases
 
 VALUES = [
     *(None, True, 0, 1, -7, 1 << 31, 1 << 63, 1.5, 2.0, float("nan")),
@@ -37,6 +38,7 @@ def outcome(store, text, params):
         return type(error), error.sqlstate
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("kind", TYPES)
 def test_a_repeated_insert_converts_values_as_one_of_two_rows_does(shared, kind):
     shared.sql("DROP TABLE IF EXISTS t")

@@ -8,7 +8,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 
 @pytest.fixture(scope="module")
@@ -33,6 +33,7 @@ FORMS = [
 ]
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
 def test_random_statements_equal_sqlite(store, key):
     generator, peer = random.Random(1), sqlite3.connect(":memory:")

@@ -9,7 +9,7 @@ from crescando.durability import backup
 from crescando.errors import NotSupportedError, RefusedError, UnknownTableError
 from crescando.query import view_renaming
 from crescando.query.views import create_view_statement
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 TABLES = """
 CREATE TABLE t (k INT PRIMARY KEY, a INT, b VARCHAR(4));
@@ -102,6 +102,7 @@ def contents(store):
     return {x.id: (x.columns, read(store, x.name)) for x in catalog(store).values() if x.view}
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize(
     "actions",
     [
@@ -120,6 +121,7 @@ def test_views_keep_their_results(store, actions):
     assert contents(store) == before
 
 
+@full_only
 @pytest.mark.parametrize("seed", range(scaled(1, 16)))
 def test_random_renames(store, seed):
     rng = random.Random(seed)

@@ -17,7 +17,7 @@ from crescando.routing.batch import Delivery, Submission, offsets_of, submission
 from crescando.routing.ecast.messages import Deliver, DeliverRead, RouteRequest, SnapshotReadRequest
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 from tests.protocol.test_codec import BALLOT, same
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 CLIENT = ProcessId("client", "c1", 2)
 COLUMNS = "kind", "table", "replica_offset", "range_offsets", "range_low", "range_high", "payload_offsets"
@@ -255,6 +255,7 @@ def test_a_delivery_that_does_not_add_up_is_refused(change: dict[str, Any]) -> N
     assert refused(msgspec.structs.replace(good, **change))
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(100, 400)))
 def test_any_change_gives_something_well_formed_or_nothing(seed: int) -> None:
     rng = random.Random(seed)

@@ -21,6 +21,7 @@ from crescando.testing.acceptance import check_flights, check_schema
 from crescando.testing.conformance import ConformanceError, check_config
 from crescando.types import FULL_RING, MessageKind, ProcessId
 from tests.cluster.test_failures import wait_for
+from tests.scale import quick_cases
 
 CLIENT, SUPER = ProcessId("client", "c"), ProcessId("super", "u1")
 S1, S2, S3 = (ProcessId("storage", f"s{n}") for n in (1, 2, 3))
@@ -122,6 +123,7 @@ def test_any_config_is_decoded(routing):
         decode_config(config.encode()[:-1])
 
 
+@quick_cases("broadcast")
 @pytest.mark.parametrize("routing", ["broadcast", Digits])
 def test_conformance(routing):
     report = check_config(
@@ -131,6 +133,7 @@ def test_conformance(routing):
     assert report.suspected
 
 
+@quick_cases("*refusal", "*determinism", "*unknown*")
 @pytest.mark.parametrize(
     ("mode", "rule"), [*((x, y[1]) for x, y in DEFECTS.items()), ("hashed", "second process")]
 )

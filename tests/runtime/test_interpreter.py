@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S
+from tests.scale import quick_cases
 
 TUNED = """
 import gc, sys, crescando
@@ -18,7 +19,9 @@ print(gc.get_threshold(), gc.get_freeze_count() > 0, round(sys.getswitchinterval
 """
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(("before", "after"), [(0.005, SWITCH_S), (0.00025, 0.00025)])
+@pytest.mark.slow
 def test_collections_are_rare_and_turns_are_short_and_never_made_longer(before: float, after: float) -> None:
     # In a process of its own: it holds for the whole program.
     program = TUNED.format(before=before)

@@ -5,6 +5,8 @@ import sys
 from concurrent.futures import Future
 from contextvars import ContextVar
 
+import pytest
+
 from crescando.runtime.loop import LoopThread
 
 SCRIPT = """
@@ -17,6 +19,7 @@ loop.stop(60)
 """
 
 
+@pytest.mark.slow
 def test_a_loop_runs_and_stops_without_standard_input():
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, timeout=180, check=True)
     assert done.stdout.strip() == b"42"

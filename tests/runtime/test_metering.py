@@ -4,6 +4,7 @@ import pytest
 
 from crescando.runtime.metering import Meter
 from crescando.testing.acceptance import launched
+from tests.scale import full_only
 
 
 def test_a_meter_counts_each_layer_without_those_below_it(monkeypatch):
@@ -43,6 +44,7 @@ def test_a_meter_counts_each_layer_without_those_below_it(monkeypatch):
     assert meter.counters()["cpu_engine_ms"] == 7
 
 
+@full_only
 @pytest.mark.slow
 def test_metered_nodes_report_the_cpu_time_of_their_layers(tmp_path, monkeypatch):
     monkeypatch.setenv("CRESCANDO_KERNELS", "numpy")

@@ -24,7 +24,7 @@ def postgres():
 
 
 def test_generated_statements_agree_with_postgresql(paths, postgres):
-    n = scaled(60, 2000)
+    n = scaled(20, 2000)
     report = differential.compare(paths, [postgres], range(n))
 
     assert not report.differences, "\n".join(report.differences)

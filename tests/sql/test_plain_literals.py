@@ -23,7 +23,7 @@ from crescando.sql.postgres.bound_values import Inputs, Literal, rendered
 from crescando.sql.postgres.lifting import constant_in
 from crescando.sql.postgres.plain_literals import plain_reader
 from crescando.sql.postgres.types import Type
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 COUNT = scaled(600, 30_000)
 
@@ -91,6 +91,7 @@ def test_dates_and_timestamps(name, zone):
     zones.within(zone, _assert_readers_agree, partial(literals.reader(Type(name)), Type(name)), _moment)
 
 
+@quick_cover
 @pytest.mark.parametrize("sign", ["", "-"])
 @pytest.mark.parametrize("name", ["int2", "int4", "int8", "numeric", "float4", "float8"])
 def test_numbers(name, sign):

@@ -15,9 +15,11 @@ from tests.scale import scaled
 
 pytest.importorskip("duckdb")
 
+from tests.scale import full_only, quick_cases
 from tests.sql import segments
 
 
+@quick_cases("1")
 @pytest.mark.parametrize("seed", range(scaled(2, 20)))
 def test_queries_agree_with_duckdb(seed):
     counts = Counter()
@@ -26,6 +28,7 @@ def test_queries_agree_with_duckdb(seed):
     assert counts.total() >= 8
 
 
+@full_only
 def test_a_filler_that_loses_only_against_narrow_values_is_found(monkeypatch):
     def first_difference(seed):
         with closing(segments.Tables(seed)) as tables:

@@ -6,7 +6,7 @@ import pytest
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.query.execute.analytic import pushdown, terms
-from tests.scale import FULL
+from tests.scale import FULL, quick_cases
 from tests.sql.sqllogic import AFTER_REFUSAL, DIFFERENCES, corpus, run, sampled
 from tests.sql.sqllogic_format import Query, Statement, hashed, is_right, read_file
 
@@ -25,6 +25,7 @@ def wrong_lines(tally):
     return sorted(int(each.split(":")[0].removeprefix("line ")) for each in tally.wrong)
 
 
+@quick_cases(every=3)
 @pytest.mark.skipif(not corpus(), reason="set CRESCANDO_SQLLOGIC to a directory of sqllogictest files")
 @pytest.mark.parametrize("path", corpus() or [Path()], ids=lambda path: path.name)
 def test_the_corpus_returns_the_recorded_results(path):

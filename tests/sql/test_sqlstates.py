@@ -12,6 +12,7 @@ from crescando import dbapi, errors
 from crescando.engine.statement import row_errors
 from crescando.engine.statement.functions import Cause
 from crescando.query.bind.expansion import opened
+from tests.scale import quick_cases
 
 MISLEADING = [
     "plain",
@@ -81,6 +82,7 @@ def failure(run, sql):
     return caught.value
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("name", MISLEADING)
 def test_names_and_values_do_not_select_the_code(store, name):
     quoted = '"' + name.replace('"', '""') + '"'

@@ -7,6 +7,7 @@ import re
 import pytest
 
 from crescando.testing import plugin
+from tests.scale import full_only
 
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.simulation
@@ -73,6 +74,7 @@ def run(pytester: pytest.Pytester, tests: str, *arguments: str) -> pytest.RunRes
     return pytester.runpytest_inprocess(*PLUGIN, *arguments)
 
 
+@full_only
 def test_a_config_that_is_right_passes_under_as_many_seeds_as_marked(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,

@@ -19,7 +19,7 @@ from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 from crescando.testing.ordering.situations import SITUATIONS
 from crescando.testing.runs import WORLDS
 from crescando.testing.soak import SEEDS_PER_TASK, SoakTotals, shortfalls, soak, summary, tally_seeds
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.simulation.planted_worlds import BREAKING, DYING, SHY, run_shy
 
 pytestmark = pytest.mark.simulation
@@ -34,6 +34,7 @@ def shy_seed() -> int:
 # Replay.
 
 
+@quick_cases("ecast")
 @pytest.mark.parametrize("world", scaled(["ecast", "cluster", "migrations"], WORLDS))
 def test_a_replay_prints_schedule_counters_and_violations(
     world: str, capsys: pytest.CaptureFixture[str]
@@ -50,6 +51,7 @@ def test_a_replay_prints_schedule_counters_and_violations(
     assert printed.endswith("violations: 0\n")
 
 
+@full_only
 @pytest.mark.parametrize("world", scaled(["ecast"], WORLDS))
 def test_a_replay_is_the_same_in_another_process_with_other_hashes(
     world: str, capsys: pytest.CaptureFixture[str]
@@ -171,6 +173,7 @@ def test_shrinking_a_seed_that_passes_says_so(capsys: pytest.CaptureFixture[str]
     assert capsys.readouterr().out == "seed 5 does not fail\n"
 
 
+@full_only
 def test_shrinking_prints_the_least_schedule(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], shy_seed: int
 ) -> None:
@@ -198,6 +201,7 @@ def test_a_seed_that_breaks_down_can_be_cut_down_too(
 # Soak.
 
 
+@full_only
 def test_a_soak_adds_up_what_its_seeds_gave() -> None:
     seeds = range(3, 3 + SEEDS_PER_TASK + 5)
     verdicts = [run_order_seed(seed) for seed in seeds]

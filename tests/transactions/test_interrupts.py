@@ -10,7 +10,7 @@ import pytest
 import crescando
 from crescando.transactions import interrupts, rounds
 from crescando.transactions.locks import LockTable
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 
 ADD = "UPDATE t SET n = n + 1 WHERE id = $1"
 
@@ -96,6 +96,7 @@ def interrupt_everywhere(store, transaction, stride):
 
 
 # The profiler also raises while a generator is being finalized, where Python only reports the exception.
+@quick_cases(every=2)
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("transaction", [add, add_with_retries])
 def test_an_interrupt_at_any_point_leaves_the_others_running(store, transaction):

@@ -13,7 +13,7 @@ import crescando
 from crescando import errors
 from crescando.client.bulk import snapshot
 from crescando.transactions import read_point, sender
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, quick_cover, scaled
 
 TOTAL = "SELECT sum(n) FROM t"
 JOIN = "SELECT count(*), sum(a.n + b.n) FROM t a JOIN t b ON a.id = b.id"
@@ -33,6 +33,7 @@ def one(source, query, *params):
     return row[0] if len(row) == 1 else row
 
 
+@quick_cover
 @pytest.mark.parametrize(
     "begin",
     [
@@ -93,6 +94,7 @@ def test_reads_of_a_snapshot_do_not_hide_a_write_before_a_live_read(store):
         tx.commit()
 
 
+@quick_cover
 @pytest.mark.parametrize("query", [TOTAL, JOIN, "SELECT n FROM t WHERE id = 1", "SELECT 1 / (id - n) FROM t"])
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_a_snapshot_that_writes_is_validated(store, query, is_changed):
@@ -185,6 +187,7 @@ READS = {
 }
 
 
+@quick_cover
 @pytest.mark.parametrize("kind", READS)
 @pytest.mark.parametrize("n_reads", [2, 3, read_point.BUDGET + 5])
 @pytest.mark.parametrize("is_stale", [False, True])
@@ -214,6 +217,7 @@ def test_read_committed_sees_new_commits_and_validates_only_its_writes(store):
     assert store.sql("SELECT n FROM t ORDER BY id").rows() == [(11,), (12,)]
 
 
+@quick_cover
 @pytest.mark.parametrize(
     "write",
     [
@@ -293,6 +297,7 @@ def test_reads_before_a_rollback_to_a_savepoint_are_still_validated(store):
         tx.commit()
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(3, 40)))
 def test_savepoints_agree_with_sqlite(seed):
     rng, peer = random.Random(seed), sqlite3.connect(":memory:", isolation_level=None)
@@ -350,6 +355,7 @@ VALUES = {
 KEYS = {"keyed": ", PRIMARY KEY (id)", "composite": ", PRIMARY KEY (part, id)", "keyless": ""}
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("key", KEYS)
 @pytest.mark.parametrize("seed", range(scaled(1, 12)))
 def test_a_limited_read_conflicts_exactly_if_its_rows_change(key, seed):
@@ -401,6 +407,7 @@ def test_a_queue_is_consumed_although_equal_rows_arrive(store):
     assert one(store, TOTAL) == 100
 
 
+@full_only
 @pytest.mark.parametrize("is_changed", scaled([False], [False, True]))
 def test_a_commit_takes_thousands_of_reads_and_writes(store, is_changed):
     tx = store.begin()

@@ -11,6 +11,7 @@ import pytest
 import crescando
 from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
 from crescando.transactions import locking_overlay, locks, rounds
+from tests.scale import quick_cover
 
 
 @pytest.fixture(scope="module", params=[1, 3])
@@ -158,6 +159,7 @@ def after_a_lender(store, monkeypatch, statements, interfere=None):
     return asyncio.run(main())
 
 
+@quick_cover
 @pytest.mark.parametrize(
     ("statements", "expected"),
     [

@@ -15,7 +15,7 @@ from crescando import errors
 from crescando.client.futures.waiting import wait
 from crescando.spec import ClientLimits, ClusterSpec
 from crescando.transactions import reads
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 LAYOUTS = {"one": {}, "partitioned": {"storages": 4, "replication": 2}}
 
@@ -79,6 +79,7 @@ def draw(rng, has_key):
     )
 
 
+@quick_cover
 @pytest.mark.parametrize("key", ["a", "a, b", ""])
 def test_statements_see_earlier_writes_as_in_sqlite(store, key):
     rng, peer = random.Random(key), sqlite3.connect(":memory:", isolation_level=None)
@@ -118,6 +119,7 @@ def test_the_client_and_the_store_agree_on_digests_of_every_type(store, n_rows):
     assert held(store) == {1: 1, 2: 1}
 
 
+@quick_cover
 @pytest.mark.parametrize("writes", [True, False])
 @pytest.mark.parametrize(
     ("read", "other", "conflicts"),

@@ -10,6 +10,7 @@ import pytest
 from crescando.testing.conformance.channels import RecordingEndpoint
 from crescando.transport.handshake import SocketLimits
 from crescando.transport.sockets import SocketTransport
+from tests.scale import quick_cases
 from tests.transport.socket_worlds import decode
 from tests.transport.witness import A, B
 
@@ -132,6 +133,7 @@ def test_crossed_dials_open_one_connection():
     assert asyncio.run(outcomes(both_dial)) == {ONE_CONNECTION}
 
 
+@quick_cases("process0")
 @pytest.mark.parametrize("process", PEER)
 def test_an_abandoned_dial_does_not_fail_the_opposite_one(process):
     assert asyncio.run(outcomes(partial(dial_meets_an_abandoned_one, process))) == {ONE_CONNECTION}

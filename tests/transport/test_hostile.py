@@ -48,7 +48,7 @@ from fuzz.frames import (
     speakers,
     welcome_of,
 )
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.transport.forgery import Forger
 from tests.transport.test_peers import OTHER, ROUTER, A, Site, until
 
@@ -304,6 +304,7 @@ def test_a_frame_that_takes_long_is_found(monkeypatch: pytest.MonkeyPatch) -> No
         bombard(6_000, seed=7)
 
 
+@full_only
 def test_memory_that_stays_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     kept: list[mmap.mmap] = []
 
@@ -534,6 +535,7 @@ def test_a_refusal_within_a_session_ends_it_and_nothing_else(
         site.transport.close()
 
 
+@full_only
 def test_who_is_dialled_by_a_crowd_lets_everybody_in_at_last(
     forger: Forger, loop: asyncio.AbstractEventLoop
 ) -> None:

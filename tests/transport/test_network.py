@@ -13,6 +13,7 @@ from crescando.transport.credentials import FileCredentials
 from crescando.transport.handshake import PROTOCOL, Fingerprint, Hello, plugin_mismatch
 from crescando.transport.identity import Certificate
 from crescando.transport.link import SocketChannel
+from tests.scale import quick_cases
 from tests.transport.witness import A, B
 
 
@@ -83,6 +84,7 @@ BUGS = [
 ]
 
 
+@quick_cases(every=5)
 @pytest.mark.parametrize(("rule", "text", "owner", "method", "bug"), BUGS, ids=[bug[0] for bug in BUGS])
 def test_a_planted_bug_is_found(monkeypatch, rule, text, owner, method, bug):
     original = getattr(owner, method)

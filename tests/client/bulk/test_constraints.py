@@ -36,7 +36,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.types import AT_COMMIT
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cover, scaled
 
 JOBS = (f"job {n}" for n in count())
 
@@ -302,6 +302,7 @@ def test_a_commit_without_validation_is_refused(store):
     assert rows(store, "child") == []
 
 
+@quick_cover
 @pytest.mark.parametrize("change", ["ADD UNIQUE (a)", "ALTER a SET NOT NULL", "ALTER a SET DEFAULT 1"])
 @pytest.mark.parametrize("is_sealed", [False, True])
 def test_a_new_rule_aborts_an_open_load(store, change, is_sealed):
@@ -377,6 +378,7 @@ def test_large_reads_are_split_and_evidence_is_limited(store, monkeypatch):
     monkeypatch.undo()
 
 
+@full_only
 def test_loads_race_with_each_other_and_with_statements(store):
     n_rounds, stop = scaled(4, 60), threading.Event()
 
@@ -473,6 +475,7 @@ with store.stage(load.ticket, 0, 0) as part:
 
 
 @full_only
+@pytest.mark.slow
 def test_a_killed_driver_loses_its_lock(store, tmp_path):
     Authority.create(tmp_path / "certs", cluster="served")
     command = [sys.executable, "-c", DRIVER, store.serve(tls=tmp_path / "certs"), tmp_path / "certs"]

@@ -10,6 +10,7 @@ from crescando.client.futures.promise import CALLBACK_LOCK, fork_safe_lock
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+@pytest.mark.slow
 def test_a_child_that_is_forked_while_a_lock_is_held_finds_it_free() -> None:
     mine = fork_safe_lock()
     with mine, CALLBACK_LOCK:

@@ -5,6 +5,8 @@ import sys
 import threading
 from concurrent.futures import Future
 
+import pytest
+
 from crescando.client.futures.workers import SPARES, WorkerPool
 
 PROGRAM = """
@@ -22,6 +24,7 @@ time.sleep(.1)
 """
 
 
+@pytest.mark.slow
 def test_a_daemon_worker_in_native_code_does_not_abort_the_exit():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60)
 

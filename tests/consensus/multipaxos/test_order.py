@@ -10,7 +10,7 @@ from crescando.consensus.base import Ballot
 from crescando.consensus.multipaxos.messages import Accept, Accepted, Heartbeat, Prepare, Promise
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from tests.consensus.group import R1, R2, R3, Group, led_by_r1
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 
 def test_values_are_learned_everywhere_in_the_order_of_proposal() -> None:
@@ -225,6 +225,7 @@ def test_phase_1_is_said_again_when_a_session_begins() -> None:
     assert len(group.leaders()) == 1
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("n", [3, 5])
 @pytest.mark.parametrize("first", range(0, scaled(20, 60), 20))
 def test_random_walks_end_in_agreement(n: int, first: int) -> None:

@@ -13,7 +13,7 @@ from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 from tests.consensus.group import R1, R2, R3, Group, led_by_r1, router
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 R4, R5 = router(4), router(5)
 R3_AGAIN = ProcessId("router", "r3", 2)
@@ -548,6 +548,7 @@ def test_a_change_that_would_leave_no_majority_is_refused() -> None:
     assert group.change(R1, remove=R4) == ""
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(8, 30)))
 def test_changes_at_random_keep_agreement_and_life(seed: int) -> None:
     print("seed", seed)

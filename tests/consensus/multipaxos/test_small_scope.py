@@ -18,6 +18,7 @@ from crescando.consensus.multipaxos.leader import Leader
 from crescando.consensus.multipaxos.messages import Accept, Accepted, Nack, Prepare, Promise, Vote
 from crescando.consensus.quorum import Membership
 from tests.consensus.group import R1, R2, R3
+from tests.scale import full_only
 
 MEMBERS = (R1, R2, R3)
 MEMBERSHIP = Membership(0, MEMBERS)
@@ -143,6 +144,7 @@ def explore(acceptor: type[Acceptor[str]]) -> tuple[int, set[frozenset[str | Non
     return len(seen), outcomes
 
 
+@full_only
 def test_whatever_happens_one_value_is_chosen_at_most() -> None:
     states, outcomes = explore(Acceptor)
 

@@ -23,7 +23,7 @@ from crescando.errors import InvariantError, TypeMismatchError
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 STRING, BYTES, INT64 = DataType.STRING, DataType.BYTES, DataType.INT64
 
@@ -63,6 +63,7 @@ def draw_text(rng: random.Random, binary: bool) -> Any:
     return text.encode("utf-16-le") if binary else text
 
 
+@quick_cases("numba-*", "numpy-0-False-False")
 @pytest.mark.usefixtures("_kernels")
 @pytest.mark.parametrize("binary", [False, True])
 @pytest.mark.parametrize("collides", [False, True])

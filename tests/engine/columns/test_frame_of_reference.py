@@ -13,6 +13,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType
+from tests.scale import scaled
 
 CAPACITY = 60
 KINDS = (
@@ -42,7 +43,7 @@ def _arrivals(draw: Any, kind: DataType, n: int) -> Any:
     return _clipped([middle + step * each for each in several], kind), valid
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled(60, 300), deadline=None)
 @given(st.data())
 def test_a_segment_gives_back_what_was_stored(data: Any) -> None:
     kind = data.draw(st.sampled_from(KINDS))

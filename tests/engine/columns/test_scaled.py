@@ -12,6 +12,7 @@ import pytest
 
 from crescando.engine.columns.scaled import UNITS_MAX, compare_floats, compare_units, round_to, to_floats
 from crescando.engine.columns.sort_keys import float_keys, key_intervals
+from tests.scale import quick_cover
 
 SCALES = (0, 1, 2, 9, 15, 17, 18)
 
@@ -93,6 +94,7 @@ def test_ties_are_rounded_away_from_zero(target: int) -> None:
         assert told == int(exact.to_integral_value(ROUND_HALF_UP, context)), number
 
 
+@quick_cover
 @pytest.mark.parametrize("op", ["=", "<", "<=", ">", ">="])
 @pytest.mark.parametrize("column_scale", [0, 2, 18])
 @pytest.mark.parametrize("constant_scale", [0, 3, 18, None])
@@ -122,6 +124,7 @@ def test_an_interval_holds_the_numbers_that_satisfy_a_comparison(
             assert told == holds(op, order), (number, op, constant)
 
 
+@quick_cover
 @pytest.mark.parametrize("op", ["=", "<", "<=", ">", ">="])
 @pytest.mark.parametrize("scale", [1, 17, 18])
 def test_a_float_column_is_compared_exactly_with_decimal_constants(op: str, scale: int) -> None:

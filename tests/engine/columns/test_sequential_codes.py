@@ -17,6 +17,7 @@ from crescando.engine.storage.export import select_rows
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
+from tests.scale import quick_cases, scaled
 
 CAPACITY = 1_000
 N_TEXTS = 5_000
@@ -36,6 +37,7 @@ def _arrivals(rng: np.random.Generator, n: int, share: float, after: int) -> Any
     return codes, rng.random(n) >= rng.choice([0.0, 0.3, 1.0], p=[0.5, 0.4, 0.1])
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(60))
 def test_both_kernels_count_alike(seed: int) -> None:
     rng = np.random.default_rng(seed)
@@ -83,7 +85,7 @@ def test_both_kernels_count_alike(seed: int) -> None:
         first, last = first + n, found[0][0]
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled(50, 150), deadline=None)
 @given(st.data(), st.integers(0, 1 << 30))
 @pytest.mark.usefixtures("made")
 def test_a_segment_gives_back_what_was_stored(data: Any, seed: int) -> None:
@@ -202,6 +204,7 @@ def test_texts_that_repeat_are_not_counted() -> None:
     assert segment.data[1][:6_000].tolist() == codes.tolist()
 
 
+@quick_cases("*-2048")
 @pytest.mark.usefixtures("made")
 @pytest.mark.parametrize("of_each", [37, 2_048])
 def test_what_comes_first_does_not_decide_for_ever(of_each: int) -> None:

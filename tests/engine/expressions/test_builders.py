@@ -16,7 +16,7 @@ from crescando.sql.postgres.zones import definition
 from tests.engine.compiled import using
 from tests.engine.expressions.test_vectorised import FLOAT, STRING, check, damaged, document
 from tests.engine.expressions.test_wide import INT
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 TEXTS, INTEGERS, INTERVAL = STORED_AS["_text"], STORED_AS["_int4"], DataType("interval")
 N = 70
@@ -44,6 +44,7 @@ def intervals(rng):
     ]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_json_builders(kernel_set, monkeypatch, seed):
     monkeypatch.setattr(json, "LENGTH_MAX", [json.LENGTH_MAX, 600][seed % 2])
@@ -74,6 +75,7 @@ def test_input_of_documents(seed):
     check("uuid_input", (STRING, [damaged(rng, uuid, "A-g{") for _ in range(N)]))
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_arrays(kernel_set, seed):
     rng, numbers = Random(seed), [None, 0, -5, 70_000]
@@ -100,6 +102,7 @@ def test_arrays(kernel_set, seed):
     )
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_rows(kernel_set, seed):
     rng, text_form = Random(seed), FUNCTIONS["record_of"].scalar
@@ -124,6 +127,7 @@ def test_intervals(kernel_set, seed):
     check("interpolate_intervals", spans, (INTERVAL, intervals(rng)), same(0.3, FLOAT), (INT, list(range(N))))
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_strings_of_times_and_floats(kernel_set, seed):
     rng, zone = Random(seed), same(definition(["Europe/Amsterdam", "Asia/Kolkata", "UTC"][seed % 3]))

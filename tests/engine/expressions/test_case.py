@@ -13,6 +13,7 @@ import crescando
 from crescando.engine.expressions import case, case_tables
 from crescando.errors import ReadFailedError, TypeMismatchError
 from tests.engine.expressions import case_tables as generator
+from tests.scale import full_only
 from tests.sql.paths import BOTH_PATHS
 
 EVERY = "".join(chr(point) for point in range(sys.maxunicode + 1) if not 0xD800 <= point < 0xE000)
@@ -26,6 +27,7 @@ def in_context(characters):
     return " ".join(f"{each}Σ a{each}Σ aΣ{each} aΣ{each}a" for each in characters)
 
 
+@full_only
 @on_unicode_14
 def test_the_tables_are_those_that_the_generator_prints():
     assert Path(case_tables.__file__).read_text() == generator.source()
@@ -50,6 +52,7 @@ def test_a_sigma_is_final_after_a_letter_unless_another_follows():
             assert case.lower(string) == string.lower()
 
 
+@full_only
 @on_unicode_14
 def test_folding_equates_the_letters_that_a_regular_expression_does():
     letters = "".join(each for each in EVERY if each.upper() != each or each.lower() != each)

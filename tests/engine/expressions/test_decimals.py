@@ -19,6 +19,7 @@ from crescando.schema import DECIMALS, DataType
 from crescando.types import FULL_RING
 from tests.engine.oracle import half_away
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import quick_cases, quick_cover
 
 INT64, FLOAT64, STRING, BOOL = DataType.INT64, DataType.FLOAT64, DataType.STRING, DataType.BOOL
 dec = DataType.decimal
@@ -81,6 +82,7 @@ EXACT: dict[str, Callable[[Fraction, Fraction], Fraction]] = {
 }
 
 
+@quick_cover
 @pytest.mark.parametrize("op", EXACT)
 @pytest.mark.parametrize(("left", "right"), [("a", "b"), ("b", "a"), ("a", "n"), ("n", "b"), ("a", "a")])
 def test_arithmetic_is_exact_or_an_overflow(op: str, left: str, right: str) -> None:
@@ -190,6 +192,7 @@ CASTS = [
 ]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(("name", "target"), CASTS)
 def test_casts_round_half_away_and_check_digits(name: str, target: DataType) -> None:
     bench = money_bench()

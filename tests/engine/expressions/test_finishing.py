@@ -16,7 +16,7 @@ from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 from tests.engine.compiled import using
 from tests.engine.workbench import count_calls
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 DECIMALS = [
     DataType.decimal(*each) for each in [(8, 2), (18, 0), (18, 18), (19, 3), (38, 0), (38, 10), (38, 30)]
@@ -113,6 +113,7 @@ def test_packing(scale):
     assert found == [pack(Decimal(each).scaleb(-scale, UNROUNDED)) for each in numbers]
 
 
+@quick_cover
 @pytest.mark.parametrize("n_groups", [1, 6, 5_000])
 @pytest.mark.parametrize("kind", [DataType.INT64, DataType.FLOAT64, DECIMALS[0], DECIMALS[5], VARDECIMAL])
 def test_the_calls_do_not_depend_on_the_groups(kind, n_groups):

@@ -184,6 +184,7 @@ assert settings() == before
 """
 
 
+@pytest.mark.slow
 def test_global_settings_are_left_alone() -> None:
     done = subprocess.run([sys.executable, "-c", _SETTINGS], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -8,8 +8,10 @@ import pytest
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions.patterns import LikeAutomata, like_matcher
+from tests.scale import quick_cover
 
 
+@quick_cover
 @pytest.mark.parametrize("ignore_case", [False, True])
 @pytest.mark.parametrize("n_patterns", [1, 9, 200])
 def test_automata_equal_the_matcher(kernel_set, n_patterns, ignore_case):

@@ -22,7 +22,7 @@ from crescando.errors import CrescandoError
 from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
 from tests.engine.expressions.test_wide import numbers
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 INT, BOOL = DataType.INT64, DataType.BOOL
 
@@ -52,6 +52,7 @@ class Rows:
         return is_vectorised
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("op", wide.ROUNDINGS)
 def test_rounded_quotients_next_to_integers_and_halves(op):
     n_fused = 0

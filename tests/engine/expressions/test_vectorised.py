@@ -98,7 +98,7 @@ def damaged(rng, string, characters):
 
 def test_json_access():
     with using("numba"):
-        for seed in range(scaled(30, 600)):
+        for seed in range(scaled(6, 600)):
             rng = Random(seed)
             strings = [damaged(rng, document(rng, 3), '{}[],:"\\ \t\0e') for _ in range(100)]
             strings += [None, "", *("[" * n + "]" * n for n in (64, 65, 129))]

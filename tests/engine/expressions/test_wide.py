@@ -88,7 +88,7 @@ def random_term(rng, columns, n_rows, depth):
 
 
 def test_columns_give_the_results_of_single_values(kernel_set):
-    for seed in range(scaled(300, 10_000)):
+    for seed in range(scaled(100, 10_000)):
         rng, columns = Random(seed), []
         n_rows = rng.choice([0, 1, 3, 24, 24])
         term = random_term(rng, columns, n_rows, rng.randrange(3))

@@ -11,6 +11,7 @@ from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
+from tests.scale import quick_cover
 
 
 def numerics(units, scale):
@@ -40,6 +41,7 @@ def differences(op, units, scale):
     return wrong, n_computed
 
 
+@quick_cover
 @pytest.mark.parametrize("op", ["numeric_ln", "numeric_log"])
 @pytest.mark.parametrize("scale", [0, 2, 4, 7, 12])
 def test_logarithms(op, scale, kernel_set):
@@ -65,6 +67,7 @@ def test_buckets(first, last, count):
     assert found.data.tolist() == [scalar(Decimal(int(each)) / 100, *constants) for each in units]
 
 
+@quick_cover
 @pytest.mark.parametrize("op", ["numeric_ln", "numeric_log"])
 def test_a_doubtful_rounding_does_not_decline_its_column(op, monkeypatch, kernel_set):
     monkeypatch.setattr(wide_logarithms, "_ERROR", 1e-17)

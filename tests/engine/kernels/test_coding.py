@@ -18,6 +18,7 @@ from crescando.engine.scan.write.inserts import to_stored
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 from tests.engine.compiled import using
+from tests.scale import quick_cases, quick_cover
 
 N = 300
 
@@ -77,6 +78,7 @@ def draw(seed: int) -> tuple[Any, Any, int]:
     return codes, valid, n_texts
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(40))
 def test_codes_are_looked_at_as_python_would(seed: int, kernel_set: None) -> None:
     codes, valid, n_texts = draw(seed)
@@ -109,6 +111,7 @@ def numbered(items: list[bytes], valid: list[bool] | None) -> tuple[list[int], l
     return [known[items[row]] if row in set(rows) else 0 for row in range(len(items))], list(firsts.values())
 
 
+@quick_cover
 @pytest.mark.parametrize("dtype", [np.uint32, np.int64])
 @pytest.mark.parametrize("seed", range(12))
 def test_texts_are_numbered_as_they_come(seed: int, dtype: type, kernel_set: None) -> None:
@@ -135,6 +138,7 @@ def test_texts_are_numbered_as_they_come(seed: int, dtype: type, kernel_set: Non
         assert (numbers.tolist(), firsts.tolist()) == expected
 
 
+@quick_cases("*-25?")
 @pytest.mark.parametrize("n_distinct", [255, 256, 257, 5_000])
 def test_any_number_of_texts_is_numbered(n_distinct: int, kernel_set: None) -> None:
     items = [b"%x" % (i * 7919 % n_distinct) for i in range(2 * n_distinct)]

@@ -8,6 +8,7 @@ from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.engine.kernels import comparing
 from crescando.engine.kernels.comparing import float_keys, select, sweep, verify
 from crescando.engine.scan.match.bitmaps import packed
+from tests.scale import quick_cover
 
 ENCODINGS = [("u1", 0, 1), ("i1", -7, 1), ("i2", 10**15, 1000), ("i3", -99, 60), ("i4", 5, 1), ("i8", 0, 1)]
 ENCODINGS += [("i2", 0, -100), ("i3", 0, -1), ("f8", 0, 0)]
@@ -30,6 +31,7 @@ def _interval(rng, keys):
     return rng.choice([KEY_MIN, KEY_MAX, *(key for key in near if KEY_MIN <= key <= KEY_MAX)], 2)
 
 
+@quick_cover
 @pytest.mark.parametrize("n_rows", [1, 63, 64, 65, 4_095, 4_097, 8_300])
 def test_programs_select_exactly_the_matching_rows(kernel_set, n_rows):
     rng = np.random.default_rng(n_rows)

@@ -13,6 +13,7 @@ from crescando.engine.storage.segment import Block
 from crescando.schema import DataType
 from tests.engine.compiled import using
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import quick_cases
 
 INT64, STRING = DataType.INT64, DataType.STRING
 N = 6_000
@@ -40,6 +41,7 @@ def found(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return numbers
 
 
+@quick_cases(every=5)
 @pytest.mark.usefixtures("made")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_texts_that_hardly_repeat_are_found_where_they_are(seed: int, found: list[int]) -> None:

@@ -26,7 +26,7 @@ from crescando.engine.scan.match import index as index_module
 from crescando.engine.scan.match.composite import CompositeIndex
 from crescando.engine.scan.match.index import IntervalIndex, PointIndex
 from tests.engine.compiled import compiled_module, using
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 TYPES = [np.dtype(name) for name in compiled_module(probing).KEY_TYPES]
 
@@ -56,6 +56,7 @@ def _pairs(index: PointIndex | IntervalIndex, keys: Any) -> set[tuple[int, int]]
     return set(found)
 
 
+@quick_cover
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
 @pytest.mark.parametrize("seed", range(4))
 def test_points_are_found_exactly(dtype: np.dtype[Any], seed: int, active: str) -> None:
@@ -74,6 +75,7 @@ def test_points_are_found_exactly(dtype: np.dtype[Any], seed: int, active: str) 
     assert _pairs(PointIndex(constants, operations), keys) == expected
 
 
+@quick_cover
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
 @pytest.mark.parametrize("n", range(FEW + 3))
 def test_few_points_are_found_exactly(dtype: np.dtype[Any], n: int, active: str) -> None:
@@ -116,6 +118,7 @@ def _are_told_by_their_order(index: PointIndex, constants: Any, keys: Any, expec
     } == expected
 
 
+@quick_cover
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
 @pytest.mark.parametrize("n", [0, 1, 2, 5])
 def test_few_intervals_are_found_exactly(dtype: np.dtype[Any], n: int, active: str) -> None:
@@ -138,6 +141,7 @@ def test_few_intervals_are_found_exactly(dtype: np.dtype[Any], n: int, active: s
             assert _pairs(index, keys) == expected
 
 
+@quick_cover
 @pytest.mark.parametrize("dtype", scaled([np.dtype("int64")], TYPES), ids=str)
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("cover", [8, 0], ids=["cut", "sorted"])
@@ -159,6 +163,7 @@ def test_intervals_are_found_exactly(
     assert _pairs(IntervalIndex(ends[0], ends[1], operations), keys) == expected
 
 
+@quick_cover
 @pytest.mark.parametrize("dtype", scaled([np.dtype("int64")], TYPES), ids=str)
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("has_range", [False, True])
@@ -337,6 +342,7 @@ def test_numbers_of_a_few_bytes_are_widened_alike(wide: str, width: int, n: int)
     assert values.tolist() == [2 * number + 5 for number in read]
 
 
+@quick_cover
 @pytest.mark.parametrize("wide", ["int32", "int64"])
 @pytest.mark.parametrize("width", [1, 2, 3, 4, 5, 6])
 @pytest.mark.parametrize("n", [0, 1, 2, 3, 500, 9_000])

@@ -10,20 +10,21 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import SpecError
 from crescando.spec import ClusterSpec
 from crescando.testing.simulation.run import run_seed
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
 
 
 def test_seeds_with_faults_are_correct_on_dictionaries() -> None:
     outcomes = 0
-    for seed in range(scaled(2, 6)):
+    for seed in range(scaled(1, 6)):
         verdict = run_seed(seed, engine=KvEngine)
         assert verdict.is_correct, (seed, verdict.violations[:3])
         outcomes += verdict.counted["outcomes"]
     assert outcomes > scaled(100, 300)
 
 
+@full_only
 def test_scan_and_dictionary_leave_the_same_trace() -> None:
     scan, kv = (run_seed(11, engine=engine) for engine in (ScanEngine, KvEngine))
 

@@ -14,7 +14,7 @@ from crescando.engine.functions.vectors import from_results
 from crescando.engine.regex.columns import RegexAutomata, matching
 from crescando.engine.regex.program import compiled
 from crescando.schema import DataType
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 ATOMS = [*"aab. 日", r"\w", r"\W", "[ab]", "[^a]", "[^日]", "[a€]", r"\n"]
 CONSTRAINTS = ["^", "$", "^", "$", r"\m", r"\M", r"\y", r"\Y"]
@@ -48,6 +48,7 @@ def test_automata_and_columns_agree_with_single_strings(kernel_set, seed):
         assert matching(program, dictionary, codes).tolist() == expected, program.source
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("form", ["{}", "^{}", "^(?:{})$", "^{}.*$"])
 def test_columns_are_replaced_as_single_strings_are(form):
     rng, function, n_compared = Random(0), FUNCTIONS["regexp_replace"], 0
@@ -81,6 +82,7 @@ def test_a_refusal_names_its_reason(pattern, problem):
         compiled(pattern)
 
 
+@quick_cases("*m-*")
 @pytest.mark.parametrize("atom", [".", r"[\u0081-\U0010fffe]"])
 @pytest.mark.parametrize("start", ["", r"\m"])
 def test_the_library_compiles_the_largest_patterns(start, atom):

@@ -16,6 +16,7 @@ from crescando.runtime.scan_threads import HelperPool
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.reports import reports
+from tests.scale import quick_cover
 
 WORK = Workload(SCHEMA.with_ids(0))
 ALICE, BOB = ProcessId("client", "alice", 1), ProcessId("client", "bob", 1)
@@ -67,6 +68,7 @@ def after(n_blocks: int, names: Names) -> Callable[[], Names]:
     return lambda: names if next(looks) >= n_blocks else nothing
 
 
+@quick_cover
 @pytest.mark.parametrize("n_parts", [1, 2])
 @pytest.mark.parametrize("n_blocks", [0, 1, 7])
 @pytest.mark.parametrize("gone", [{2}, {2, 5}, {2, 5, 6}, {6}])

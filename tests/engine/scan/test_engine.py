@@ -38,7 +38,7 @@ from tests.engine.differential import Shares
 from tests.engine.reports import reports
 from tests.engine.test_differential import play
 from tests.engine.workbench import CLIENT, Bench, apply, count_calls, par, table
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 INT64, FLOAT64, STRING, DATE = DataType.INT64, DataType.FLOAT64, DataType.STRING, DataType.DATE
 ROOT = str(Path(__file__).resolve().parents[3])
@@ -303,6 +303,7 @@ def test_statistics_and_compaction() -> None:
     assert bench.engine.statistics()["rows"] == 0
 
 
+@full_only
 def test_rows_that_outlive_their_neighbours_do_not_keep_their_segments(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -399,6 +400,8 @@ def test_windows_that_overflow_are_replayed_in_halves(monkeypatch: pytest.Monkey
         play(seed, Shares(), (), 6)
 
 
+@full_only
+@pytest.mark.slow
 def test_replicas_with_other_hash_seeds_agree_byte_for_byte() -> None:
     """The same order gives equal results and digests whatever Python's hash seed is."""
     program = (

@@ -27,7 +27,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.differential import Play, Shares, one_engine, split
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 T = TypeVar("T")
 INT64, STRING = DataType.INT64, DataType.STRING
@@ -86,6 +86,7 @@ def teams() -> Iterator[dict[int, HelperPool]]:
         team.close(10)
 
 
+@quick_cases("numba-*")
 @pytest.mark.parametrize("seed", range(200_000, scaled(200_001, 200_008)))
 def test_random_batches_in_any_number_of_parts_equal_the_oracle(
     seed: int, kernel_set: str, teams: dict[int, HelperPool]

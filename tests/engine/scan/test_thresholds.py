@@ -55,7 +55,7 @@ from crescando.engine.storage import table, zones
 from crescando.runtime.scan_threads import HelperPool
 from tests.engine import differential
 from tests.engine.differential import Play, Shares
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 pytestmark = pytest.mark.differential
 
@@ -152,6 +152,7 @@ def turn_down(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, name, value)
 
 
+@quick_cases("2", "3")
 @pytest.mark.parametrize("seed", range(scaled(4, SEEDS)))
 def test_batches_equal_the_oracle_whatever_the_thresholds(
     seed: int, monkeypatch: pytest.MonkeyPatch, team: HelperPool

@@ -19,6 +19,7 @@ from crescando.engine.statement.shape import (
 )
 from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
+from tests.scale import quick_cover
 
 SHAPE = Shape(kind=Kind.INSERT, table=1, schema_version=1, columns=(1, 2, 3, 4))
 
@@ -53,6 +54,7 @@ def test_an_array_of_any_other_name_is_refused_and_not_looked_into() -> None:
         assert column.values.dtype.kind in "biuf"
 
 
+@quick_cover
 @pytest.mark.parametrize("n", [0, 1, 2, 3, 5, 6, 12, 13, 14, 30, 60, 250, 300, 66_000])
 @pytest.mark.parametrize("times", [1, 3, 4, 70])
 def test_columns_are_encoded_as_any_encoder_would(n: int, times: int) -> None:

@@ -28,7 +28,7 @@ from crescando.sql.constant import to_stored
 from crescando.types import FULL_RING
 from tests.engine.generator import as_column
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 day, at = dt.date.fromisoformat, dt.datetime.fromisoformat
 INVALID, HUGE = Cause.INVALID_ARGUMENT, 2**63 - 1
@@ -168,6 +168,7 @@ def loaded(request):
     return load
 
 
+@quick_cover
 @pytest.mark.parametrize("case", KNOWN, ids=lambda case: str(case[0]))
 def test_known_values(loaded, case):
     op, *arguments, expected = case
@@ -236,7 +237,7 @@ def signatures(op):
     if op == "array_map":  # A further argument gives the type of its result.
         declared = [(*each, each[0]) for each in declared]
     plain, random = list(plain_signatures(op)), Random(1)
-    yield from random.sample(plain, min(len(plain), scaled(30, 3000)))
+    yield from random.sample(plain, min(len(plain), scaled(12, 3000)))
     yield from random.sample(declared, min(len(declared), scaled(4, 40)))
 
 
@@ -265,6 +266,7 @@ def comparable(value):
     return repr(value + 0.0 if isinstance(value, float) else value)
 
 
+@quick_cover
 @pytest.mark.parametrize("op", [*sorted(set(OPERATORS) - {"in"}), *TEMPORAL, T.STRING], ids=str)
 def test_engines_agree_on_edge_values(op, kernel_set):
     random, found = Random(1), list(signatures(op))

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crescando.engine.statement import partition
@@ -35,7 +35,7 @@ KEY = ColumnRef(0, INT64)
 
 
 def test_every_row_that_matches_or_errs_lies_in_the_ranges() -> None:
-    n_seeds = scaled(20, 50)
+    n_seeds = scaled(6, 50)
     narrow = sum(check_seed(seed) for seed in range(n_seeds))
     assert narrow > 8 * n_seeds
 
@@ -151,6 +151,7 @@ def test_very_many_values_are_placed_together(monkeypatch: pytest.MonkeyPatch) -
     assert calls == [5_000]
 
 
+@settings(max_examples=scaled(15, 100))
 @given(st.lists(st.integers(0, RING_MAX), min_size=2 * RANGES_MAX, max_size=400, unique=True))
 def test_the_smallest_gaps_are_closed_wherever_they_are(ends: list[int]) -> None:
     pairs = zip(sorted(ends)[::2], sorted(ends)[1::2], strict=False)

@@ -34,7 +34,7 @@ from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.compiled import using
 from tests.engine.reports import reports
 from tests.engine.workbench import CLIENT, Bench, apply, count_calls, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 INT64, TEXT = DataType.INT64, DataType("string")
 TYPES = {
@@ -225,6 +225,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(segment, "RECYCLED_BYTES", 64)
 
 
+@quick_cases("numpy-1", "numba-0")
 @pytest.mark.differential
 @pytest.mark.parametrize("seed", range(scaled(3, 45)))
 def test_key_operations_equal_the_reference_engine(seed, kernel_set, small_limits):

@@ -9,6 +9,7 @@ from crescando.engine.scan.match import monotonic, sampling
 from crescando.engine.storage import row_access, segment_set, zones
 from crescando.errors import ReadFailedError
 from tests.engine.scan.programs.harness import in_cycles
+from tests.scale import quick_cover
 
 N_ROWS, ZONE_ROWS = 30_000, 64
 
@@ -80,6 +81,7 @@ def by_query(store, table):
     store.sql("INSERT INTO t SELECT * FROM source ORDER BY n")
 
 
+@quick_cover
 @pytest.mark.parametrize("storages", [1, 3])
 @pytest.mark.parametrize("write", [by_insert, by_small_inserts, by_upsert, by_load, by_transaction, by_query])
 def test_writes(write, storages):

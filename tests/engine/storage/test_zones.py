@@ -9,6 +9,7 @@ from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, table
+from tests.scale import quick_cases
 
 ZONE_ROWS = 4
 
@@ -56,6 +57,7 @@ def small_zones(monkeypatch):
     monkeypatch.setattr(zones, "STRAYS_MAX", ZONE_ROWS // 2)
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(5))
 def test_bounds_follow_appends_updates_and_compaction(seed):
     assert _stays_sound(seed)

@@ -8,6 +8,7 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError, TypeMismatchError
+from tests.scale import quick_cases
 
 WRITES = [
     "UPDATE t SET v = {c} WHERE id = 1",
@@ -39,6 +40,7 @@ def create(store: crescando.Store[Any], kind: str) -> None:
     store.sql("INSERT INTO t VALUES (1, 0)")
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(
     ("kind", "constant"),
     [

@@ -7,6 +7,7 @@ import pytest
 
 from crescando.errors import DeadlineError, ReadFailedError
 from crescando.query.execute.analytic import connections, database
+from tests.scale import quick_cases
 from tests.sql.paths import in_duckdb, with_cut
 
 RANKED = """SELECT kind, sum(price), 60 / (rank() OVER (ORDER BY kind) + $2)
@@ -33,6 +34,7 @@ def test_rows_and_parameters_change_on_one_connection(store, opened):
     assert found == [in_duckdb(store, RANKED, each).rows() for each in cases]
 
 
+@quick_cases(every=2)
 def test_concurrent_executions_have_their_own_rows(store):
     cases = [(7 * n, n % 3) for n in range(24)]
     with ThreadPoolExecutor(4) as pool:

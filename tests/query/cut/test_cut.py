@@ -17,7 +17,7 @@ from crescando.query.execute.analytic.compiler import QueryCompiler
 from crescando.query.executor import READERS
 from tests.composition.direct_scans import through_the_log
 from tests.query.cut.interleaving import before_each_read, reading_in_turn
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 from tests.sql.paths import in_duckdb, with_cut
 
 TOP = "(SELECT shop AS best FROM sales WHERE shop >= 0 GROUP BY 1 ORDER BY sum(price) DESC LIMIT 2) t"
@@ -133,6 +133,7 @@ def assert_same(found, expected):
     assert Counter(map(repr, found)) == Counter(map(repr, expected))
 
 
+@quick_cover
 @pytest.mark.parametrize("name", REDUCED)
 def test_storage_reduces_the_rows(store, name):
     query, rows_max = REDUCED[name]
@@ -242,6 +243,7 @@ def writer(store):
         session.sql("DELETE FROM sales WHERE id >= 1000")
 
 
+@quick_cover
 @pytest.mark.parametrize("query", BALANCES)
 def test_fragments_read_one_state(store, writer, query):
     with ThreadPoolExecutor(1) as pool:

@@ -12,6 +12,7 @@ from crescando.query.execute.analytic import extracts
 from crescando.query.execute.interpreter import vectors
 from tests.query.cut.interleaving import before_each_round
 from tests.query.cut.test_cut import assert_same, fetched_columns, fetched_rows
+from tests.scale import quick_cover
 from tests.sql.paths import in_duckdb, with_cut
 
 TABLES = """
@@ -144,6 +145,7 @@ def keys_restrict_small_reads(monkeypatch):
     monkeypatch.setattr(schedule, "SMALL_ROWS", 0)
 
 
+@quick_cover
 @pytest.mark.parametrize("name", REDUCED)
 def test_a_query_reads_what_it_needs(shop, name):
     query, rows_max = REDUCED[name]

@@ -11,6 +11,7 @@ from crescando import errors
 from crescando.query import views
 from crescando.query.ddl import create_table_statement
 from tests.query.ddl.test_ddl import run, schema
+from tests.scale import quick_cases
 
 
 @pytest.fixture(scope="module")
@@ -113,6 +114,7 @@ def test_a_referenced_key_is_replaced_or_dropped_with_its_foreign_keys(store):
     assert schema(store, "u").constraint_names == ()
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     ("column", "kind"),
     [

@@ -12,7 +12,7 @@ from crescando import col, errors
 from crescando.client.integrity.keys import ComputedKey
 from crescando.expressions.binder import generated
 from crescando.query.ddl.rendering import create_table_statement
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 SCHEMA = (
     "CREATE TABLE t (id INT NOT NULL {}, s TEXT, a INT, b INT, g INT GENERATED ALWAYS AS (a * 3 + b) STORED "
@@ -114,9 +114,10 @@ def compare(store, key, n_statements):
             assert sorted(stored, key=repr) == sorted(peer.execute("SELECT * FROM t"), key=repr), (text, row)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
 def test_random_writes_equal_sqlite(store, key):
-    compare(store, key, scaled(150, 2000))
+    compare(store, key, scaled(60, 2000))
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import pytest
 import crescando
 from crescando.client.alteration import changes, turns
 from crescando.errors import TableChangedError
+from tests.scale import quick_cases, quick_cover
 
 
 @pytest.fixture(scope="module")
@@ -81,6 +82,7 @@ def test_default_that_another_session_dropped_is_not_assigned(store, other):
     assert other.sql("SELECT n FROM t").rows() == [(None,)]
 
 
+@quick_cover
 @pytest.mark.parametrize("isolation", [None, "read committed", "serializable"])
 @pytest.mark.parametrize("second", ["SELECT count(*) FROM u", "INSERT INTO u VALUES (1)", "DELETE FROM t"])
 @pytest.mark.parametrize("truncated", ["t", "t, u"])
@@ -114,6 +116,7 @@ def test_run_transaction_is_repeated_when_its_returned_columns_change(store, oth
     assert returned == [(1, None)]
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("n_rewriters", [1, 2])
 def test_repeated_rewrites_leave_a_writer_its_turn(store, monkeypatch, n_rewriters):
     monkeypatch.setattr(turns, "HELD_S", 0.1)

@@ -11,6 +11,7 @@ import crescando
 from crescando.catalog.names import PUBLIC
 from crescando.cli.main import main
 from crescando.errors import CrescandoError, NotSupportedError, PostgresError
+from tests.scale import full_only
 
 SALES = """CREATE SCHEMA sales; CREATE SCHEMA empty; CREATE TYPE sales.state AS ENUM ('open');
 CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (7);
@@ -117,6 +118,7 @@ def test_no_object_outlives_its_schema(store):
     assert [name for name in store.schemas_nowait().result() if "r." in name] == []
 
 
+@full_only
 def test_a_backup_and_a_move(store, tmp_path):
     postgres(store, "CREATE TEMP TABLE scratch AS SELECT 1 AS a")
     assert crescando.backup(store, tmp_path / "backup").rows == {"orders": 1, "sales.orders": 1}

@@ -10,7 +10,7 @@ import crescando
 from crescando import errors
 from crescando.backend import sequences
 from tests.query.ddl.test_defaults import stranger
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 LAST = 2**31 - 1
 CONSTRAINED = "k INT PRIMARY KEY, id SERIAL, u INT UNIQUE, n INT CHECK (n > 0), r INT REFERENCES t"
@@ -74,6 +74,7 @@ WAYS = {
 }
 
 
+@quick_cover
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("columns", [CONSTRAINED, PLAIN], ids=["constrained", "plain"])
 def test_only_a_stored_key_moves_the_counter(store, way, columns):

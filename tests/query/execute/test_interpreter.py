@@ -159,7 +159,7 @@ def compare(store, seeds):
 
 
 def test_composed_queries(store):
-    seeds = range(scaled(100, 3_000))
+    seeds = range(scaled(30, 3_000))
     assert compare(store, seeds) > 0.85 * len(seeds)
 
 

@@ -300,6 +300,7 @@ def test_a_statement_must_be_a_string(shared):
         shared.sql(b"SELECT 1")
 
 
+@pytest.mark.slow
 def test_the_default_dialect_does_not_load_the_translator():
     program = (
         "import sys, crescando\n"

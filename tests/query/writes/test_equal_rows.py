@@ -8,6 +8,7 @@ import crescando
 from crescando.engine.scan.read import rowset
 from crescando.query.writes import equal_rows
 from crescando.transactions import overlay
+from tests.scale import quick_cover
 
 
 @pytest.fixture(scope="module")
@@ -20,6 +21,7 @@ def value(session, query):
     return session.sql(query).rows()[0][0]
 
 
+@quick_cover
 @pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 @pytest.mark.parametrize("options", [None, {}, {"locks": True}], ids=["alone", "optimistic", "locking"])
 def test_each_row_draws_for_itself(store, dialect, options):

@@ -25,7 +25,7 @@ from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, KeyRange, LoadId
 from tests.roles.client.test_core import ME, S0, Desk, rows, wrote
 from tests.roles.storage.test_core import add, insert, read_all
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 RANGES: tuple[tuple[KeyRange, ...], ...] = ((FULL_RING,), (KeyRange(3, 3),), (KeyRange(1, 4), KeyRange(8, 9)))
 
@@ -101,6 +101,7 @@ def told(sent: Submission) -> list[tuple[object, ...]]:
     return found
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(30, 120)))
 def test_submissions_hold_what_single_requests_would(seed: int) -> None:
     rng = random.Random(seed)

@@ -16,7 +16,7 @@ from crescando.roles.storage.scheduler import decoding
 from crescando.testing.checks.workload import GROUPS, KEYS
 from crescando.types import FULL_RING, KeyRange, Scope
 from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, counts
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 NEVER = 1 << 60
 HALF: Scope = (KeyRange(0, 1 << 63),)
@@ -60,6 +60,7 @@ def told(results: list[Results]) -> dict[Any, Any]:
     return found
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(6, 25)))
 def test_what_comes_as_columns_is_answered_as_if_it_came_one_by_one(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -14,7 +14,7 @@ from crescando.routing.rubberband.healing import NO_ATTEMPTS, RingHealer
 from crescando.routing.rubberband.planner import make_plan
 from crescando.types import ProcessId
 from tests.roles.supervisor.healing_walk import Walk
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 REST_S = 60.0
 
@@ -75,6 +75,7 @@ def test_whatever_fails_the_ring_is_whole_again_when_there_are_standbys(first: i
     assert healed >= 40
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_without_standbys_the_ring_shrinks_as_far_as_replication_allows(seed: int) -> None:
     world = Walk(seed, HealingPolicy("shrink", shrink_after_s=10.0))

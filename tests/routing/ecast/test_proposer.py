@@ -31,6 +31,7 @@ from tests.routing.ecast.parties import (
     write,
 )
 from tests.routing.worlds import CLIENT, schema
+from tests.scale import quick_cases
 
 FAST, MIXED = point(S0, S1), point(S1, S2)
 """A point that the slow S2 does not hold, and one that it does."""
@@ -264,6 +265,7 @@ def test_a_forgotten_sender_leaves_nothing_behind() -> None:
     assert numbers(line.batches(1), CLIENT) == [1]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(20))
 def test_everything_is_proposed_once_and_in_order_whatever_is_slow_when(seed: int) -> None:
     rng = random.Random(seed)

@@ -21,6 +21,7 @@ from crescando.types import MessageKind, ProcessId, position
 from tests.routing.ecast.parties import CONFIG, batch, of, write
 from tests.routing.ecast.test_stability import Learner
 from tests.routing.worlds import CLIENT, random_config_message, random_data_message, random_ring
+from tests.scale import quick_cases
 
 
 class Half:
@@ -102,6 +103,7 @@ class Script:
         return submission(messages, acknowledged=self.rng.randrange(number))
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(24))
 def test_a_restored_router_goes_on_exactly_as_the_original(seed: int) -> None:
     script = Script(seed)

@@ -39,7 +39,7 @@ from tests.routing.worlds import (
     random_ring,
     storage,
 )
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, quick_cover, scaled
 
 SEEDS = range(150)
 SAMPLED_SEEDS = scaled(SEEDS[:20], SEEDS)
@@ -60,6 +60,7 @@ def outcomes(routes: Routes) -> list[object]:
     return [routes.routes[group] for group in routes.group.tolist()]
 
 
+@quick_cover
 @pytest.mark.parametrize("seed", SAMPLED_SEEDS)
 @pytest.mark.parametrize("short_run", [0, MESSAGES])
 def test_scalar_and_vectorised_routes_are_those_of_the_twin(seed: int, short_run, monkeypatch) -> None:
@@ -106,6 +107,7 @@ def test_bounds_on_memory_change_no_route(seed: int, monkeypatch: pytest.MonkeyP
     assert [plain(destset(config, message)) for message in messages] == expected
 
 
+@full_only
 def test_random_worlds_meet_the_hard_cases() -> None:
     met: Counter[str] = Counter()
     for seed in SEEDS:
@@ -132,6 +134,7 @@ def test_random_worlds_meet_the_hard_cases() -> None:
     assert min(met["ring"], met["table"] + met["no"], met["a"]) > 20, met
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize("seed", range(scaled(20, 120)))
 def test_configuration_messages_do_what_the_twin_does(seed: int) -> None:
     rng = random.Random(seed)
@@ -140,6 +143,7 @@ def test_configuration_messages_do_what_the_twin_does(seed: int) -> None:
         config = _step(rng, config, random_config_message(rng, config, number))
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize("seed", SAMPLED_SEEDS)
 def test_changes_of_the_keyspace_do_what_the_twin_does(seed: int) -> None:
     for _ in _walk_of_changes(random.Random(seed)):
@@ -179,6 +183,7 @@ def _step(rng: random.Random, config: Rubberband, message: Message) -> Rubberban
     return after
 
 
+@full_only
 def test_random_changes_meet_the_hard_cases() -> None:
     met: Counter[str] = Counter()
     for seed in SAMPLED_SEEDS:

@@ -13,7 +13,7 @@ from crescando.routing.rubberband.balancing import SUBRANGES, RingBalancer
 from crescando.routing.rubberband.placement import RangeSizes, rows_per_process
 from crescando.types import KeyRange
 from tests.routing.worlds import CLIENT, config_message, simple, storage, super_
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 GAIN = 0.1
 
@@ -58,6 +58,7 @@ def carried_out(config: Rubberband, body: Reconfigure, number: int) -> Rubberban
     return config
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(6, 25)))
 def test_moves_lighten_the_heaviest_process_until_none_is_worth_it(seed: int) -> None:
     rng = random.Random(seed)

@@ -561,6 +561,7 @@ print(config.digest().hex(), list(told), [list(config.destset(data_message(kind,
 """
 
 
+@pytest.mark.slow
 def test_bytes_and_orders_do_not_depend_on_the_hash_seed() -> None:
     outputs = set()
     for seed in ("0", "1", "2"):

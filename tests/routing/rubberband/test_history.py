@@ -52,7 +52,7 @@ from tests.routing.worlds import (
     storage,
     super_,
 )
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 A, B, C, D = (storage(n) for n in range(4))
 NEW, NEWER = storage(8), storage(9)
@@ -103,6 +103,7 @@ class Account:
         )
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(25, 150)))
 def test_whoever_is_told_everything_knows_what_there_is(seed: int) -> None:
     rng = random.Random(seed)

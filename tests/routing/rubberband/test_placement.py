@@ -20,7 +20,7 @@ from crescando.routing.rubberband.placement import (
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.routing.worlds import storage
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 SEEDS = range(scaled(5, 20))
 
@@ -98,6 +98,7 @@ def test_a_newcomer_halves_the_heaviest_of_single_copies(seed: int) -> None:
     assert max(after.values()) <= max(second, before[-1] // 2 + before[-1] // 16)
 
 
+@quick_cover
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("replication", [1, 2, 3])
 def test_no_position_of_many_tried_at_random_is_much_better(seed: int, replication: int) -> None:

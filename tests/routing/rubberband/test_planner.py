@@ -23,7 +23,7 @@ from crescando.routing.rubberband.planner import TransferPlan, make_plan
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import RING_MAX, KeyRange, ProcessId
 from tests.routing.worlds import storage
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 A, B, C, D, E, F = (ProcessId("storage", name) for name in "abcdef")
 
@@ -118,6 +118,7 @@ def _is_possible(ring: Ring, transformation: Transformation) -> bool:
     return True
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("f", [1, 2, 3, 4])
 @pytest.mark.parametrize("n", range(1, scaled(8, 11)))
 def test_the_best_plan_is_the_one_that_brute_force_finds(n: int, f: int) -> None:

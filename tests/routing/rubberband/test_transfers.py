@@ -24,6 +24,7 @@ from crescando.routing.rubberband.planner import make_plan
 from crescando.scopes import common, covers, subtract
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
 from tests.routing.worlds import CLIENT, config_message, storage
+from tests.scale import quick_cases
 
 S = [storage(i) for i in range(6)]
 
@@ -102,6 +103,7 @@ def test_an_identifier_that_goes_cuts_arcs_as_long_as_a_change_lasts_that_knew_i
     assert config.borders() == (0, 2000, 2500)
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize("seed", range(40))
 def test_both_sides_agree_and_nobody_is_to_keep_what_nobody_brings(seed: int) -> None:
     rng = random.Random(seed)

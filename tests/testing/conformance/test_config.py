@@ -15,7 +15,7 @@ from crescando.testing.conformance import ConformanceError, check_config
 from crescando.testing.conformance.scopes import first_hole
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
 from tests.routing.worlds import random_ring, simple
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.conformance import faulty
 
 
@@ -32,6 +32,7 @@ def ring() -> Rubberband:
     return simple(5, 3, n_supers=3)
 
 
+@full_only
 def test_rubberband_passes() -> None:
     report = check_config(ring, limit_s=math.inf)
 
@@ -40,6 +41,7 @@ def test_rubberband_passes() -> None:
     assert report.swapped > 50
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("seed", range(scaled(2, 6)))
 def test_random_rings_pass(seed: int) -> None:
     check_config(

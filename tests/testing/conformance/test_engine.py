@@ -9,12 +9,13 @@ from crescando.testing.conformance.engine import check_engine
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.types import FULL_RING
 from tests.engine.plugged import Minimal, Stored
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 
+@quick_cases("scan")
 @pytest.mark.parametrize("engine", ["scan", Stored])
 def test_complete_engines_pass(engine):
-    assert check_engine(engine, seeds=range(scaled(2, 30))) == {
+    assert check_engine(engine, seeds=range(scaled(1, 30))) == {
         "migration",
         "pins",
         "bulk load",
@@ -103,6 +104,7 @@ BUGS = {
 }
 
 
+@quick_cases("ignores *", "writes *", "keeps *")
 @pytest.mark.parametrize("name", scaled(list(BUGS)[::3], BUGS))
 def test_planted_bugs_are_found(name):
     rule, method, bug = BUGS[name]

@@ -31,7 +31,7 @@ from crescando.testing.conformance.multicast import (
     snapshot_reads_under_faults,
 )
 from crescando.types import FULL_RING, ProcessId
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 
 def router(
@@ -177,6 +177,7 @@ class Chatty(Application):
         return out
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize(
     ("kind", "rules"),
     [

@@ -7,6 +7,7 @@ import crescando
 from crescando.testing.conformance import ConformanceError
 from crescando.testing.conformance.partitioner import check_partitioner
 from tests.client.partitioners import Stripes
+from tests.scale import quick_cases
 
 KEYS = list(range(-25, 125))
 
@@ -53,6 +54,7 @@ def test_correct_partitioners_pass():
     check_partitioner(crescando.plugin("range", low="b", high="x"), list("azbqx"), second_process=False)
 
 
+@quick_cases("*-pruning", "*-valid*", "*-determin*")
 @pytest.mark.parametrize(
     ("planted", "rule"),
     [

@@ -12,6 +12,7 @@ from crescando.testing.harness.shrink import shrink
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.ordering.faults import ORDER_KINDS
 from crescando.testing.ordering.run import run_order_seed
+from tests.scale import full_only
 from tests.testing.simulation.planted_worlds import run_shy
 
 Predicate = Callable[[Sequence[Fault]], bool]
@@ -136,6 +137,7 @@ def test_a_schedule_that_passes_cannot_be_cut_down() -> None:
         shrink(Subject(needs("nothing of the kind")), schedule(3))
 
 
+@full_only
 @pytest.mark.simulation
 def test_a_fault_of_the_product_that_takes_two_faults_is_cut_down_to_those() -> None:
     """Routers that never ask again: some sessions must end, and a router that is needed for it must go."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.modelcheck.checker.exhaustive import Explorer
 from tests.testing.modelcheck.checker.scope import ActionBudget
 from tests.testing.modelcheck.checker.state import END, SETTLE, TransitionSystem
@@ -29,6 +29,7 @@ SCHEDULES = 100_000
 """Each scope has more distinct schedules than this."""
 
 
+@quick_cases("crash", "ecast")
 @pytest.mark.parametrize("name", scaled(["crash", "reset", "ecast"], CASES))
 def test_every_schedule_of_a_scope_is_correct(
     name: str, record_property: Callable[[str, object], None]
@@ -45,6 +46,7 @@ def test_every_schedule_of_a_scope_is_correct(
     assert not case.changes_leader or found.with_leader_change > 0
 
 
+@quick_cases("send_again*", "vote_*")
 @pytest.mark.parametrize(
     "plant",
     scaled([PLANTS[0], PLANTS[-1], RECONFIGURATION_PLANTS[0]], [*PLANTS, *RECONFIGURATION_PLANTS]),

@@ -9,7 +9,7 @@ import pytest
 from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.modelcheck.checker.exhaustive import Explorer
 from tests.testing.modelcheck.checker.membership_scope import decisions_of
 from tests.testing.modelcheck.checker.scope import ActionBudget, Facts
@@ -28,6 +28,7 @@ from tests.testing.modelcheck.small_scopes import R1, R2, R3, Plant
 pytestmark = pytest.mark.simulation
 
 
+@quick_cases("join", "leave")
 @pytest.mark.parametrize("name", scaled(["join", "leave", "leave_crash"], CHANGES))
 def test_a_change_comes_to_its_end_in_every_schedule(
     name: str, record_property: Callable[[str, object], None]
@@ -62,6 +63,7 @@ def test_a_joiner_votes_where_it_is_a_member_within_the_scope() -> None:
     assert any(int(str(key[2])) >= start for key in votes)
 
 
+@full_only
 def test_a_leaver_is_let_go_within_the_scope() -> None:
     case = CHANGES["leave_beat"]
     explorer = Explorer(case.scope, case.left, case.script)

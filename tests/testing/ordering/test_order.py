@@ -13,12 +13,12 @@ import pytest
 from crescando.testing.harness.transcript import describe_verdict
 from crescando.testing.ordering.faults import INJECTIONS
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = scaled(60, 3000)
-SEEDS_A_TEST = scaled(60, 100)
+SEEDS = scaled(20, 3000)
+SEEDS_A_TEST = scaled(20, 100)
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
@@ -35,6 +35,7 @@ def test_every_seed_is_correct(first: int) -> None:
     assert counted["config_inside_batch"] >= SEEDS_A_TEST
 
 
+@full_only
 def test_a_run_depends_on_nothing_but_its_seed() -> None:
     program = (
         "import logging; logging.disable(logging.WARNING)\n"

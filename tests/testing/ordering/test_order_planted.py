@@ -10,7 +10,7 @@ import pytest
 from crescando.testing.harness.factories import Factories
 from crescando.testing.ordering.faults import ORDER_KINDS
 from crescando.testing.ordering.run import run_order_seed
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 from tests.testing.simulation.plants import ORDER_PLANTS
 
 pytestmark = pytest.mark.simulation
@@ -48,6 +48,7 @@ PROVES_NOTHING = ("rest:", "failed: AttributeError", "failed: TypeError", "faile
 """Of a plant that does not fit the code any more nothing would be known."""
 
 
+@quick_cases("let_*", "prefer_*", "drop_*")
 @pytest.mark.parametrize("name", scaled(list(ORDER_PLANTS)[::4], ORDER_PLANTS))
 def test_a_planted_fault_is_found(name: str, record_property: Callable[[str, object], None]) -> None:
     logging.disable(logging.CRITICAL)

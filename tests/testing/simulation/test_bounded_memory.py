@@ -32,7 +32,7 @@ from crescando.routing.ecast.outgoing import SendQueue
 from crescando.routing.ecast.read_quota import ReadQuota
 from crescando.routing.ecast.stability import SendWindow
 from crescando.types import MessageKind, ProcessId
-from tests.scale import full_only
+from tests.scale import full_only, quick_cases
 from tests.testing.simulation.measured import (
     CONFIG_CREDIT_BYTES,
     OPERATION_WIRE_BYTES,
@@ -244,6 +244,7 @@ def test_no_bound_is_wide() -> None:
 # That the others go on meanwhile, and everybody afterwards.
 
 
+@full_only
 def test_whoever_does_not_address_a_paused_destination_goes_on_and_the_others_when_it_is_back() -> None:
     cluster = paused_destination(5.0)
     *anywhere, elsewhere = cluster.loads
@@ -326,6 +327,7 @@ def drop_nothing(self: Backlog[Any], upto: int, notice: Any) -> Iterator[Any]:
     return iter(())
 
 
+@quick_cases("credit *", "snapshot *", "a follower *")
 @pytest.mark.parametrize(
     ("owner", "name", "leak", "scenario", "found"),
     [

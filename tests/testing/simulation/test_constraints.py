@@ -15,13 +15,19 @@ from crescando.transactions import update_guards as updates
 from crescando.transactions.atomic import inserts
 from crescando.transactions.enforcement import Enforcement
 from crescando.transactions.probes import Probe
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
 
 attempt = WORLDS["constraints"].attempt
 
 
+def test_one_seed_is_correct():
+    verdict = attempt(0)
+    assert verdict.is_correct, verdict.violations[:3]
+
+
+@full_only
 def test_seeds_are_correct():
     counted = Counter()
     for seed in range(scaled(3, 100)):
@@ -32,6 +38,7 @@ def test_seeds_are_correct():
     assert {name for name in CONSTRAINT_SITUATIONS if not counted[name]} <= too_rare
 
 
+@full_only
 def test_a_commit_whose_writes_were_all_undone_takes_no_round():
     assert attempt(279).violations == []
 
@@ -120,6 +127,7 @@ PLANTS = {
 }
 
 
+@full_only
 @pytest.mark.parametrize(
     "name", scaled(["no reference guard", "incomplete rewrite", "eager counters"], PLANTS)
 )

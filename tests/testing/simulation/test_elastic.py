@@ -36,6 +36,7 @@ ROUNDS = 60
 ROUNDS_A_TEST = 5
 
 
+@full_only
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
 def test_every_elastic_seed_is_correct(first: int) -> None:
     counted: Counter[str] = Counter()
@@ -59,6 +60,7 @@ def test_elastic_seeds_are_correct_with_the_other_engine(seed: int) -> None:
     assert verdict.is_correct, f"seed {seed}: {verdict.violations[:5]}"
 
 
+@full_only
 @pytest.mark.parametrize(("supers", "n_left"), [(1, 1), (3, 2)])
 def test_a_super_that_heals_is_struck_as_an_administrator_only_if_a_majority_is_left(
     supers: int, n_left: int

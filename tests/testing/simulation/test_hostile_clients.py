@@ -28,7 +28,7 @@ from crescando.transport.simulated import SimulatedChannel
 from crescando.types import ProcessId
 from fuzz.frames import mutated
 from tests.protocol.test_codec import ENCODED, MESSAGES
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 
 pytestmark = pytest.mark.simulation
 
@@ -107,6 +107,7 @@ def run(seed: int, role: str = "client") -> tuple[SimulatedCluster, Hostility]:
     return world, hostility
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("seed", range(scaled(2, SEEDS)))
 def test_nobody_stops_whatever_a_client_says(seed: int) -> None:
     world, hostility = run(seed)

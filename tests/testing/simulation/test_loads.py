@@ -21,7 +21,7 @@ from crescando.roles.storage.bulk import staging
 from crescando.roles.storage.bulk.staging import LoadStaging
 from crescando.roles.supervisor.load_expiry import LoadExpiry
 from crescando.routing.loads import Loads
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.testing.simulation.runs import small_engine
 from tests.testing.worlds.loading import run_loading_seed
 
@@ -33,6 +33,7 @@ SEEDS_A_TEST = scaled(2, 5)
 PLANT_SEEDS = 12
 
 
+@full_only
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
 def test_every_seed_with_loads_is_correct(first: int) -> None:
     counted: Counter[str] = Counter()
@@ -127,6 +128,7 @@ PLANTS = (
 )
 
 
+@full_only
 @pytest.mark.parametrize("plant", scaled([leave_a_winner_out], PLANTS), ids=lambda plant: plant.__name__)
 def test_a_fault_planted_into_loads_is_found(
     plant: Callable[[pytest.MonkeyPatch], None],

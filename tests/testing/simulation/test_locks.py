@@ -9,13 +9,19 @@ from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.locks import LOCK_SITUATIONS
 from crescando.transactions import locks
 from crescando.transactions.rounds import Rounds
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
 
 attempt = WORLDS["locks"].attempt
 
 
+def test_one_seed_is_correct():
+    verdict = attempt(0)
+    assert verdict.is_correct, verdict.violations[:3]
+
+
+@full_only
 def test_seeds_are_correct():
     counted = Counter()
     for seed in range(scaled(4, 60)):
@@ -25,6 +31,7 @@ def test_seeds_are_correct():
     assert {name for name in LOCK_SITUATIONS if not counted[name]} <= scaled({"deadlocks"}, set())
 
 
+@full_only
 def test_a_seed_is_deterministic():
     assert attempt(3) == attempt(3)
 
@@ -55,6 +62,7 @@ PLANTS = {
 }
 
 
+@full_only
 @pytest.mark.parametrize("name", scaled(["no history"], PLANTS))
 def test_a_planted_bug_is_found(name, monkeypatch):
     plant, symptom, first = PLANTS[name]

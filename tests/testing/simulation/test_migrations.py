@@ -14,6 +14,12 @@ pytestmark = pytest.mark.simulation
 WORLD = WORLDS["migrations"]
 
 
+def test_one_seed_is_correct():
+    verdict = WORLD.attempt(0)
+    assert verdict.is_correct, verdict.violations[:3]
+
+
+@full_only
 def test_seeds_are_correct():
     counted = Counter()
     for seed in range(scaled(2, 60)):

@@ -37,7 +37,7 @@ from crescando.testing.checks.workload import GROUPS, KEYS
 from crescando.testing.harness.faults import Fault
 from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster
 from crescando.types import ProcessId
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 
@@ -280,6 +280,7 @@ FOUND_AT = {counted_from_the_answer: 34}
 """Where the search begins for what few seeds find."""
 
 
+@quick_cases("counted_*")
 @pytest.mark.parametrize("plant", [never_over, counted_from_the_answer, whatever_is_asked_for])
 def test_a_planted_judge_is_found_out(plant: Callable[[pytest.MonkeyPatch], None]) -> None:
     with pytest.MonkeyPatch.context() as patch:

@@ -15,14 +15,14 @@ from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.cycles import CycleWork
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import run_elastic_seed
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 from tests.testing.worlds.pins import PinningCluster, check_pins
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = range(2)
+SEEDS = range(scaled(1, 0), 2)
 SEEDS_PLANTED = range(40)
 
 
@@ -95,6 +95,7 @@ PLANTS: dict[str, Callable[[pytest.MonkeyPatch], None]] = {
 }
 
 
+@full_only
 @pytest.mark.parametrize("name", scaled(["let_later_writes_show"], PLANTS))
 def test_a_planted_fault_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     PLANTS[name](monkeypatch)

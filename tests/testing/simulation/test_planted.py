@@ -27,7 +27,7 @@ from crescando.routing.ecast.stability import entry_of
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS
 from crescando.types import FULL_RING
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 from tests.testing.simulation.runs import run
 
 pytestmark = pytest.mark.simulation
@@ -361,6 +361,7 @@ SAMPLE = (
 """Bugs in results and isolation, which the cheaper ordering simulation cannot detect."""
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("name", scaled(SAMPLE, PLANTS))
 def test_a_planted_fault_is_found(name: str, record_property: Callable[[str, object], None]) -> None:
     with planted(PLANTS[name]) as factories:

@@ -10,7 +10,7 @@ from crescando.testing.simulation.crash_matrix import Matrix, run_round
 from crescando.testing.simulation.elastic import VICTIMS, CrashPoint, run_elastic_seed
 from crescando.testing.simulation.references import REPLICA_CHANGES, ReferenceCluster
 from crescando.testing.simulation.stages import STEPS
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation
@@ -20,6 +20,12 @@ def run(seed):
     return run_elastic_seed(seed, engine=small_engine, cluster=ReferenceCluster)
 
 
+def test_one_seed_is_correct():
+    verdict = run(0)
+    assert verdict.is_correct, verdict.violations[:3]
+
+
+@full_only
 @pytest.mark.parametrize("first", range(0, scaled(3, 60), 3))
 def test_elastic_seeds(first):
     counted = Counter()
@@ -31,6 +37,7 @@ def test_elastic_seeds(first):
     assert counted["changes_ended"] >= 3
 
 
+@full_only
 def test_a_replica_that_misses_writes_is_found(monkeypatch):
     write = SharingCover._write
     monkeypatch.setattr(SharingCover, "_write", lambda self, mask: without_last(write(self, mask)))
@@ -41,6 +48,7 @@ def test_a_replica_that_misses_writes_is_found(monkeypatch):
     assert any(not run(seed).is_correct for seed in (0, 1, 3))
 
 
+@quick_cases("*-sharereferences")
 @pytest.mark.parametrize("kind", REPLICA_CHANGES)
 @pytest.mark.parametrize("step", scaled(STEPS[3:4], STEPS))
 def test_a_crash_at_each_stage(kind, step):
@@ -53,6 +61,7 @@ def test_a_crash_at_each_stage(kind, step):
     assert step == "deleted" or any(each.crashed for each in matrix.rounds), matrix.table()
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("world", ["transactions", "constraints"])
 @pytest.mark.parametrize("seed", range(500, scaled(501, 520)))
 def test_transactions_across_placements(world, seed):

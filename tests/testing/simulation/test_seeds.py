@@ -8,13 +8,13 @@ import sys
 
 import pytest
 
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.testing.simulation.runs import run
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = scaled(5, 300)
-SEEDS_A_TEST = scaled(5, 10)
+SEEDS = scaled(2, 300)
+SEEDS_A_TEST = scaled(2, 10)
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
@@ -30,6 +30,7 @@ def test_every_seed_is_correct(first: int) -> None:
     assert snapshots >= 10 * SEEDS_A_TEST, "too few snapshot reads are answered"
 
 
+@full_only
 def test_a_run_depends_on_nothing_but_its_seed() -> None:
     seeds = scaled((5,), (5, 16, 90))
     program = (

@@ -8,7 +8,7 @@ import pytest
 from crescando.composition.sole_replica import SoleReplica
 from crescando.durability.log import LogWriter
 from tests.engine.compiled import using
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 from tests.testing.worlds.short_way import ShortWayCluster, run_short_way_seed
 
 pytestmark = pytest.mark.simulation
@@ -67,6 +67,7 @@ PLANTS = [
 ]
 
 
+@quick_cases("open_after_an_expansion-*")
 @pytest.mark.parametrize(("plant", "checker", "known_seed"), PLANTS)
 def test_planted_bug_is_found(monkeypatch, plant, checker, known_seed):
     plant(monkeypatch)

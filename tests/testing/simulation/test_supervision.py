@@ -14,7 +14,7 @@ from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge, build_log
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import ProcessId
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.testing.simulation.runs import small_engine
 
 SPEC = ClusterSpec(routers=3, storages=4, supers=3, replication=2)
@@ -48,6 +48,7 @@ def suspected(seed: int, *, both: bool) -> tuple[set[ProcessId], int]:
     return set(q.suspected), lone.suspicions
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("seed", range(scaled(2, 6)))
 def test_a_lone_super_cut_off_from_all_storage_has_nobody_declared_failed(seed: int) -> None:
     gone, accusations = suspected(seed, both=seed % 2 == 0)
@@ -56,6 +57,7 @@ def test_a_lone_super_cut_off_from_all_storage_has_nobody_declared_failed(seed: 
     assert accusations >= SPEC.storages, f"seed {seed}: it has not even noticed"
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(("supers", "left"), [(1, 0), (3, 1)])
 def test_what_waits_for_the_dead_without_a_majority_of_supers_ends_when_more_are_started(
     supers: int, left: int
@@ -79,6 +81,7 @@ def test_what_waits_for_the_dead_without_a_majority_of_supers_ends_when_more_are
     assert world.suspected() == dead | ({client.core.me} if not left else set())
 
 
+@full_only
 def test_planted_suspicion_by_one_super_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def convicted(self: AppMembership) -> tuple[ProcessId, ...]:
         return tuple(sorted({accused for accused, _ in self.votes}))

@@ -18,13 +18,19 @@ from crescando.transactions import commit
 from crescando.transactions.limits import LimitedShape
 from crescando.transactions.read_point import ReadPoint
 from crescando.transactions.reads import ReadSet
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
 
 attempt = WORLDS["transactions"].attempt
 
 
+def test_one_seed_is_correct():
+    verdict = attempt(10)
+    assert verdict.is_correct, verdict.violations[:3]
+
+
+@full_only
 @pytest.mark.parametrize("first", range(10, scaled(20, 110), 10))
 def test_seeds_are_correct(first):
     counted = Counter()
@@ -35,6 +41,7 @@ def test_seeds_are_correct(first):
     assert all(counted[name] for name in TRANSACTION_SITUATIONS), counted
 
 
+@full_only
 def test_a_seed_is_deterministic():
     assert attempt(3) == attempt(3)
 
@@ -137,7 +144,7 @@ PLANTS = {
 }
 
 
-@pytest.mark.parametrize("name", scaled(["lost update", "purge across a cut"], PLANTS))
+@pytest.mark.parametrize("name", scaled(["purge across a cut"], PLANTS))
 def test_a_planted_bug_is_found(name, monkeypatch):
     plant, symptom, first = PLANTS[name]
     plant(monkeypatch)

@@ -10,7 +10,7 @@ import crescando
 from crescando.errors import ConstraintError, RowsRejectedError, TransactionTooLargeError
 from crescando.transactions import overlay
 from crescando.transactions.reads import ReadSet
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 TABLES = ("tags", "nodes", "roots")
 ACTIONS = ("CASCADE", "SET NULL", "RESTRICT", "NO ACTION")
@@ -119,6 +119,7 @@ STATEMENTS = (
 )
 
 
+@quick_cases(every=3)
 @pytest.mark.differential
 @pytest.mark.parametrize("seed", range(scaled(3, 60)))
 def test_random_batches_agree_with_their_statements_run_one_by_one(store, seed):

@@ -18,7 +18,7 @@ from crescando.errors import (
 )
 from crescando.transactions import enforcement
 from crescando.transactions.atomic import order
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 SCHEMA = (
     "CREATE TABLE teams (id INT PRIMARY KEY, name TEXT UNIQUE, budget INT CHECK (budget >= 0))",
@@ -267,6 +267,7 @@ def random_statement(rng):
     )
 
 
+@quick_cases(every=2)
 @pytest.mark.differential
 @pytest.mark.parametrize("seed", range(scaled(2, 40)))
 def test_random_statements_agree_with_sqlite(store, seed):

@@ -28,7 +28,7 @@ from crescando.errors import InvariantError
 from tests.engine.evolving import KINDS
 from tests.engine.loading import load
 from tests.engine.scan.bulk import test_loads_steps as steps
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 N_ROUNDS = 30
 
@@ -216,6 +216,7 @@ PLANTS: tuple[tuple[Plant, str], ...] = (
 )
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(("plant", "kind"), PLANTS, ids=[f"{p.__name__}-{kind}" for p, kind in PLANTS])
 @pytest.mark.usefixtures("small")
 def test_a_planted_fault_is_found(plant: Plant, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:

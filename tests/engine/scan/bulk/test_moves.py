@@ -22,7 +22,7 @@ from crescando.errors import InvariantError
 from tests.engine.differential import Play, Shares
 from tests.engine.evolving import KINDS, Evolving, fleet
 from tests.engine.moves import Counted, Moving
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 N_BATCHES = 30
 N_ROUNDS = 45
@@ -50,6 +50,7 @@ def play(seed: int, kind: str, n_batches: int = N_BATCHES) -> Counted:
     return moving.counted
 
 
+@full_only
 @pytest.mark.parametrize(("chunk", "kind"), scaled([(0, "mixed")], [(0, "scan"), (1, "scan"), (0, "mixed")]))
 @pytest.mark.usefixtures("small")
 def test_batches_on_ranges_that_move_equal_the_oracle(chunk: int, kind: str, kernels_in_turn: str) -> None:
@@ -71,7 +72,7 @@ def evolve(seed: int, kind: str, n_rounds: int = N_ROUNDS) -> Evolving:
 def test_tables_that_change_while_they_move_equal_one_that_lies_still(
     chunk: int, kind: str, kernels_in_turn: str
 ) -> None:
-    worlds = [evolve(seed, kind) for seed in range(800_000 + 4 * chunk, 800_004 + 4 * chunk)]
+    worlds = [evolve(seed, kind) for seed in range(800_000 + 4 * chunk, scaled(800_003, 800_004) + 4 * chunk)]
     moved = [vars(world.moving.counted) | world.counts for world in worlds]
     total = {name: sum(each[name] for each in moved) for name in moved[0]}
     print(f"on kernels of {kernels_in_turn}: {total}")
@@ -241,6 +242,7 @@ PLANTS: tuple[tuple[Plant, str], ...] = (
 )
 
 
+@quick_cases(every=5)
 @pytest.mark.parametrize(("plant", "kind"), PLANTS, ids=[f"{p.__name__}-{kind}" for p, kind in PLANTS])
 @pytest.mark.usefixtures("small")
 def test_a_planted_fault_is_found(plant: Plant, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,7 +27,7 @@ from crescando.types import FULL_RING, KeyRange
 from tests.engine.differential import CLIENTS, bag
 from tests.engine.evolving import Evolving
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 N_ROUNDS = 16
 
@@ -181,6 +181,7 @@ def evolve(seed: int, kind: str, n_rounds: int = N_ROUNDS) -> Pinning:
     return world
 
 
+@quick_cases("1-scan")
 @pytest.mark.parametrize(("chunk", "kind"), [*scaled([], [(0, "scan")]), (1, "scan"), (0, "kv")])
 @pytest.mark.usefixtures("small")
 def test_pins_show_what_they_had(chunk: int, kind: str, kernels_in_turn: str) -> None:
@@ -216,6 +217,7 @@ def _plant_wrong_strip(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pins, "coverage", lambda scope, arc: 1)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     "plant", [_plant_shared_writes, _plant_later_rows, _plant_lost_offset, _plant_wrong_strip]
 )

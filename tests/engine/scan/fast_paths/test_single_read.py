@@ -12,7 +12,7 @@ from crescando.engine.statement.shape import Kind, Projection, Shape, Sort
 from crescando.types import FULL_RING
 from tests.engine.scan.read.test_whole_blocks import COLUMNS, INT64, answers
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 
 def random_read(random, bench):
@@ -31,6 +31,7 @@ def random_read(random, bench):
     return bench.operation(shape, *parameters)
 
 
+@quick_cover
 @pytest.mark.parametrize("seed", range(scaled(3, 30)))
 def test_every_encoding(seed, kernel_set, monkeypatch):
     random, outcomes, read_alone = Random(seed), Counter(), single_read.try_read

@@ -16,6 +16,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import quick_cover
 
 INT64, STRING = DataType.INT64, DataType.STRING
 COLUMNS = {
@@ -90,6 +91,7 @@ def expected():
     return _outcomes(KvEngine())
 
 
+@quick_cover
 @pytest.mark.parametrize("block_rows", [None, 101])
 @pytest.mark.parametrize("is_indexed", [False, True])
 def test_mixed_shapes_equal_the_reference_engine(kernel_set, expected, block_rows, is_indexed, monkeypatch):

@@ -20,6 +20,7 @@ from tests.engine.differential import Shares
 from tests.engine.reports import reports
 from tests.engine.test_differential import play
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import quick_cover
 
 INT64, FLOAT64, BOOL, DATE = DataType.INT64, DataType.FLOAT64, DataType.BOOL, DataType.DATE
 PRICE = DataType.decimal(9, 2)
@@ -167,6 +168,7 @@ def test_any_term_serves_on_any_kernels(
     assert found == told(on_dictionaries(bench), operations)
 
 
+@quick_cover
 @pytest.mark.parametrize("name", ["quotient", "decimal", "cast", "year", "moved", "truth", "case"])
 @pytest.mark.parametrize("op", ["=", "<", ">=", "in"])
 @pytest.mark.parametrize("beside", ["nothing", "false", "error"])

@@ -23,7 +23,7 @@ from tests.engine.differential import CLIENTS, Layout, check_batch, one_engine, 
 from tests.engine.generator import KEYS, World
 from tests.engine.oracle import Effect, Oracle
 from tests.engine.sqlite_twin import SqliteTwin, check_effect
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 pytestmark = pytest.mark.differential
 
@@ -77,6 +77,7 @@ class Table:
             self.twin.close()
 
 
+@quick_cases("1")
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 def test_random_predicates_select_what_the_oracle_and_sqlite_select(chunk: int, kernels_in_turn: str) -> None:
     tally: Counter[str] = Counter()
@@ -103,6 +104,7 @@ def test_random_predicates_select_what_the_oracle_and_sqlite_select(chunk: int, 
     assert tally["failing"] >= 0.01 * tally["cases"]
 
 
+@full_only
 def test_errors_in_the_order_of_the_plan_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def first_met(left: Any, right: Any) -> Any:
         if left is None or right is None:
@@ -130,6 +132,7 @@ BATCHES = 2
 BESIDE = 64
 
 
+@quick_cases("numba-*")
 @pytest.mark.parametrize("first", range(0, SEEDS, 4))
 def test_neighbours_block_sizes_and_copies_change_no_answer(first: int, kernel_set: str) -> None:
     """Nine operations give the same alone, beside 64 reads, beside 64 others, and on two copies."""

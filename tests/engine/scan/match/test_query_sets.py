@@ -20,7 +20,7 @@ from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports
 from tests.engine.scan.read.test_whole_blocks import COLUMNS
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, quick_cover, scaled
 
 INT64, FLOAT64, STRING = DataType.INT64, DataType.FLOAT64, DataType.STRING
 VALUES = {**COLUMNS, "name": (STRING, [f"N{n}x" for n in range(60)]), "few": (INT64, range(-2, 5))}
@@ -224,6 +224,7 @@ def scale_down(monkeypatch, seed):
         monkeypatch.setattr(module, name, rng.choice(values))
 
 
+@quick_cover
 @pytest.mark.parametrize("seed", range(scaled(3, 60)))
 def test_random_statements_equal_the_reference_engine(kernel_set, monkeypatch, seed):
     scale_down(monkeypatch, seed)
@@ -241,6 +242,7 @@ def _count_calls(monkeypatch, calls, owner, name):
     monkeypatch.setattr(owner, name, counting)
 
 
+@full_only
 def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
     calls = Counter()
     for kind in (
@@ -270,6 +272,7 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
     assert all(calls.values()), calls
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(
     ("owner", "name", "planted"),
     [

@@ -15,6 +15,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports
 from tests.engine.workbench import CLIENT, Bench, apply, par, table
+from tests.scale import quick_cover
 
 INT64, STRING, FLOAT64 = DataType.INT64, DataType.STRING, DataType.FLOAT64
 TEXTS = ("", "a", "ab", "b", "ba", "c\0", "ß")
@@ -107,6 +108,7 @@ def _outcome(engine: Any, seed: int, share_of_writes: float, size: int) -> tuple
     return ordered, engine.digest(1, FULL_RING)
 
 
+@quick_cover
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("share_of_writes", [0.0, 0.3])
 def test_shapes_that_share_a_column_answer_as_alone(seed: int, share_of_writes: float) -> None:
@@ -115,6 +117,7 @@ def test_shapes_that_share_a_column_answer_as_alone(seed: int, share_of_writes: 
     assert together == _outcome(KvEngine(), seed, share_of_writes, 120)
 
 
+@quick_cover
 @pytest.mark.parametrize("rows_per_text", [0, 1 << 40], ids=["codes", "ranks"])
 @pytest.mark.parametrize("size", [1, 120])
 def test_ranges_of_texts_are_found_by_codes_as_by_ranks(

@@ -16,7 +16,7 @@ from crescando.engine.scan.programs.program import Program
 from crescando.errors import CrescandoError
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 N_ROWS = 3_000
 
@@ -145,9 +145,10 @@ def _differences(store, seeds):
 
 def test_generated_statements_agree_with_the_evaluator(store, kernel_set):
     first = 0 if kernel_set == "numpy" else 10_000
-    assert not list(_differences(store, range(first, first + scaled(120, 3_000))))
+    assert not list(_differences(store, range(first, first + scaled(80, 3_000))))
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     ("owner", "name", "planted"),
     [

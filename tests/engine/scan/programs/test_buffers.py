@@ -10,6 +10,7 @@ from crescando.engine.scan.programs.buffers import WORDS_MIN, Buffers
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import BackwardWorkers, Recorded, dividing, routed
 from tests.engine.scan.programs.test_division import QUERIES
+from tests.scale import quick_cases
 
 
 def test_a_buffer_is_reused_only_after_its_last_view_is_gone():
@@ -46,6 +47,7 @@ def test_unused_buffers_count_as_memory_until_they_are_freed(store):
     assert used - engine.statistics()["bytes"] == n_pooled > 0
 
 
+@quick_cases("numba")
 @pytest.mark.parametrize("kernel_set", ["numpy", "numba"])
 def test_the_earlier_contents_of_a_buffer_change_no_result(store, monkeypatch, kernel_set):
     recorded, take = Recorded(store, QUERIES.values()), Buffers.take

@@ -6,6 +6,7 @@ import pytest
 
 from crescando.engine.scan.programs.assembler import Assembler
 from tests.engine.scan.programs.harness import Recorded, routed, spy
+from tests.scale import quick_cover
 from tests.sql.paths import in_duckdb, in_storage
 
 JOINS = {
@@ -23,6 +24,7 @@ CONDITIONS = {
 }
 
 
+@quick_cover
 @pytest.mark.parametrize("method", ["scanned", "restricted"])
 @pytest.mark.parametrize("condition", CONDITIONS.values(), ids=CONDITIONS)
 @pytest.mark.parametrize("join", JOINS.values(), ids=JOINS)

@@ -25,6 +25,7 @@ from tests.engine.scan.programs.harness import (
     routed,
     spy,
 )
+from tests.scale import quick_cover
 
 QUERIES = [
     "SELECT a.v, sum(f.id) FROM f JOIN a ON a.id = x WHERE a.v < {0} GROUP BY 1",
@@ -161,6 +162,7 @@ def test_a_join_on_few_zones_is_delivered_first(store):
     assert next(iter(recorded.answers())) == 6
 
 
+@quick_cover
 @pytest.mark.parametrize("n_rounds", range(4))
 @pytest.mark.parametrize(
     "failing",

@@ -15,7 +15,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.scan.test_generations import Erratic, rows_by_number
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 INT, STRING = DataType.INT64, DataType.STRING
 N_ROWS = 700
@@ -97,6 +97,7 @@ def agrees(seed):
     return all(outcomes(engines[0].execute(each)) == outcomes(engines[1].execute(each)) for each in batches)
 
 
+@quick_cases("*-0")
 @pytest.mark.parametrize("seed", range(scaled(2, 20)))
 def test_limited_reads_between_writes(seed, kernel_set, monkeypatch):
     attempts, guess = Counter(), cutoffs.guess

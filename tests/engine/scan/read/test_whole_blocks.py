@@ -18,7 +18,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.compiled import using
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 INT64 = DataType.INT64
 COLUMNS = {
@@ -89,6 +89,7 @@ def random_read(random, bench):
     )
 
 
+@quick_cover
 @pytest.mark.parametrize("seed", range(scaled(3, 30)))
 def test_every_encoding(seed, kernel_set, accepted):
     random = Random(seed)

@@ -20,7 +20,7 @@ from tests.engine.differential import Shares
 from tests.engine.reports import reports
 from tests.engine.test_differential import play
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 INT8, INT64, STRING, MONEY = DataType.INT8, DataType.INT64, DataType.STRING, DataType.decimal(4, 2)
 
@@ -121,6 +121,7 @@ def _key_operations(bench: Bench, seed: int, n: int) -> list[Operation]:
     return found
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(3, 16)))
 def test_a_hot_key_ends_as_if_step_by_step(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     outcomes = [_outcome(seed, length, monkeypatch, _key_operations) for length in (1, 4, 1 << 30)]

@@ -18,7 +18,7 @@ from tests.engine import differential
 from tests.engine.generator import World
 from tests.engine.loading import load
 from tests.engine.workbench import Bench, apply, par, table
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 pytestmark = pytest.mark.differential
 
@@ -94,6 +94,7 @@ def small_locators(monkeypatch, chunk):
     monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
 
 
+@quick_cases("1")
 @pytest.mark.parametrize("chunk", range(scaled(2, 12)))
 def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators, monkeypatch):
     done, wanted, execute = Counter(), {*Kind, "sum", "step", "list", "rows"}, by_key.KeyExecutor.execute
@@ -117,6 +118,7 @@ def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators,
     assert set(done) == wanted
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("chunk", range(scaled(2, 12)))
 def test_locators_survive_loads_moves_and_schema_changes(chunk, kernels_in_turn, small_locators, monkeypatch):
     built, build = [], locator.Locator._build

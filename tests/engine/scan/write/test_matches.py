@@ -10,7 +10,7 @@ from crescando.engine.scan.write import matches as found
 from crescando.engine.scan.write import replay as order
 from crescando.engine.scan.write.matches import DirtyMatches
 from tests.engine.differential import Play, Shares
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 pytestmark = pytest.mark.differential
 
@@ -24,12 +24,14 @@ def play(first: int, n_seeds: int) -> None:
         game.close()
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("room", [0, 3, 40])
 def test_no_room_and_little_room_equal_the_oracle(room: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(found, "PAIRS_KEPT", room)
     play(820_000, scaled(2, 8))
 
 
+@full_only
 def test_small_windows_equal_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(order, "WINDOW_PAIRS", 3)
     play(821_000, scaled(2, 8))

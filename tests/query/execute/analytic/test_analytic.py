@@ -138,7 +138,7 @@ def random_query(rng):
 
 
 def test_pushdown_does_not_change_random_joins(store, sqlite):
-    for seed in range(scaled(80, 2000)):
+    for seed in range(scaled(30, 2000)):
         query = random_query(random.Random(seed))
         assert Counter(in_duckdb(store, query)) == Counter(sqlite.execute(query)), query
 

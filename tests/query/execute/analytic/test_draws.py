@@ -10,6 +10,7 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
+from tests.scale import quick_cases
 
 N = 200
 
@@ -46,6 +47,7 @@ def test_every_kind_of_insert_draws_the_defaults(store):
     assert len(drawn(store)) == 3 * (N + 30)
 
 
+@quick_cases(every=2)
 def test_each_update_draws_anew(store):
     seen = drawn(store)
     upsert = "INSERT INTO t (id) SELECT id FROM t WHERE true ON CONFLICT (id) DO UPDATE"

@@ -9,6 +9,7 @@ import pytest
 import crescando
 from crescando.errors import ReadFailedError
 from crescando.query.execute.analytic import database
+from tests.scale import quick_cases
 
 PROGRAM = """
 from contextlib import suppress
@@ -19,6 +20,7 @@ with patch.object(query.WorkerPool, "submit", side_effect=KeyboardInterrupt), su
 """
 
 
+@pytest.mark.slow
 def test_an_interrupt_before_the_thread_starts():
     assert subprocess.run([sys.executable, "-c", PROGRAM], timeout=60).returncode == 0
 
@@ -48,6 +50,7 @@ assert entered.wait(120)
 """
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     ("method", "statement"),
     [
@@ -55,6 +58,7 @@ assert entered.wait(120)
         ("check", "CREATE VIEW v AS SELECT n, rank() OVER (ORDER BY n) FROM t"),
     ],
 )
+@pytest.mark.slow
 def test_an_exit_waits_for_a_daemon_thread_that_is_in_duckdb(method, statement):
     command = [sys.executable, "-c", DAEMON, method, statement]
     done = subprocess.run(command, capture_output=True, text=True, timeout=180)

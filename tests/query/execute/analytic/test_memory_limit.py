@@ -9,6 +9,7 @@ from crescando.errors import ConfigError, ReadCancelledError, ReadFailedError
 from crescando.memory.pool import POOL
 from crescando.query.execute.analytic import Cancellation, database, memory_limit
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, Admission
+from tests.scale import quick_cases
 from tests.sql.paths import in_duckdb, with_cut
 
 ROWS = "FROM (SELECT DISTINCT id FROM shops) s, generate_series(1, {}) n"
@@ -21,6 +22,7 @@ def limited(monkeypatch):
     monkeypatch.setattr(database, "_instances", {})
 
 
+@quick_cases("*-sort-*", "one storage-result-with_cut")
 @pytest.mark.parametrize("path", [with_cut, in_duckdb])
 @pytest.mark.parametrize(
     "query", [SORTED, f"SELECT n, n + id, upper('a' || id) {ROWS}"], ids=["sort", "result"]
@@ -32,6 +34,7 @@ def test_a_query_beyond_the_limit_fails(store, limited, path, query):
     assert path(store, SORTED.format(3)).rows() == [(11,)]
 
 
+@quick_cases(every=2)
 def test_the_limit_follows_the_free_memory(store, monkeypatch):
     monkeypatch.setattr(database, "_instances", {})
     with monkeypatch.context() as patch:
@@ -42,6 +45,7 @@ def test_the_limit_follows_the_free_memory(store, monkeypatch):
     assert store.sql(SORTED.format(800_000)).rows() == [(3_999_996,)]
 
 
+@quick_cases(every=2)
 def test_queries_that_fit_succeed_beside_one_that_does_not(store, limited):
     def outcome(count):
         try:

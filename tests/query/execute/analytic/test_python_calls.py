@@ -16,6 +16,7 @@ import crescando
 from crescando.query.execute.analytic import callbacks, database
 from tests.engine.compiled import using
 from tests.query.execute.test_interpreter import interpreted
+from tests.scale import quick_cases, quick_cover
 from tests.sql.paths import in_duckdb
 
 FEW, MANY = 300, 1_500
@@ -142,10 +143,12 @@ def as_planned(store, query):
 
 @pytest.mark.parametrize("path", [as_planned, in_duckdb])
 class TestCalls:
+    @quick_cover
     @pytest.mark.parametrize("outputs", EXPRESSIONS)
     def test_rows(self, calls_per_row, path, outputs):
         assert calls_per_row(path, f"SELECT {outputs} FROM $t r") < 0.25
 
+    @quick_cover
     @pytest.mark.parametrize("outputs", AGGREGATES + COLLECTING)
     def test_groups(self, calls_per_row, path, outputs):
         assert calls_per_row(path, f"SELECT {outputs} FROM $t r GROUP BY id / 3") < 0.25
@@ -158,6 +161,7 @@ def in_the_interpreter(store, query):
     assert interpreted(store, query)[1], query
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("outputs", COLLECTING)
 def test_groups_in_the_interpreter(calls_per_row, outputs):
     rows = "(SELECT * FROM $t ORDER BY id LIMIT 9999) r"

@@ -7,11 +7,13 @@ from random import Random
 import pytest
 
 import crescando
+from tests.scale import quick_cases
 from tests.sql.paths import in_duckdb
 
 ORDINARY = ["1.5", "1.50", "-1.500", "0", "0.00", "7", "-0.000000000000000000000031", "999999999999999999"]
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     "spellings", [["3", "-4", "1e37"], ORDINARY, [*ORDINARY, "-1e30"], ["1e99", "2.0", "2", "1e-40"]]
 )

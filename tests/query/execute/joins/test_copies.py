@@ -47,7 +47,7 @@ def test_a_changing_table_is_copied_without_the_rows_that_no_join_uses(monkeypat
 def test_generated_joins_agree_on_copies_of_selected_rows(monkeypatch):
     monkeypatch.setattr(copies, "CACHE_BYTES", 0)
     monkeypatch.setattr(copies.Copies, "_is_changing", lambda *_: True)
-    n = scaled(10, 1000)
+    n = scaled(4, 1000)
     counts, differences = joins.compare(range(5000, 5000 + n), storages=3)
 
     assert not differences, "\n".join(differences)

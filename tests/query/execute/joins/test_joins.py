@@ -21,7 +21,7 @@ from crescando.errors import (
 )
 from crescando.query import executor
 from crescando.query.execute.joins import copies, plan, rounds, scheduler
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.sql import joins
 from tests.sql.paths import duckdb_runs, in_duckdb
 
@@ -65,7 +65,7 @@ def shift_keys(session):
 
 @pytest.mark.parametrize("storages", [1, 3])
 def test_generated_joins_agree_with_duckdb(storages):
-    n = scaled(30, 1000)
+    n = scaled(12, 1000)
     counts, differences = joins.compare(range(storages * n, storages * n + n), storages)
 
     assert not differences, "\n".join(differences)
@@ -73,6 +73,7 @@ def test_generated_joins_agree_with_duckdb(storages):
     assert counts["with_rows"] > 0.5 * n
 
 
+@full_only
 def test_a_join_that_ignores_duplicate_keys_is_found(monkeypatch):
     def first_only(*arguments):
         first, _ = whole_range(*arguments)

@@ -18,7 +18,7 @@ from crescando.query.execute.analytic import extracts
 from crescando.query.execute.joins import plan
 from tests.engine.compiled import using
 from tests.nodes.clusters import until
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 from tests.sql.paths import duckdb_runs
 
 QUERIES = [
@@ -103,6 +103,7 @@ def ordered(rows):
     return sorted(map(repr, rows))
 
 
+@quick_cases("*numba*", "*-[05]-numpy")
 @pytest.mark.parametrize("kernel_set", ["numpy", "numba"])
 @pytest.mark.parametrize("number", range(len(QUERIES)))
 def test_batches_between_writes_agree_with_duckdb(pair, number, kernel_set):
@@ -175,6 +176,7 @@ def test_a_join_beyond_the_memory_limit_is_refused_with_its_cause(monkeypatch):
         assert raised.value.sqlstate == "53200"
 
 
+@quick_cases(every=2)
 def test_statements_in_duckdb_share_their_extracts(pair, monkeypatch):
     store, peer = pair[0].subsession(execution="duckdb"), pair[1]
     query = "SELECT sum(r) FROM (SELECT rank() OVER (ORDER BY amount) AS r FROM sales WHERE amount > {}) w"

@@ -34,7 +34,7 @@ from crescando.types import RING_MAX, ProcessId
 from tests.roles.moving import ADMIN, ALICE, BOB, WORK, Town
 from tests.roles.stage import sent
 from tests.routing.worlds import storage, super_
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 S = [storage(i) for i in range(8)]
 QUARTERS = [0, 1 << 62, 1 << 63, 3 << 62]
@@ -70,11 +70,12 @@ def test_a_change_moves_exactly_what_it_must(name: str) -> None:
     world.check_reported()
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("MOVES_SEEDS", scaled("6", "40")))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("MOVES_SEEDS", scaled("2", "40")))))
 def test_changes_under_writes_and_reads_equal_one_engine_that_never_moved(seed: int) -> None:
     walk(seed)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("seed", range(5_000, 5_000 + int(os.environ.get("MOVES_SEEDS", scaled("4", "25")))))
 def test_no_write_is_lost_while_processes_die_in_the_middle_of_changes(seed: int) -> None:
     walk(seed, deaths=0.3)
@@ -156,6 +157,7 @@ def draw(rng: random.Random, world: Town) -> Transformation | None:
     return rng.choice(kinds)
 
 
+@full_only
 def test_changes_of_a_store_of_scans_equal_one_engine_that_never_moved() -> None:
     for seed in range(scaled(2, 8)):
         walk(1000 + seed, engine=partial(ScanEngine, block_rows=8))

@@ -19,6 +19,7 @@ from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.roles.storage.reporting import Reporter
 from crescando.scopes import cut, subtract
 from tests.roles.storage.bulk import test_migration as test_moves
+from tests.scale import quick_cases
 
 SEEDS = 40
 
@@ -208,6 +209,7 @@ PLANTS = {
 }
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant: Callable[[Patch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch.setattr)

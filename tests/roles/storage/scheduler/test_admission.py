@@ -26,7 +26,7 @@ from crescando.roles.storage.scheduler.batches import OperationBatch
 from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, WORK_PER_SCAN, CostModel
 from crescando.schema import DataType
 from crescando.types import FULL_RING, ProcessId
-from tests.scale import scaled
+from tests.scale import quick_cases, quick_cover, scaled
 
 READS = [Shape(Kind.READ, table, 0) for table in range(1, 5)]
 WRITE = Shape(Kind.DELETE, 1, 0)
@@ -81,6 +81,7 @@ def bunch(operations: Sequence[Operation], size: int) -> OperationBatch:
     return OperationBatch(work, size, all(each.shape.kind is Kind.READ for each in operations))
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_no_read_sees_another_write_than_in_the_order_and_everything_is_taken_once(seed: int) -> None:
     rng = random.Random(seed)
@@ -312,6 +313,7 @@ def test_who_never_waits_for_many_at_once_always_waits_for_few() -> None:
         assert not waiting.take().budget.is_brief
 
 
+@quick_cover
 @pytest.mark.parametrize("n_few", [0, 50, 900])
 @pytest.mark.parametrize("n", [1, INTERACTIVE_READS + 1])
 def test_slow_reads_find_room_beside_quick_ones_without_end(n: int, n_few: int) -> None:
@@ -570,6 +572,7 @@ def test_a_mixture_is_cut_by_its_time() -> None:
     assert len(order_of(admitted)) < 10
 
 
+@quick_cover
 @pytest.mark.parametrize("each_s", [1e-6, 1e-4, 2e-3, 2e-2])
 @pytest.mark.parametrize("scan_s", [1e-3, 5e-2])
 def test_untried_reads_are_no_cycle_of_a_minute(scan_s: float, each_s: float) -> None:
@@ -646,6 +649,7 @@ def test_estimates_are_found_out_though_somebody_always_waits_for_few() -> None:
     assert np.median(sizes[100:]) > 200
 
 
+@quick_cover
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("kinds", [[READS[0]], [WRITE], [READS[0], WRITE]], ids=["reads", "writes", "both"])
 def test_a_host_that_stood_still_does_not_make_operations_enter_one_by_one(
