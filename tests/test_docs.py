@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import subprocess
@@ -19,6 +20,7 @@ from tests.scale import FULL
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([ROOT / "README.md", ROOT / "plugins" / "README.md", *(ROOT / "docs").rglob("*.md")])
+PYTHON = sys.executable, "-W", "error::DeprecationWarning:__main__"
 TIMEOUT_S = 600  # A hang guard, not a speed limit.
 
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -42,7 +44,7 @@ def script(page: str) -> str:
 def run(source: str, timeout_s: float = TIMEOUT_S) -> subprocess.CompletedProcess[str]:
     """Run a script in an interpreter of its own."""
     return subprocess.run(
-        [sys.executable, "-W", "error::DeprecationWarning:__main__", "-"],
+        [*PYTHON, "-"],
         input=source,
         capture_output=True,
         text=True,
@@ -60,13 +62,59 @@ WITH_BLOCKS = [
 ]
 
 
-@pytest.mark.parametrize("page", WITH_BLOCKS, ids=relative)
-def test_blocks_of_a_page_run(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if not FULL and page.name not in ("README.md", "tutorial.md"):
-        # Loading the compiled kernels costs more than running most pages.
-        monkeypatch.setenv(VARIABLE, "numpy")
+FORK_SERVER = """
+def fork_for_each_script():
+    import gc, os, pathlib, signal, sys
+    import crescando.client.alteration, crescando.cluster.embedded, crescando.query.executor
 
-    done = run(script(page.read_text(encoding="utf-8")))
+    gc.freeze()
+    timeout_s = int(sys.argv.pop())
+    for line in sys.stdin:
+        if not os.fork():
+            path = pathlib.Path(line.strip())
+            signal.alarm(timeout_s)
+            for descriptor in 0, 1:
+                os.dup2(os.open(os.devnull, os.O_RDWR), descriptor)
+            os.dup2(os.open(path.with_suffix(".log"), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), 2)
+            return path.read_bytes()
+        print(os.waitstatus_to_exitcode(os.wait()[1]), flush=True)
+    sys.exit()
+
+exec(compile(fork_for_each_script(), "<page>", "exec"))
+"""
+
+
+@pytest.fixture(scope="module")
+def run_forked(tmp_path_factory):
+    """Like `run`, without the time for imports and compiled kernels, which exceeds that of most pages."""
+    if sys.platform != "linux":  # Elsewhere, system libraries may not survive a fork.
+        yield run
+        return
+    path = tmp_path_factory.mktemp("pages") / "page.py"
+    with subprocess.Popen(
+        [*PYTHON, "-c", FORK_SERVER, str(TIMEOUT_S)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        cwd=ROOT,
+        env=os.environ | {VARIABLE: "numpy"},
+    ) as server:
+
+        def run_script(source):
+            path.write_text(source, encoding="utf-8")
+            print(path, file=server.stdin, flush=True)
+            status = int(server.stdout.readline())
+            return subprocess.CompletedProcess(path, status, stderr=path.with_suffix(".log").read_text())
+
+        yield run_script
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", WITH_BLOCKS, ids=relative)
+def test_blocks_of_a_page_run(page: Path, run_forked) -> None:
+    runner = run if FULL or relative(page) in ("README.md", "docs/tutorial.md") else run_forked
+
+    done = runner(script(page.read_text(encoding="utf-8")))
 
     assert done.returncode == 0, f"{page.name}, by the page's own line numbers:\n{done.stderr}"
 
@@ -88,13 +136,13 @@ def test_the_pages_that_must_have_examples_have_some() -> None:
     assert {"README.md", "tutorial.md", "partitioner.md"} <= {page.name for page in WITH_BLOCKS}
 
 
-def test_failing_block_fails_with_the_line_of_the_page() -> None:
+@pytest.mark.slow
+def test_failing_block_fails_with_the_line_of_the_page(run_forked) -> None:
     page = "# A page\n\n```python\nx = 1\n```\n\ntext\n\n```python\nassert x == 2\n```\n"
 
-    done = run(script(page))
-
-    assert done.returncode == 1
-    assert "line 10" in done.stderr
+    for done in run(script(page)), run_forked(script(page)):
+        assert done.returncode == 1
+        assert "line 10" in done.stderr
 
 
 def test_blocks_of_other_languages_are_left_alone() -> None:

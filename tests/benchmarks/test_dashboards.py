@@ -8,6 +8,7 @@ from benchmarks.dashboards.answers import are_same
 from benchmarks.dashboards.load import AD_HOC, DECK, decks, workload
 from benchmarks.dashboards.shop import Shop
 from tests.benchmarks.test_follow import needs_postgres
+from tests.scale import full_only
 
 
 def test_decks_have_every_statement_in_another_order_with_other_constants():
@@ -29,6 +30,7 @@ def test_a_wrong_answer_is_found(wrong):
     assert not are_same(wrong, [(1, 2.5)])
 
 
+@full_only
 @needs_postgres
 def test_the_mix_runs_on_a_written_follower_with_the_answers_of_its_source(monkeypatch):
     monkeypatch.setattr(measure, "ALONE_TIMEOUT_S", 120)
@@ -50,6 +52,7 @@ def test_the_mix_runs_on_a_written_follower_with_the_answers_of_its_source(monke
     assert "1.0 times its time alone" in report.cheapest_quarter("written", run, run)
 
 
+@full_only
 def test_the_endurance_run_reads_and_writes_without_errors():
     *table, last = endurance.measure(Shop(0.001), 2, 2).strip().splitlines()
 
@@ -57,6 +60,7 @@ def test_the_endurance_run_reads_and_writes_without_errors():
     assert "| 0 |" not in table[-1]
 
 
+@full_only
 @needs_postgres
 def test_a_follower_with_a_memory_limit_outlives_clients_that_never_read():
     found = overload.measure(scale=0.002, seconds=1, n_clients=overload.N_RUDE + 4, factor=2)
@@ -65,6 +69,7 @@ def test_a_follower_with_a_memory_limit_outlives_clients_that_never_read():
     assert found["unread"] >= overload.N_RUDE
 
 
+@full_only
 @needs_postgres
 def test_a_cluster_gains_a_partition_under_load_with_the_answers_of_its_source(monkeypatch, tmp_path):
     monkeypatch.setattr(clusters, "STAGES", {"1, 1": [], "2, 1": ["add-node --as partition"]})

@@ -6,9 +6,11 @@ import pytest
 
 from benchmarks import mixes
 from benchmarks.joins import __main__ as benchmark
+from tests.scale import full_only
 from tests.sql.paths import duckdb_runs
 
 
+@full_only
 def test_every_query_is_native_and_agrees_with_duckdb(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(benchmark, "CLIENTS", 4)
     monkeypatch.setattr(mixes, "CLIENTS", [8])

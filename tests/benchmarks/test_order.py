@@ -6,6 +6,7 @@ from benchmarks.order.__main__ import cells
 from benchmarks.order.fleet import Fleet
 from benchmarks.order.load import closed_loop, put
 from benchmarks.peers.trio import Load
+from tests.scale import full_only
 
 
 def test_cells_are_medians_of_the_trials():
@@ -14,6 +15,7 @@ def test_cells_are_medians_of_the_trials():
     assert cells([trials, trials, trials[:1]], None) == ["2.00", "2,000", "20", "1,000", "none"]
 
 
+@full_only
 @pytest.mark.slow
 def test_acknowledged_puts_are_applied_once_across_a_failover_and_a_missing_one_is_found():
     async def main():

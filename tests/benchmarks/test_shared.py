@@ -9,6 +9,7 @@ from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, dataset
 from tests.scale import full_only
 
 
+@full_only
 @pytest.mark.parametrize("name", COLUMNS)
 def test_every_kind_is_compared_with_duckdb(name, monkeypatch):
     data = dataset(name, 1, 300)

@@ -22,6 +22,7 @@ def test_decks_have_every_statement_for_accounts_of_all_sizes():
     assert 400 < len(accounts) <= 500
 
 
+@full_only
 @needs_postgres
 def test_the_pages_run_on_a_written_follower_with_the_answers_of_its_source(monkeypatch):
     monkeypatch.setattr(measure, "ALONE_TIMEOUT_S", 120)

@@ -15,7 +15,7 @@ from crescando.demo.progress import NoProgress
 from crescando.demo.report import DemoReport
 from crescando.demo.runner import DemoPlan, run
 from tests.demo.fake import FakeStore, Faults
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 PLAN = DemoPlan(seed=7, operations=1_500, agents=4, rows=4_000)
 
@@ -97,6 +97,7 @@ PLANTED = {
 ONE_PER_FAILURE = {failure: name for name, (_, failure) in reversed(PLANTED.items())}
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize("name", scaled(sorted(ONE_PER_FAILURE.values()), PLANTED))
 def test_planted_fault_is_found(name: str) -> None:
     faults, told = PLANTED[name]

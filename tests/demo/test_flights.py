@@ -9,8 +9,10 @@ import pytest
 from crescando.demo import flights as module
 from crescando.demo.flights import FIELDS, N_FLIGHTS, load_flights
 from crescando.errors import SpecError
+from tests.scale import full_only
 
 
+@full_only
 def test_every_flight_is_read_and_the_package_is_not_imported() -> None:
     flights = load_flights()
 

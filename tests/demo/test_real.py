@@ -12,6 +12,7 @@ from crescando.engine.base import Cancelled, Results
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation
+from tests.scale import full_only
 
 PLAN = DemoPlan(seed=11, operations=3_000, agents=4, rows=6_000)
 
@@ -25,6 +26,7 @@ def test_real_store_passes() -> None:
     assert report.summary.n_replicas == 9
 
 
+@full_only
 @pytest.mark.slow
 def test_one_write_forgotten_by_one_replica_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     whole = ScanEngine.execute

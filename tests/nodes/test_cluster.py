@@ -279,6 +279,7 @@ def test_the_demo_runs_on_real_processes(
         assert "flights" not in store.tables()
 
 
+@full_only
 def test_status_tells_of_a_node_that_hangs(file: ClusterFile, capsys: pytest.CaptureFixture[str]) -> None:
     pid = running().nodes["u2"]
     os.kill(pid, signal.SIGSTOP)

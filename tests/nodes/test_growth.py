@@ -21,6 +21,7 @@ from crescando.nodes.launch.run_directory import find_running, is_alive
 from crescando.nodes.monitor.health import fetch_health
 from crescando.runtime.children import python_command
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
@@ -92,6 +93,7 @@ def holders():
     return {path.parts[1] for path in Path().glob("data/*/generation-*/**/*.parquet")}
 
 
+@full_only
 def test_added_replicas_are_kept_and_missed_when_a_host_is_absent():
     write_file("data_dir = 'data'")
     with running() as store:
@@ -138,6 +140,7 @@ def test_a_node_stops_when_its_directory_is_replaced():
     assert {path: path.read_bytes() for path in Path("data/s1").rglob("*") if path.is_file()} == before
 
 
+@full_only
 def test_the_launcher_leaves_a_node_that_was_added_by_hand_alone():
     file = write_file()
     with running() as store:

@@ -88,6 +88,7 @@ def test_a_node_whose_certificate_is_gone_is_tried_again_later(file: ClusterFile
     assert launcher._children == {}
 
 
+@full_only
 def test_ctrl_c_leaves_nothing(file: ClusterFile, tmp_path: Path) -> None:
     launcher, running = begin()
 

@@ -114,6 +114,7 @@ def test_a_paused_embedded_store_continues():
         time.sleep(2 * SUSPICION_S)  # The pause itself.
 
 
+@full_only
 def test_sessions_continue_after_the_cluster_is_killed_and_recovers(tmp_path, monkeypatch):
     site = Site(tmp_path, replication=1, routers=1, storages=1, supers=1)
     with contextlib.ExitStack() as stack:

@@ -19,6 +19,7 @@ from crescando.schema import TableSchema
 from crescando.spark import change_rows
 from crescando.spark.change_stream import ChangeStream, Offset, stream_schema
 from crescando.spark.options import stream_options
+from tests.scale import quick_cover
 from tests.spark.conftest import PATIENCE_S
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows, keyed
 
@@ -108,6 +109,7 @@ def test_a_restart_delivers_only_the_missed_changes(
     assert {(row["id"], row["_change"]) for row in rows} == {(1, "upsert"), (2, "remove")}
 
 
+@quick_cover
 @pytest.mark.parametrize("lost", ["nothing", "start", "both", "snapshot"])
 @pytest.mark.parametrize(("has_key", "keep"), [(True, "latest"), (True, "all"), (False, "latest")])
 def test_a_sink_converges_with_the_original_or_the_replay(

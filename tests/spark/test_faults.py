@@ -142,7 +142,8 @@ def test_a_task_that_fails_and_is_tried_again_counts_once(
     assert ids(table) == list(range(N))
 
 
-@pytest.mark.parametrize("way", scaled(["source"], WAYS))
+@full_only
+@pytest.mark.parametrize("way", WAYS)
 def test_a_job_that_fails_loads_nothing(
     spark: SparkSession, at: dict[str, str], table: Table, way: str
 ) -> None:
@@ -225,6 +226,7 @@ def staged_twice(place: Any, ticket: bytes, batches: Batches) -> Iterator[Any]:
     yield from _stage_task(place, ticket, kept[0].schema.names, PATIENCE_S, kept)
 
 
+@full_only
 def test_attempts_that_spark_does_not_name_do_not_count(
     spark: SparkSession, at: dict[str, str], table: Table
 ) -> None:

@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from tests.scale import full_only
 from tests.test_docs import SPARK_PAGE, script
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 
+@full_only
 def test_blocks_of_the_page_run(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     source = script(SPARK_PAGE.read_text(encoding="utf-8"))

@@ -43,6 +43,7 @@ def test_load_ships_a_factory_to_the_workers(spark, store, at):
     assert_placed(store, name, lambda key: key << 55)
 
 
+@full_only
 @pytest.mark.parametrize(
     ("partitioner", "message"),
     [("unshipped", "is not installed"), pytest.param("stripes", "has version 1 here", marks=full_only)],

@@ -19,7 +19,7 @@ from crescando import Store, col
 from crescando.cluster.embedded import Cluster
 from crescando.errors import PredicateError, UnknownTableError
 from crescando.spark import extract
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows, keyed
 
 if TYPE_CHECKING:
@@ -58,6 +58,7 @@ def expected() -> list[dict[str, Any]]:
     ]
 
 
+@full_only
 def test_every_type_is_read_as_it_is(spark: SparkSession, at: dict[str, str], table: str) -> None:
     frame = read(spark, at, table)
     assert frame.schema.simpleString() == (
@@ -233,6 +234,7 @@ BAD_READS = [
 
 
 # Sampled because Spark restarts a Python worker after each error.
+@quick_cases(every=2)
 @pytest.mark.parametrize(("options", "text"), scaled(BAD_READS[0:5:4], BAD_READS))
 def test_a_read_that_cannot_be_says_why_in_its_first_line(
     spark: SparkSession, at: dict[str, str], table: str, options: dict[str, str], text: str

@@ -7,6 +7,7 @@ import pytest
 
 from crescando.errors import TypeMismatchError
 from crescando.spark import extract, load, lookup
+from tests.scale import full_only
 from tests.spark.tables import fresh
 
 
@@ -16,6 +17,7 @@ def sql(store):
         yield session.sql
 
 
+@full_only
 def test_every_action_sees_the_same_random_values_and_time(spark, at, sql):
     name = fresh("sample")
     sql(f"CREATE TABLE {name} (id int PRIMARY KEY, due timestamptz)")

@@ -27,7 +27,7 @@ from crescando.errors import (
     ValueTooLongError,
 )
 from crescando.spark import extract, load, lookup, table_schema, update_from
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 from tests.spark.tables import fresh, keyed
 
 if TYPE_CHECKING:
@@ -242,6 +242,7 @@ BAD_MODES = [
 
 
 # Sampled because Spark restarts a Python worker after each error.
+@quick_cases(every=2)
 @pytest.mark.parametrize(("mode", "options", "text"), scaled(BAD_MODES[1:3], BAD_MODES))
 def test_an_invalid_mode_is_reported(
     spark: SparkSession, at: dict[str, str], table: Table, mode: str, options: dict[str, str], text: str

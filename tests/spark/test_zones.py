@@ -18,7 +18,7 @@ from crescando import Store
 from crescando.cluster.embedded import Cluster
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spark import extract, load
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.spark.tables import fresh
 
 if TYPE_CHECKING:
@@ -98,6 +98,7 @@ def table(store: Store[Cluster]) -> str:
     return name
 
 
+@full_only
 def test_the_clocks_do_change(spark: SparkSession) -> None:
     """What the matrix varies is what Spark shows; else it would try nothing."""
     shown = {}

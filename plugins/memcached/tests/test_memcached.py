@@ -129,6 +129,7 @@ def test_flights_embedded_through_moves(start):
     wait_until(is_freed)
 
 
+@pytest.mark.full
 def test_flights_as_processes(start, tmp_path):
     server = start()
     settings = f"""

@@ -11,6 +11,22 @@ import crescando
 READ_ONLY_PASSWORD = "only-reading"
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem(obj):
+    """Apply ``quick_cases`` and ``quick_cover``; the hook in tests/conftest.py covers only its directory."""
+    items = yield
+    if os.environ.get("CRESCANDO_TEST_FULL") != "1" and hasattr(obj, "select_quick_cases") and items:
+        cases = [item for item in items if not item.get_closest_marker("full")]
+        for item in set(cases).difference(obj.select_quick_cases(cases)):
+            item.add_marker(pytest.mark.full)
+    return items
+
+
+def pytest_itemcollected(item):
+    if not {"source_server", "referee", "site"}.isdisjoint(item.fixturenames):  # These start PostgreSQL.
+        item.add_marker(pytest.mark.slow)
+
+
 def pytest_runtest_setup(item):
     # The repository's tests/conftest.py deselects these, but is not loaded when only this directory runs.
     if item.get_closest_marker("full") and os.environ.get("CRESCANDO_TEST_FULL") != "1":
@@ -38,6 +54,14 @@ def server():
 def fresh_server():
     """Like `server`, with an empty store for one test."""
     yield from _serve()
+
+
+@pytest.fixture(scope="session")
+def initdb_template():
+    from postgres_source import Template
+
+    with closing(Template()) as template:
+        yield template
 
 
 @pytest.fixture(scope="session")

@@ -1,5 +1,6 @@
-"""A real PostgreSQL server for a follower to follow."""
+"""Real PostgreSQL servers: sources for followers, and references for comparisons."""
 
+import subprocess
 from contextlib import contextmanager
 from itertools import count
 
@@ -22,6 +23,31 @@ SETTINGS = {
     "max_connections": "40",
     "timezone": "UTC",
 }
+
+
+class Template(postgres_server.PostgresServer):
+    """A new data directory on which no server runs."""
+
+    def __init__(self):
+        if reason := postgres_unavailable():
+            pytest.skip(reason)
+        super().__init__(1 << 26)
+
+    def _serve(self, data, port):
+        self.directory = self._group.folder / data
+
+
+class ClonedServer(postgres_server.PostgresServer):
+    """Copies a `Template` instead of running initdb. All clones have the same system identifier."""
+
+    def __init__(self, template, **options):
+        self._template = template
+        super().__init__(1 << 27, **options)
+
+    def _call(self, program, *arguments):
+        assert program == "initdb"
+        # Unlike shutil, cp preserves the owner, which PostgreSQL checks.
+        subprocess.run(["cp", "-a", self._template.directory, self._group.folder], check=True)
 
 
 class SourceServer(postgres_server.PostgresServer):

@@ -11,6 +11,7 @@ import pytest
 from postgres_socket import wait_until
 
 from crescando.query.executor import READERS
+from tests.scale import quick_cases
 
 psycopg = pytest.importorskip("psycopg")
 
@@ -94,6 +95,7 @@ def test_states_and_times(sessions, prepare):
         wait_until(lambda: sessions.of(client, "state, wait_event") == ("active", "ClientRead"))
 
 
+@quick_cases("server-*")
 @pytest.mark.parametrize(
     ("held", "wanted", "kind", "modes"),
     [
@@ -137,6 +139,7 @@ def test_a_waiter_and_its_blocker(sessions, held, wanted, kind, modes):
     assert sessions.rows(f"SELECT 1 FROM pg_locks WHERE pid = {holder.pid}") == []
 
 
+@quick_cases("server-*")
 @pytest.mark.parametrize(
     "query",
     [

@@ -12,7 +12,7 @@ from test_postgres_two_servers import servers  # noqa: F401
 
 from crescando.backend.config import ConfigRequests
 from crescando.routing import named_locks
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 CALLS = ("pg_try_advisory_lock", "pg_try_advisory_xact_lock", "pg_advisory_unlock")
 KEYS = ("1", "0, 1", "-5000000000")
@@ -51,6 +51,7 @@ def test_hashtext_has_the_values_of_postgresql(three, referee):  # noqa: F811
     assert outcome(three[0], f"{query} ORDER BY n") == outcome(referee, f"{query} ORDER BY n") != []
 
 
+@quick_cover
 @pytest.mark.parametrize("other", [1, 2])
 @pytest.mark.parametrize("ending", ["unlock", "disconnect"])
 def test_a_waiter_receives_the_lock(three, other, ending):

@@ -16,6 +16,7 @@ import pytest
 from test_postgres_dialect import referee  # noqa: F401
 
 from benchmarks.peers.processes import free_ports
+from tests.scale import full_only
 
 HERE = Path(__file__).parent
 DBT = os.environ.get("CRESCANDO_DBT")
@@ -65,6 +66,7 @@ def ours(fresh_server):
         yield connection
 
 
+@full_only
 @pytest.mark.slow
 def test_django_behaves_as_on_postgresql(ours, referee, tmp_path):  # noqa: F811
     def observed(connection):

@@ -12,6 +12,7 @@ from crescando.errors import DeadlineError, PostgresError
 from crescando.sql.postgres import functions, rules
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.translator import Translator
+from tests.scale import full_only, quick_cases
 
 OBJECTS = """
     CREATE SCHEMA "S";
@@ -126,6 +127,7 @@ def both(loaded, referee):  # noqa: F811
         yield ours, theirs
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("path", ["public", '"S", nothing, public'])
 def test_rows_equal_postgresqls(both, path):
     for each in both:
@@ -135,6 +137,7 @@ def test_rows_equal_postgresqls(both, path):
     assert ours == theirs
 
 
+@full_only
 def test_every_column_can_be_read(both):
     for each in RELATIONS.values():
         if each.generators and each.name != "pg_timezone_names":

@@ -11,7 +11,7 @@ from crescando_postgres import ServerThread
 from postgres_killable import serving
 
 import crescando
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 SETUP = """
 CREATE TABLE jobs (id int {key}, n_claims int);
@@ -72,6 +72,7 @@ def servers(request):
         yield first, second
 
 
+@quick_cases("keyed")
 def test_sessions_of_two_servers_claim_different_jobs(servers):
     def work(server):
         with connect(server) as connection:
@@ -92,6 +93,7 @@ def test_a_lock_fails_its_commit_if_another_server_changes_the_row(servers):
                 holder.execute("COMMIT")
 
 
+@full_only
 def test_a_crash_keeps_whole_claims_and_no_locks(tmp_path, monkeypatch):
     def work(server, progress, first):
         with suppress(psycopg.OperationalError), connect(server) as connection:

@@ -11,6 +11,8 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_names import connect
 from test_postgres_two_servers import pair, servers  # noqa: F401
 
+from tests.scale import quick_cases
+
 
 def outcome(connection, statement):
     try:
@@ -28,6 +30,7 @@ def test_statements_have_the_same_outcomes(fresh_server, referee):  # noqa: F811
     assert not (differences := [x for x in outcomes if x[1] != x[2]]), "\n".join(map(str, differences))
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("in_transaction", [False, True])
 @pytest.mark.parametrize("n_rows", [2, 10_000])
 def test_copy(pair, n_rows, in_transaction):  # noqa: F811
@@ -52,6 +55,7 @@ def test_copy(pair, n_rows, in_transaction):  # noqa: F811
         assert sorted(copy.rows()) == sorted(zip(data.split()))
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     ("rule", "key"),
     [

@@ -14,7 +14,7 @@ from postgres_killable import serving
 import crescando
 from tests.composition.direct_scans import through_the_log
 from tests.query.cut.interleaving import before_each_read, reading_in_turn
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 psycopg = pytest.importorskip("psycopg")
 
@@ -139,11 +139,12 @@ def test_a_cached_cut_follows_another_servers_ddl(pair):
         assert_cut(reader, query)
 
 
+@full_only
 def test_the_server_is_killed_during_reads_and_writes(tmp_path, monkeypatch):
     monkeypatch.setenv("CRESCANDO_KERNELS", "numpy")
     monkeypatch.delenv("CRESCANDO_PASSWORD", raising=False)
     shipper, rng, seen = Shipper(), Random(1), 0
-    for start in range(scaled(2, 20)):
+    for start in range(20):
         with ThreadPoolExecutor(1) as pool, serving("--db", tmp_path) as server, connect(server) as reader:
             if start == 0:
                 for statement in SETUP:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 import crescando
 from benchmarks.peers.databases import postgres_server
 from crescando.client.alteration.definitions import Alteration
-from tests.scale import scaled
+from tests.scale import full_only
 
 psycopg = pytest.importorskip("psycopg")
 differential = pytest.importorskip("postgres_ddl_differential")
@@ -97,12 +97,14 @@ def test_a_default_in_the_stores_dialect_survives_a_change_of_type():
             assert session.sql("INSERT INTO t (k) VALUES (1) RETURNING a, b").rows() == [("7", "2024-01-31")]
 
 
+@full_only
 def test_random_sequences(databases):
-    report = differential.compare(*databases, range(scaled(6, 300)))
+    report = differential.compare(*databases, range(300))
     assert not report.differences, "\n".join(report.differences)
     assert report.counts["DDL succeeded"] > 5 * report.counts["skipped: 0A000"]
 
 
+@full_only
 def test_a_planted_bug_is_detected(databases, monkeypatch):
     monkeypatch.setattr(Alteration, "filler", lambda _, column: replace(column, default=""))
     found = (x for seed in range(100) for x in differential.compare(*databases, [seed]).differences)

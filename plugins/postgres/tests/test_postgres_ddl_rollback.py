@@ -11,7 +11,7 @@ from test_postgres_dialect import referee  # noqa: F401
 import crescando
 from crescando import dbapi
 from crescando.transactions.drafts.draft import Draft
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 TABLES, VIEWS, COLUMNS = ("t", "u", "w"), ("v", "x"), ("a", "b", "c")
 WRITES = [
@@ -149,11 +149,12 @@ def compare(conninfo, seed, n_transactions):
         comparison.state()
 
 
-@pytest.mark.parametrize("seed", range(scaled(3, 36)))
+@pytest.mark.parametrize("seed", range(scaled(1, 36)))
 def test_random_migrations_agree_with_postgres(referee, seed):  # noqa: F811
     compare(referee.info.dsn, seed, scaled(6, 20))
 
 
+@full_only
 def test_the_comparison_finds_ddl_that_overlooks_buffered_writes(referee, monkeypatch):  # noqa: F811
     monkeypatch.setattr(Draft, "require_stored", lambda self, name: None)
     with pytest.raises(AssertionError):

@@ -18,6 +18,7 @@ import crescando
 from crescando.query.writes import insert
 from crescando.sql.parser.locks import MODES
 from crescando.transactions import table_locks
+from tests.scale import full_only, quick_cover
 
 TABLES = """
 CREATE TABLE t (id serial PRIMARY KEY, n int); CREATE TABLE u (id int PRIMARY KEY, n int);
@@ -124,6 +125,7 @@ def test_deferred_checks_survive_ddl(world):
     assert set(world.ids()) == {"t", "u"}
 
 
+@quick_cover
 @pytest.mark.parametrize("who", ["second", "remote"])
 @pytest.mark.parametrize(
     "statement",
@@ -246,6 +248,7 @@ def test_new_tables_take_more_rows_than_a_commit(world, monkeypatch):
     assert outcome(world.remote, "SELECT count(*) FROM x") == [(400_001,)]
 
 
+@full_only
 def test_migrations_lose_no_concurrent_increment(world):
     def count(db, scripts):
         n_committed = 0
@@ -270,6 +273,7 @@ def test_migrations_lose_no_concurrent_increment(world):
     assert outcome(world.first, "SELECT * FROM u") == [(1, 1 + sum(counts))]
 
 
+@full_only
 def test_threads_swap_tables_and_views_as_dbt_does(world):
     def build(number):
         db, name, kind = world.connect(world.server.url), f"m{number}", ("TABLE", "VIEW")[number % 2]

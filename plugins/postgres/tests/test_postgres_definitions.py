@@ -143,6 +143,7 @@ def test_common_definitions_are_spelled_as_in_postgresql(ours, referee):
     assert len(expected) > 100
 
 
+@full_only
 def test_views_of_the_stores_dialect_keep_their_meaning(ours, referee, server):
     outputs = (f"SELECT id, {each} AS x FROM item" for each in cases.cases(NATIVE_OUTPUTS))
     losses = []

@@ -12,6 +12,7 @@ from pathlib import Path
 import postgres_cases as cases
 import pytest
 from crescando_postgres.errors import PgError
+from postgres_source import ClonedServer
 
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
@@ -44,13 +45,11 @@ def ours(server):
 
 
 @pytest.fixture(scope="module")
-def referee():
-    if reason := differential.postgres_unavailable():
-        pytest.skip(reason)
+def referee(initdb_template):
     (port,) = free_ports(1)
     settings = {**postgres_server.SETTINGS, "shared_buffers": "16MB", "max_wal_size": "64MB"}
     with (
-        closing(postgres_server.PostgresServer(1 << 27, port=port, settings=settings)),
+        closing(ClonedServer(initdb_template, port=port, settings=settings)),
         _connect(f"host={HOST} port={port} dbname=postgres user=bench client_encoding=UTF8") as connection,
     ):
         yield connection

@@ -166,6 +166,7 @@ def test_a_dump_is_consistent_under_writes(server):
     assert int(first) == int(second) < int(psql(conninfo, "TABLE a"))
 
 
+@full_only
 def test_postgresql_restores_a_parallel_dump(ours, postgres, expected, tmp_path):
     run("pg_dump", "-Fd", "-j2", "-f", tmp_path / "dump", ours)
     run("pg_restore", "-d", target := new_database(postgres), tmp_path / "dump")

@@ -10,7 +10,7 @@ from postgres_socket import wait_until
 
 import crescando
 from crescando.query.execute import effects
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 TABLES = """
 CREATE TABLE pages (id int PRIMARY KEY, visits int, sales int, code text);
@@ -207,6 +207,7 @@ def test_calls_have_the_effects_that_they_have_in_postgresql(ours, oracle):
     assert differences(ours, oracle, EFFECTS) == {}
 
 
+@full_only
 def test_a_limit_stops_the_branches_of_union_all_and_values(ours, oracle):
     assert differences(ours, oracle, BRANCHES) == {}
 

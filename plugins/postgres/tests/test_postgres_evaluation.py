@@ -5,6 +5,8 @@ from itertools import product
 
 from test_postgres_dialect import ours, referee  # noqa: F401
 
+from tests.scale import full_only
+
 SOURCES = [
     "keys LEFT JOIN pairs p ON k = coalesce(x, 2)",
     "pairs p RIGHT JOIN keys ON k = coalesce(x, 2)",
@@ -98,6 +100,7 @@ def test_a_volatile_subquery_is_evaluated_once(ours, referee):  # noqa: F811
     assert_same((ours, referee), [f"CREATE SEQUENCE s; {each}; SELECT nextval('s')" for each in scripts])
 
 
+@full_only
 def test_a_variance_evaluates_a_volatile_subquery_once(ours, referee):  # noqa: F811
     scripts = [query.format(subquery) for query, subquery in product(VARIANCES, SUBQUERIES)]
     scripts.append(f"SELECT round(stddev(k * 1.5 + {SUBQUERIES[0]}), 6) FROM keys")

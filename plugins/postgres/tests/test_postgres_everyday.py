@@ -14,6 +14,7 @@ from crescando.sql.postgres import rules
 from tests.scale import scaled
 
 N_STATEMENTS = 20_000
+SLOW_FAMILIES = "arrays", "json", "numerics"
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +32,8 @@ def family_of(ours, referee):  # noqa: F811
 @pytest.mark.parametrize("name", FAMILIES)
 def test_statements_have_the_same_outcome(ours, referee, family_of, name):  # noqa: F811
     family, n_forms = family_of(name), sum(len(Family(each).forms) for each in FAMILIES)
-    seeds = range(len(family.forms) * scaled(1, -(-N_STATEMENTS // n_forms)))
+    step = scaled(3, 1) if name in SLOW_FAMILIES else 1
+    seeds = range(0, len(family.forms) * scaled(1, -(-N_STATEMENTS // n_forms)), step)
     assert not (found := list(family.differences(ours, referee, seeds))), "\n".join(found[:20])
 
 

@@ -16,6 +16,7 @@ import crescando
 from crescando.mirror import Mirror
 from crescando.spec import ClusterSpec
 from tests.nodes.clusters import until
+from tests.scale import full_only, quick_cases
 
 TOASTED = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 400) n)"
 
@@ -117,6 +118,7 @@ def test_column_lists_row_filters_and_generated_columns(pair, caplog):
     pair.change("ALTER TABLE g ALTER twice DROP EXPRESSION", g="SELECT * FROM ONLY g")
 
 
+@quick_cases("True")
 @pytest.mark.parametrize("via_root", [True, False])
 def test_partitioned_tables(pair, via_root):
     pair.start(
@@ -240,6 +242,7 @@ def test_a_standby_takes_over_and_unfollow_drops_the_slot(pair):
     assert pair.store.sql("DELETE FROM t").affected == 2
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     ("call", "message"),
     [
@@ -284,6 +287,7 @@ def test_a_value_that_does_not_fit_blocks_until_either_fix(pair):
     pair.check("t")
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("change", ["ALTER TABLE t DROP v", "DROP TABLE t"])
 def test_a_view_blocks_a_change_that_would_break_it(pair, caplog, change):
     pair.start(TABLES)
@@ -372,6 +376,7 @@ def test_every_read_balances_while_tables_are_copied(pair):
     pair.check(*"abc")
 
 
+@full_only
 def test_grants_stay_with_a_table_that_is_renamed(pair):
     pair.start(TABLES)
     pair.check("t", "u")
@@ -394,6 +399,7 @@ def test_a_table_and_its_replacement_are_swapped_at_once(pair):
     pair.change(swap, "t", "old", total="SELECT sum(v) AS n FROM t")
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     "change",
     [
@@ -408,6 +414,7 @@ def test_a_definition_that_is_changed_and_restored_loses_no_rows(pair, change):
     pair.change(change, "t")
 
 
+@full_only
 def test_a_source_that_has_lost_commits_stays_refused_when_its_log_grows(pair):
     pair.start(TABLES)
     pair.check("t")

@@ -9,7 +9,7 @@ from postgres_pair import PARTED, served
 
 from crescando.mirror import Mirror
 from crescando.mirror.entries import Entries
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases
 
 NAMES = "a", "b", "z"
 MODES = "transaction", "autocommit", "stopped"
@@ -85,16 +85,18 @@ def compare(pair, mode, scripts):
         run(pair, mode, f"t{at}", script)
 
 
+@quick_cases("transaction")
 @pytest.mark.parametrize("mode", MODES)
 def test_a_reused_name_has_the_values_of_its_own_column(pair, mode):
     compare(pair, mode, REUSES)
 
 
+@full_only
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("seed", range(scaled(1, 12)))
+@pytest.mark.parametrize("seed", range(12))
 def test_random_changes_of_columns(pair, mode, seed):
     rng = random.Random(f"{mode} {seed}")
-    compare(pair, mode, [generated(rng) for _ in range(scaled(6, 15))])
+    compare(pair, mode, [generated(rng) for _ in range(15)])
 
 
 @contextmanager
@@ -116,6 +118,7 @@ def recorded_states(pair):
         yield states
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize(
     ("transactions", "n_copied"),
     [
@@ -152,6 +155,7 @@ def test_the_copy_has_only_states_of_the_source(pair, transactions, n_copied):
     assert n_found == n_copied
 
 
+@quick_cases("autocommit", "stopped")
 @pytest.mark.parametrize("mode", MODES)
 def test_a_column_is_dropped_in_place_between_writes(pair, mode):
     pair.start(created("t"))
@@ -160,6 +164,7 @@ def test_a_column_is_dropped_in_place_between_writes(pair, mode):
     assert run(pair, mode, "t", script) == 0
 
 
+@full_only
 def test_partitions_lose_a_column_together_below_a_local_view(pair):
     pair.start(PARTED)
     pair.check("sales")

@@ -11,6 +11,7 @@ from postgres_everyday import agree, outcome
 from postgres_pair import Pair, served
 
 import crescando
+from tests.scale import full_only
 
 N_STATEMENTS = 500 if os.environ.get("CRESCANDO_TEST_FULL") == "1" else 25
 
@@ -158,6 +159,7 @@ def test_the_size_of_the_database_is_found_under_the_name_of_the_source(shared):
         assert connection.execute("SELECT pg_database_size(current_database()) > 0").fetchall() == [(True,)]
 
 
+@full_only
 def test_statements_and_views_follow_the_changes_of_a_function(shared):
     shared.change(
         """CREATE TABLE rates (n int PRIMARY KEY); INSERT INTO rates VALUES (3);

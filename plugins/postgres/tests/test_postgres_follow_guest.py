@@ -16,7 +16,7 @@ from postgres_pair import TABLES, WAIT_S, served
 import crescando
 from crescando.mirror import end_mirror
 from tests.nodes.clusters import until
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases
 
 SLOT = "FROM pg_replication_slots WHERE slot_name = 'crescando_p' AND database = current_database()"
 SETTINGS = ["*", "", "*", "ANY 1 (*)", "walreceiver", "FIRST 1 (*)"]
@@ -31,12 +31,13 @@ def busy_cores(n):
         yield
 
 
+@full_only
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_the_source_never_names_a_follower_as_synchronous(monkeypatch):
     monkeypatch.setattr(acknowledgments, "ADVANCE_S", 0.2)
     monkeypatch.setattr(acknowledgments, "INTERRUPTED_SHARE", 0.5)
-    n_commits, settings, confirmed = scaled(600, 20_000), cycle(SETTINGS), set()
+    n_commits, settings, confirmed = 20_000, cycle(SETTINGS), set()
     with closing(Site()) as site, crescando.open() as store:
         for setting in "logging_collector = on", "log_filename = 'all'", "lc_messages = 'C'":
             site.run(f"ALTER SYSTEM SET {setting}")
@@ -66,6 +67,7 @@ def is_confirmed(source, position):
     return source.execute(f"SELECT confirmed_flush_lsn >= '{position}' {SLOT}") == [(True,)]
 
 
+@full_only
 def test_the_slot_advances_once_the_log_is_idle(pair):
     pair.start(TABLES)
     pair.check("t")
@@ -115,6 +117,7 @@ def stuck_copy(monkeypatch):
     may_go_on.set()
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize(
     ("statement", "stop_all", "n_copied"),
     [
@@ -136,6 +139,7 @@ def test_a_copy_gives_way_and_keeps_its_finished_tables(pair, stuck_copy, statem
     assert pair.follower.status.copied_rows == n_copied
 
 
+@full_only
 def test_the_first_copy_is_incomplete_until_the_tables_that_gave_way_arrive(pair, stuck_copy):
     has_begun, may_go_on = stuck_copy
     pair.start(TABLES)
@@ -159,6 +163,7 @@ def lose_state(pair):
     pair.source.execute("UPDATE t SET v = 0")
 
 
+@full_only
 def test_a_store_that_has_lost_its_state_reports_the_slot(pair):
     pair.start(TABLES)
     pair.check("t")

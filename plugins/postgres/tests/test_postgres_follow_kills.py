@@ -225,8 +225,9 @@ def environment(monkeypatch):
     monkeypatch.delenv("CRESCANDO_PASSWORD", raising=False)
 
 
+@full_only
 def test_kills_under_pgbench(source, tmp_path):
-    Soak(Directory(source, tmp_path), Pgbench(source, seed=1), seed=1).run(scaled(3, 50), scaled(1, 6))
+    Soak(Directory(source, tmp_path), Pgbench(source, seed=1), seed=1).run(50, 6)
 
 
 def test_kills_under_random_writes(source, tmp_path):

@@ -11,7 +11,7 @@ from postgres_pair import WAIT_S, Pair
 from postgres_source import SourceServer
 
 from tests.nodes.clusters import until
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases
 
 TABLES = """
     CREATE TABLE beat (n serial);
@@ -73,6 +73,7 @@ def test_locked_tables_stop_neither_the_stream_nor_a_restart(pair):
         assert pair.local("SELECT v FROM tree") == [(2,), (2,)]
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize("first", ["LOCK high", "REINDEX INDEX high_pkey"])
 @pytest.mark.parametrize("privilege", ["SELECT", "SELECT (id, v)"])
 def test_a_copy_releases_its_locks_when_it_meets_another(pair, monkeypatch, first, privilege):
@@ -88,6 +89,7 @@ def test_a_copy_releases_its_locks_when_it_meets_another(pair, monkeypatch, firs
         pair.check("plain", "tree")
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("change", ["TRUNCATE low", "ALTER TABLE tree ALTER v TYPE bigint"])
 def test_a_new_copy_of_a_locked_table_is_postponed_and_counts_as_lag(pair, change):
     pair.start(TABLES, VIA_ROOT)
@@ -120,6 +122,7 @@ def test_a_postponed_copy_splits_no_transaction(pair):
     pair.check("beat", "tree")
 
 
+@full_only
 def test_one_slow_poll_does_not_delay_the_next(pair, monkeypatch):
     pair.start(TABLES, VIA_ROOT)
     pair.check()
@@ -150,6 +153,7 @@ def test_the_lag_is_not_zero_before_the_catalog_confirms_it(pair, monkeypatch):
     assert time.monotonic() - altered_s <= pair.follower.status.lag_s
 
 
+@full_only
 def test_the_catalog_is_read_only_when_streamed_ddl_is_visible(fresh_server, monkeypatch):
     # A synchronous commit stays invisible until its wait for the absent standby is cancelled.
     settings = {"synchronous_standby_names": "absent", "synchronous_commit": "local"}
@@ -196,8 +200,9 @@ def random_statement(rng, table):
     )
 
 
+@full_only
 @pytest.mark.parametrize("via_root", [True, False])
-@pytest.mark.parametrize("seed", range(scaled(1, 8)))
+@pytest.mark.parametrize("seed", range(8))
 def test_random_migrations_never_fail(pair, monkeypatch, seed, via_root):
     rng, has_snapshot, may_lock = random.Random(2 * seed + via_root), threading.Event(), threading.Event()
 
@@ -209,7 +214,7 @@ def test_random_migrations_never_fail(pair, monkeypatch, seed, via_root):
     after_snapshots(monkeypatch, meet_migration)
     pair.start(TABLES, VIA_ROOT if via_root else MEMBERS)
     assert has_snapshot.wait(WAIT_S)
-    for n in range(1, scaled(10, 25)):
+    for n in range(1, 25):
         has_snapshot.wait(0.3)
         has_snapshot.clear()
         first, *others = rng.sample(NAMES, len(NAMES))

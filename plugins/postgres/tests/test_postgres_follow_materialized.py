@@ -6,12 +6,14 @@ from crescando_postgres.follow import verify
 from postgres_pair import PARTED, TABLES, rows, served, warnings_of
 
 from tests.nodes.clusters import until
+from tests.scale import full_only
 
 TOTALS = f"""{TABLES} CREATE VIEW named AS SELECT id, v FROM t;
     CREATE MATERIALIZED VIEW totals AS SELECT id, sum(v) AS v FROM named GROUP BY id;
     CREATE UNIQUE INDEX ON totals (id); CREATE VIEW total AS SELECT sum(v) FROM totals"""
 
 
+@full_only
 def test_each_refresh_is_copied(pair):
     pair.start(TOTALS, "TABLE t")
     pair.check("totals", "total")

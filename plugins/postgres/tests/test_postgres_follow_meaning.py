@@ -18,7 +18,7 @@ from crescando.durability.backup import backup, restore
 from crescando.errors import StatementError
 from crescando.spec import ClusterSpec
 from crescando.sql.postgres import meanings
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 
 ICU = "LOCALE_PROVIDER icu ICU_LOCALE 'en-US' LOCALE 'C.UTF-8'"
 LOCALES = {"icu": ICU, "libc": "LOCALE 'en_US.UTF-8'", "code points": "LOCALE 'C.UTF-8'"}
@@ -76,7 +76,7 @@ def generated(seed, count):
 def test_generated_queries_have_the_answers_of_the_source(follow, locale, other):
     pair = follow(f"{NEW_YORK}; {schema(1, other)}", LOCALES[locale])
     assert pair.follower.status.omissions == ()
-    assert differences(pair, generated(len(locale), scaled(100, 5000))) == []
+    assert differences(pair, generated(len(locale), scaled(30, 5000))) == []
 
 
 @pytest.mark.parametrize("locale", ["icu", pytest.param("libc", marks=full_only)])
@@ -85,7 +85,7 @@ def test_dashboards_have_the_answers_of_the_source(follow, locale):
     statements = dashboard_statements()
     assert len(statements) == 62
     with pair.source.connect() as theirs, psycopg.connect(pair.server.url, autocommit=True) as ours:
-        for query in statements:
+        for query in statements[:: scaled(2, 1)]:
             expected, given = (each.execute(query).fetchall() for each in (theirs, ours))
             assert are_same(given, expected), query
             # With all outputs as further keys, the order is total.
@@ -107,6 +107,7 @@ def test_a_range_frame_counts_days_in_the_zone(follow):
     assert differences(pair, [*queries, "TABLE rolling ORDER BY 1"]) == []
 
 
+@full_only
 def test_the_meaning_survives_partitioning_a_transaction_a_backup_and_the_end_of_following(
     source_server, tmp_path
 ):
@@ -138,6 +139,7 @@ def test_the_meaning_survives_partitioning_a_transaction_a_backup_and_the_end_of
                 assert [rows(url, f"TABLE {each}") for each in ("firsts", "all_")] == expected
 
 
+@full_only
 def test_a_planted_order_by_code_point_is_found(follow, monkeypatch):
     pair = follow(schema(1))
     monkeypatch.setattr(meanings, "has_key", lambda *_, **__: False)
@@ -172,6 +174,7 @@ def test_views_have_the_zone_of_their_reader(follow):
             assert found[0] == found[1]
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("locale", ["en_US.UTF-8", "de_DE.UTF-8"])
 def test_numbers_and_dates_have_the_formats_of_the_source(follow, locale):
     if collation_named(f"libc:{locale}:{locale}") is None:
@@ -249,6 +252,7 @@ def test_a_new_collation_of_a_column_applies_in_place(follow):
     assert differences(pair, ["TABLE towns ORDER BY name"]) == []
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     ("name", "problem"), [("libc:xx_XX:xx_XX", "unavailable"), ("icu:sv", "other rules")]
 )
@@ -266,6 +270,7 @@ def test_a_collation_that_this_host_lacks_is_reported(follow, monkeypatch, caplo
     assert warnings_of(pair, "SELECT name FROM towns WHERE name = 'Zug'") == []
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("kind", ["citext", "text COLLATE loose"])
 def test_strings_that_ignore_case(follow, kind):
     pair = follow(f"""CREATE EXTENSION citext;
@@ -352,6 +357,7 @@ def test_other_types_can_be_read_and_cast_but_not_mistaken_for_strings(follow):
                 connection.execute(f"SELECT * FROM stays {rest}")
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("locale", [ICU, "LOCALE 'en_US.UTF-8'", "LOCALE 'de_DE.UTF-8'"])
 def test_words_digits_and_punctuation_sort_as_on_the_source(follow, locale):
     rng, words = Random(1), ["Q", "q", "Sales", "Main", "St", "a", "Ä", "é", "ß", "ss", "1", "2", "12", "007"]
@@ -380,6 +386,7 @@ def assert_same(pair, *queries, database=None):
             assert answer(ours, query) == answer(theirs, query), query
 
 
+@quick_cases("DMY")
 @pytest.mark.parametrize("order", ["DMY", "YMD", "MDY"])
 def test_dates_are_read_in_the_order_of_the_source(follow, order):
     rng, fields = Random(order), ["01", "02", "13", "31", "99", "2024", "1", "Feb", "oct"]

@@ -17,7 +17,7 @@ from postgres_pair import PARTED, TABLES, WAIT_S, rows, served, warnings_of
 
 from crescando.mirror import Mirror
 from tests.nodes.clusters import until
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases
 
 VIA_ROOT = "ALL TABLES WITH (publish_via_partition_root)"
 
@@ -39,6 +39,7 @@ def test_renames_and_longer_strings_apply_in_place_below_a_local_view(pair):
     )
 
 
+@full_only
 def test_a_local_view_follows_renames_that_come_with_a_new_copy(pair):
     pair.start(f"{TABLES} ALTER TABLE t ADD gone int")
     pair.check("t")
@@ -48,6 +49,7 @@ def test_a_local_view_follows_renames_that_come_with_a_new_copy(pair):
     assert pair.change(script, "z", total="SELECT sum(w) n FROM z") == 2
 
 
+@full_only
 def test_an_unfit_value_causes_no_copy_of_another_table(pair):
     pair.start(f"{TABLES} ALTER TABLE t ADD d date; ALTER TABLE u ADD d date")
     pair.check("t")
@@ -80,6 +82,7 @@ def written_with(label):
         DELETE FROM log WHERE id % 2 = 0; INSERT INTO log TABLE t; UPDATE log SET id = id + 1"""
 
 
+@full_only
 def test_the_log_can_have_former_names_of_labels(pair):
     pair.start(LABELLED)
     pair.check("t")
@@ -95,6 +98,7 @@ def test_the_log_can_have_former_names_of_labels(pair):
         assert pair.follower.status.copied_rows == 0
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(
     "steps",
     [
@@ -110,6 +114,7 @@ def test_a_name_that_passes_to_another_label_needs_a_copy(pair, steps):
     assert pair.change(written_with("a"), "t", "log") == 0
 
 
+@full_only
 def test_labels_in_a_key_or_a_local_table_need_a_copy(pair):
     pair.start(f"""{LABELLED}; CREATE TYPE k AS ENUM ('a');
         CREATE TABLE u (k k PRIMARY KEY); INSERT INTO u VALUES ('a')""")
@@ -120,6 +125,7 @@ def test_labels_in_a_key_or_a_local_table_need_a_copy(pair):
     assert pair.local("SELECT * FROM mine") == [("a",)]
 
 
+@full_only
 def test_a_partition_whose_rows_are_all_logged_joins_its_root_in_place(pair):
     pair.start(PARTED, VIA_ROOT)
     pair.check("sales")
@@ -136,6 +142,7 @@ def test_a_partition_whose_rows_are_all_logged_joins_its_root_in_place(pair):
     )
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("removal", ["TRUNCATE a", "DROP TABLE a"])
 def test_rows_that_a_new_partition_has_lost_again_do_not_stay(pair, removal):
     pair.start(PARTED, VIA_ROOT)
@@ -171,6 +178,7 @@ def test_a_stalled_table_is_readable_alone_while_the_others_continue(pair):
     assert warnings_of(pair, "TABLE both_") == []
 
 
+@full_only
 def test_a_table_that_never_fitted_does_not_delay_the_first_copy(pair):
     pair.start(f"{TABLES} ALTER TABLE t ADD d date DEFAULT 'infinity'")
     pair.blocked("--as-text public.t.d")
@@ -178,6 +186,7 @@ def test_a_table_that_never_fitted_does_not_delay_the_first_copy(pair):
     pair.change("UPDATE t SET d = NULL", "t")
 
 
+@full_only
 def test_a_local_view_follows_a_renamed_enum(pair):
     pair.start(
         """CREATE TYPE mood AS ENUM ('b', 'a'); CREATE TABLE e (id int PRIMARY KEY, m mood, ms mood[]);
@@ -233,6 +242,7 @@ def test_recopy_leaves_the_slot_of_another_store_alone(pair, source_server):
             assert pair.local("SELECT * FROM t") == [(7,)]
 
 
+@full_only
 def test_verify_finds_writes_to_a_table_that_was_unlogged(pair):
     pair.start(TABLES)
     pair.check("t")
@@ -241,6 +251,7 @@ def test_verify_finds_writes_to_a_table_that_was_unlogged(pair):
     assert problems(pair) == {"t": "rows of the source that it lacks: 1; rows that only it has: 1"}
 
 
+@full_only
 def test_verify_finds_a_partition_that_one_transaction_created_filled_and_truncated(pair):
     pair.start(PARTED, VIA_ROOT)
     pair.check("sales")
@@ -317,8 +328,9 @@ class Migrations:
         return f"ALTER TABLE {table} RENAME {column} TO {new}; UPDATE {table} SET {new} = 'r' WHERE id = 2"
 
 
+@full_only
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("published", ["ALL TABLES", pytest.param(VIA_ROOT, marks=full_only)])
+@pytest.mark.parametrize("published", ["ALL TABLES", VIA_ROOT])
 def test_random_migrations_under_writes_and_kills(source, tmp_path, monkeypatch, published):
     monkeypatch.setenv("CRESCANDO_KERNELS", "numpy")
     source.execute(f"{Migrations.SCHEMA}; CREATE PUBLICATION p FOR {published}")
@@ -346,9 +358,9 @@ def test_random_migrations_under_writes_and_kills(source, tmp_path, monkeypatch,
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(write)
         try:
-            for n in range(scaled(2, 25)):
+            for n in range(25):
                 with serving(*arguments, log=log):
-                    for _ in range(scaled(10, 20)):
+                    for _ in range(20):
                         stop.wait(rng.choice([0, 0.05, 0.4]))
                         source.execute(migrations.next())
                     if n % 2:
@@ -367,6 +379,7 @@ LISTED = """CREATE TYPE state AS ENUM ('open');
     CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1)"""
 
 
+@quick_cases(every=4)
 @pytest.mark.parametrize(
     ("script", "change"),
     [

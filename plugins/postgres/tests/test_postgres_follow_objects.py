@@ -5,6 +5,7 @@ import pytest
 from postgres_pair import PARTED, TABLES, UNMERGED, rows, served
 
 from tests.nodes.clusters import until
+from tests.scale import full_only
 
 
 def omissions(pair):
@@ -32,6 +33,7 @@ def test_the_parent_of_partitions_follows_them_and_keeps_its_grants(pair):
     served(pair, "SET ROLE reader; TABLE sales")
 
 
+@full_only
 def test_views_over_a_parent_survive_its_migrations_with_their_grants(pair):
     pair.start(
         f"""{UNMERGED}; ALTER TABLE sales ADD a int, ADD b int;
@@ -61,6 +63,7 @@ def test_views_over_a_parent_survive_its_migrations_with_their_grants(pair):
     served(pair, "SET ROLE reader; TABLE sold; TABLE summed")
 
 
+@full_only
 def test_a_parent_takes_over_the_name_of_a_dropped_view(pair):
     pair.start(f"{UNMERGED}; CREATE VIEW total AS SELECT sum(v) FROM sales")
     pair.check("total")

@@ -14,6 +14,7 @@ import crescando
 from crescando.mirror import link
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.nodes.clusters import until
+from tests.scale import full_only, quick_cases
 
 WIDE = """CREATE TABLE t (id int PRIMARY KEY, a int, b int, c text); INSERT INTO t VALUES (1, 2, 3, 'x');
     CREATE TABLE log AS TABLE t; ALTER TABLE log REPLICA IDENTITY FULL"""
@@ -28,6 +29,7 @@ def altered(*changes):
     return ";".join(f"ALTER TABLE {table} {each}" for each in changes for table in ("t", "log"))
 
 
+@full_only
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_a_dropped_column_needs_no_copy(pair, is_stopped):
     pair.start(WIDE)
@@ -53,6 +55,7 @@ def test_a_dropped_column_needs_no_copy(pair, is_stopped):
         assert pair.follower.status.copied_rows == before, changes
 
 
+@quick_cases(every=6)
 @pytest.mark.parametrize(
     "changes",
     [
@@ -74,6 +77,7 @@ def test_other_changes_with_a_dropped_column_are_not_missed(pair, changes):
     pair.check("t", "log")
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(("change", "n_copied"), [("DROP note", 0), ("ALTER note TYPE int USING 7", 1)])
 def test_views_of_a_generated_column_survive_changes_of_another(pair, change, n_copied):
     pair.start(ITEMS)
@@ -96,6 +100,7 @@ def test_generated_columns_have_their_own_collations_also_in_a_parent(pair):
         assert rows(pair.server.url, query) == rows(pair.source.url, query)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("change", ["UPDATE tags SET n = 2", "DELETE FROM tags WHERE n = 1"])
 def test_a_key_that_the_source_does_not_send_concerns_only_its_table(pair, caplog, change):
     if int(pair.source.execute("SHOW server_version_num")[0][0]) >= 180_000:
@@ -109,6 +114,7 @@ def test_a_key_that_the_source_does_not_send_concerns_only_its_table(pair, caplo
     assert pair.change("ALTER TABLE tags REPLICA IDENTITY FULL; UPDATE tags SET n = 9", "tags") == 0
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("generated", ["", ", g int GENERATED ALWAYS AS (v + 1) STORED"])
 def test_a_local_view_returns_to_its_name_after_a_swap(pair, generated):
     pair.start(
@@ -131,6 +137,7 @@ def test_a_local_view_returns_to_its_name_after_a_swap(pair, generated):
     assert warnings_of(pair, "TABLE ids") == []
 
 
+@full_only
 def test_a_parent_that_lacks_a_partition_has_a_warning_and_lag(pair):
     pair.start(UNMERGED, "TABLE sales")
     pair.check("sales")
@@ -161,6 +168,7 @@ def test_a_table_with_children_has_a_warning(pair):
     assert warnings_of(pair, "TABLE t") == []
 
 
+@quick_cases(every=5)
 @pytest.mark.parametrize(
     "change",
     [
@@ -202,6 +210,7 @@ def test_a_backfill_without_room_for_both_versions_is_copied(source, caplog):
     assert "a large change needs more memory" in caplog.text
 
 
+@full_only
 def test_neither_distance_nor_many_tables_delay_the_polls(pair, monkeypatch):
     temporary = "CREATE TEMPORARY TABLE scratch (id serial PRIMARY KEY); UPDATE t SET v = v + 1"
     pair.start(TABLES)

@@ -24,7 +24,7 @@ import crescando
 from crescando.errors import CrescandoError
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.nodes.clusters import until
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.slow
 
@@ -164,7 +164,7 @@ def trial(site, folder, seed=0):
 
 @pytest.mark.parametrize("seed", range(scaled(1, 5)))
 def test_random_outages(site, tmp_path, seed):
-    outages = Random(seed).sample(OUTAGES * scaled(1, 3), scaled(len(OUTAGES), 20))
+    outages = scaled(["failover", "fork", "silence", "full_store"], Random(seed).sample(OUTAGES * 3, 20))
     with trial(site, tmp_path, seed) as running:
         for each in outages:
             print(each, flush=True)
@@ -172,6 +172,7 @@ def test_random_outages(site, tmp_path, seed):
             running.check()
 
 
+@full_only
 def test_a_planted_synchronous_follower_is_found(site, tmp_path, monkeypatch):
     monkeypatch.setattr(polling, "role_of", lambda *_: "named")
     monkeypatch.setattr(driver, "SILENCE_S", 60)
@@ -182,6 +183,7 @@ def test_a_planted_synchronous_follower_is_found(site, tmp_path, monkeypatch):
         assert running.delays
 
 
+@full_only
 def test_a_planted_blindness_to_forks_is_found(site, tmp_path, monkeypatch):
     monkeypatch.setattr(follower, "has_forked", lambda *_: False)
     with trial(site, tmp_path) as running:

@@ -13,7 +13,7 @@ import crescando
 from crescando.durability.backup import backup, restore
 from crescando.routing.rubberband.config import Rubberband
 from tests.nodes.clusters import until
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 KEYS = "SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE contype IN ('p', 'f') AND conrelid"
 
@@ -155,6 +155,7 @@ def random_change(rng, slots, number):
     return f"{rng.choice(choices)}; {balance}"
 
 
+@quick_cases("1")
 @pytest.mark.parametrize("seed", range(scaled(2, 12)))
 def test_readers_see_only_states_of_the_source_while_partitions_change(pair, seed):
     rng, slots, sums, done = random.Random(seed), {}, set(), threading.Event()

@@ -11,6 +11,7 @@ from postgres_pair import Pair, rows, warnings_of
 import crescando
 from crescando.mirror import Mirror
 from crescando.query.execute.joins import copies
+from tests.scale import full_only, quick_cases
 
 SCRIPT = """
     CREATE TABLE plans (id int PRIMARY KEY, name text);
@@ -52,6 +53,7 @@ def test_the_reference_tables_fit_into_the_fullest_process():
     assert placement.small_tables(sizes, 300 << 20) == {1}
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("seed", range(2))
 def test_rows_follow_a_partition_key_outside_their_identity(pair, seed):
     pair.start(SCRIPT, partition_by="tenant")
@@ -83,6 +85,7 @@ def test_rows_follow_a_partition_key_outside_their_identity(pair, seed):
         assert rows(pair.server.url, query) == rows(pair.source.url, query)
 
 
+@full_only
 def test_new_options_and_a_nullable_key_place_a_table_again(pair):
     pair.start(SCRIPT)
     pair.check("plans")
@@ -142,6 +145,7 @@ def test_references_on_the_source_choose_the_partition_keys(pair):
     ]
 
 
+@full_only
 def test_columns_come_and_go_in_place_also_under_a_large_transaction(pair, monkeypatch):
     monkeypatch.setattr(follower, "Mirror", partial(Mirror, bytes_max=50_000))
     pair.start(SCRIPT, partition_by="tenant")

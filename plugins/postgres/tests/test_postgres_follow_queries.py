@@ -5,6 +5,8 @@ import pytest
 from crescando_postgres.follow import collations, mapping
 from postgres_pair import rows, served, warnings_of
 
+from tests.scale import quick_cases
+
 SITES = r"""
     CREATE TYPE point2 AS (x int, y int); CREATE TYPE address AS (city text, zip int, spot point2);
     CREATE DOMAIN home AS address; CREATE TYPE single AS (s text); CREATE TYPE nothing AS ();
@@ -147,6 +149,7 @@ def test_every_comparison_under_an_unavailable_collation_has_a_warning(pair, mon
     assert warned == dependent
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("identity", ["USING INDEX by_code", "FULL"])
 def test_the_primary_key_of_the_source_determines_the_other_columns(pair, identity):
     by_key = "SELECT i.*, count(s.n) FROM items i LEFT JOIN sales s ON item = i.id GROUP BY i.id"

@@ -16,7 +16,7 @@ from crescando.engine.scan.programs import assembler, compiler, lookups, totals
 from crescando.engine.scan.programs import rows as output_rows
 from crescando.engine.scan.programs.program import Program
 from tests.engine.compiled import using
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 from tests.sql.paths import duckdb_runs
 
 psycopg = pytest.importorskip("psycopg")
@@ -180,6 +180,7 @@ def _differences(both, generate, seeds):
                 yield seed, statement
 
 
+@quick_cases("three")
 def test_aggregates_of_many_values_run_in_storage(both):
     with duckdb_runs() as run:
         assert not list(_differences(both, _grouped, range(scaled(70, 2_000))))
@@ -187,6 +188,7 @@ def test_aggregates_of_many_values_run_in_storage(both):
     assert not run.called
 
 
+@quick_cases("three")
 def test_a_repeated_number_in_a_distinct_sum_is_found(both, monkeypatch):
     monkeypatch.setattr(aggregate, "repeated_numbers", lambda groups, _: [each[:0] for each in groups])
 
@@ -204,10 +206,12 @@ def test_percentiles_of_special_floats(both, value):
     assert _shown(store.sql(sql).rows()) == _shown(oracle.execute(sql))
 
 
+@quick_cases("three")
 def test_first_rows_of_partitions(both):
     assert not list(_differences(both, _ranked, range(scaled(40, 2_000))))
 
 
+@quick_cases("three")
 def test_a_misplaced_null_among_the_first_rows_is_found(both, monkeypatch):
     monkeypatch.setattr(output_rows, "KEY_MIN", output_rows.KEY_MAX)
     monkeypatch.setattr(Program, "accepts", lambda *_: False)  # Earlier tests have left correct programs.

@@ -11,7 +11,7 @@ import pytest
 from test_postgres_dialect import referee  # noqa: F401
 
 from crescando.transactions import keyless_locking, moves
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 # PostgreSQL handles foreign keys in the order of their creation, whereas the store runs cascades first.
 TABLES = """
@@ -193,6 +193,7 @@ def differences(both, method, cases):
     return "\n".join(f"{case}\n  {ours}\n  {theirs}" for case, ours, theirs in results if ours != theirs)
 
 
+@quick_cases("keyed")
 def test_statements_lock_the_rows_that_postgresql_locks(both):
     rng, options = random.Random(1), list(product(STRENGTHS, ("READ COMMITTED", "REPEATABLE READ")))
     forms = rng.sample(LOCKING, len(LOCKING) if both[0].has_keys else scaled(10, len(LOCKING)))
@@ -200,6 +201,7 @@ def test_statements_lock_the_rows_that_postgresql_locks(both):
     assert not (found := differences(both, Database.locks_of, sorted(cases))), found
 
 
+@quick_cases("keyless")
 def test_views_and_correlated_subqueries_lock_their_rows(both):
     rng = random.Random(3)
     forms = rng.sample(NESTED, len(NESTED) if both[0].has_keys else scaled(5, len(NESTED)))
@@ -217,6 +219,7 @@ def test_the_definition_of_a_view_shows_its_clause(both):
         assert definition.endswith(" FOR UPDATE OF i SKIP LOCKED;")
 
 
+@quick_cases("keyed")
 def test_waiters_find_the_rows_that_postgresql_finds(both):
     pairs = list(product(HOLDERS, WAITERS))
     cases = random.Random(2).sample(pairs, scaled(8, len(pairs)))
@@ -258,6 +261,7 @@ def test_a_clause_that_cannot_lock_is_refused_by_name(server):
                 connection.execute(statement)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("listed_max", [10_000, 2])
 def test_transactions_on_equal_rows_without_a_key(server, referee, monkeypatch, listed_max):  # noqa: F811
     monkeypatch.setattr(keyless_locking, "LISTED_MAX", listed_max)

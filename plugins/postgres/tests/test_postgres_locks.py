@@ -8,6 +8,8 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from tests.scale import quick_cases
+
 TABLES = """
 DROP TABLE IF EXISTS child, parent;
 CREATE TABLE parent (id int PRIMARY KEY, code int UNIQUE, n int NOT NULL CHECK (n >= 0));
@@ -63,6 +65,7 @@ def mixed_with_autocommit(connection, number):
         connection.execute("UPDATE parent SET n = n + 1 WHERE id = 1")
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("pattern", [read_modify_write, get_or_create, upsert, order, mixed_with_autocommit])
 def test_eight_connections_wait_instead_of_failing(server, pattern):
     def work(first):
@@ -82,6 +85,7 @@ def test_eight_connections_wait_instead_of_failing(server, pattern):
 NEXT = "SELECT id FROM parent WHERE n < 1 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(
     "claim",
     [

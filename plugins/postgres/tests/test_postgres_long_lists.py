@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 TABLES = """
 CREATE TABLE shops (id int PRIMARY KEY, size int);
@@ -57,6 +57,7 @@ def test_a_function_can_be_the_lateral_item(both):
     assert_same(both, "LEFT JOIN generate_series(1, size) s (id) ON {}", f"s.id IN ({listed('{}', 200)})")
 
 
+@full_only
 def test_a_list_can_be_longer_than_any_expression(both):
     assert_same(both, JOINS[1], "n <> ALL ('{" + listed("{}", scaled(8000, 50_000)) + "}')")
     assert_same(both, JOINS[1], f"doc IN (NULL, {listed(repr('{}'), 3000)})")

@@ -5,15 +5,16 @@ import sys
 import pytest
 from postgres_long_values import LATE_S_MAX, PEAK_BYTES_MAX, limited_server, run, statements
 
-from tests.scale import scaled
+from tests.scale import full_only
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
 
+@full_only
 @pytest.mark.timeout(1800)
 def test_long_values_stay_within_the_limit():
     with limited_server() as server:
-        report = run(server, statements(seed=1)[: scaled(32, None)])
+        report = run(server, statements(seed=1))
 
     assert not report.faults
     assert report.peak_bytes < PEAK_BYTES_MAX

@@ -14,6 +14,7 @@ from test_postgres_two_servers import servers  # noqa: F401
 import crescando
 from crescando.catalog import names
 from crescando.sql.postgres import resolver
+from tests.scale import quick_cases
 
 
 def connect(server, database="crescando", **options):
@@ -37,6 +38,7 @@ def eventually(condition):
         time.sleep(0.02)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("database", ["crescando", "postgres"])
 def test_statements_have_the_same_outcomes(fresh_server, referee, database):  # noqa: F811
     referee.execute("DISCARD ALL")

@@ -7,7 +7,7 @@ from postgres_nested_queries import FUNCTIONS, differences, setup
 
 import crescando
 from crescando.query.cut import key_filters, schedule
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 
 @pytest.fixture(autouse=True)
@@ -15,9 +15,10 @@ def keys_restrict_small_reads(monkeypatch):
     monkeypatch.setattr(schedule, "SMALL_ROWS", 0)
 
 
+@quick_cases("3")
 @pytest.mark.parametrize("storages", [1, 3])
 def test_results_agree(source, storages):
-    seeds = range(storages * 100_000, storages * 100_000 + scaled(40, 2_000))
+    seeds = range(storages * 100_000, storages * 100_000 + scaled(20, 2_000))
     with source.connect() as theirs, crescando.open(dialect="postgres", storages=storages) as store:
         theirs.execute("SET jit = off")
         for statement in setup():
@@ -27,7 +28,8 @@ def test_results_agree(source, storages):
         assert list(differences(lambda statement: store.sql(statement).rows(), theirs, seeds)) == []
 
 
-def test_results_agree_on_a_follower_with_functions(pair):
+@pytest.fixture
+def follower_differences(pair):
     pair.start(";".join([*setup(), FUNCTIONS]))
     pair.check("parents")
     with pair.source.connect() as theirs, pair.store.subsession(dialect="postgres") as session:
@@ -38,6 +40,16 @@ def test_results_agree_on_a_follower_with_functions(pair):
                 lambda statement: session.sql(statement).rows(), theirs, seeds, has_functions=True
             )
 
-        assert list(found(range(scaled(40, 2_000)))) == []
-        with patch.object(key_filters, "_filtered_side", lambda operator: operator):
-            assert next(found(range(10_000, 10_300)), None), "keys restricted the preserved side unnoticed"
+        yield found
+
+
+def test_results_agree_on_a_follower_with_functions(follower_differences):
+    assert list(follower_differences(range(scaled(30, 2_000)))) == []
+
+
+@full_only
+def test_a_planted_filter_of_the_preserved_side_is_found(follower_differences):
+    with patch.object(key_filters, "_filtered_side", lambda operator: operator):
+        assert next(follower_differences(range(10_000, 10_300)), None), (
+            "keys restricted the preserved side unnoticed"
+        )

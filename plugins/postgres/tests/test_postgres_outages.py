@@ -20,6 +20,7 @@ import crescando
 from benchmarks.peers.processes import free_ports
 from crescando.certificates import Authority
 from crescando.roles.supervisor import load_expiry
+from tests.scale import quick_cases, quick_cover
 
 psycopg = pytest.importorskip("psycopg")
 
@@ -72,6 +73,7 @@ def stalled(store):
         released.set()
 
 
+@quick_cover
 @pytest.mark.parametrize("is_answered", [True, False])
 @pytest.mark.parametrize(
     ("before", "change"),
@@ -215,6 +217,7 @@ def outage(store):
         wait_until(lambda: not backend._held)
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(
     ("before", "change"),
     [

@@ -182,7 +182,7 @@ def test_queries_have_postgresqls_results(both, kind):
         expected = result(postgres, query)
         if wrong := differences(query, result(server, query), expected):
             found += wrong
-        elif not isinstance(expected[0], str) and number % scaled(3, 1) == 0:
+        elif not isinstance(expected[0], str) and number % scaled(12, 1) == 0:
             found += differences(f"after writes: {query}", *(after_writes(x, query) for x in both))
             for statement, rows in through_view(both, query):
                 found += differences(f"{statement} of {query}", rows, expected)

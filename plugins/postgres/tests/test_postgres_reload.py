@@ -14,6 +14,7 @@ from postgres_socket import TIMEOUT_S, Client, encrypted, sqlstates, write_certi
 from test_postgres_command import command, stop
 
 from crescando.errors import SpecError
+from tests.scale import full_only
 
 
 def accepts(server, files, password, **options):
@@ -80,6 +81,7 @@ main(["--db", ":memory:", "--listen", "127.0.0.1:0", "--password-file", "passwor
 """
 
 
+@full_only
 def test_sighup_during_the_start_takes_effect_before_the_first_login(tmp_path):
     (tmp_path / "password").write_text("old")
     with subprocess.Popen([sys.executable, "-c", STARTING], cwd=tmp_path, stdout=subprocess.PIPE) as process:

@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.errors import ReadFailedError
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 SETUP = (
     "CREATE TABLE bins (id int PRIMARY KEY, sizes int[], doc jsonb, n numeric, span interval)",
@@ -130,6 +130,7 @@ def sessions(source_server):
             yield theirs, store, uncut
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("query", [*ORDERED[:: scaled(5, 1)], *OTHERS], ids=lambda _: "query")
 def test_both_paths_agree_with_postgres(sessions, query):
     theirs, *ours = sessions

@@ -18,7 +18,7 @@ from test_postgres_two_servers import servers  # noqa: F401
 import crescando
 from crescando.durability.backup import backup, restore
 from crescando.query import usage
-from tests.scale import full_only
+from tests.scale import full_only, quick_cases
 
 DENIED = "42501"
 STATEMENTS = re.split(r"\n| \| ", MATRIX.strip())
@@ -71,6 +71,7 @@ def differences(both, grants, statements):
     return [each for each in zip(statements, *map(outcomes, both), strict=True) if each[1] != each[2]]
 
 
+@quick_cases("writes")
 @pytest.mark.parametrize(
     "grants", [x if x in ("nothing", "writes") else pytest.param(x, marks=full_only) for x in GRANTS]
 )
@@ -104,6 +105,7 @@ def story(conninfo):
                     yield statement, outcome(sessions[user], statement)
 
 
+@full_only
 def test_an_application_and_a_dashboard_behave_as_in_postgresql(both):
     found = [(*x, y[1]) for x, y in zip(*map(story, both), strict=True) if x != y]
     assert not found, "\n".join(map(str, found))
@@ -342,6 +344,7 @@ def test_a_template_passes_on_its_default_privileges(both):
     assert list(map(privileges, both)) == [(True, True, True, True, False)] * 2
 
 
+@quick_cases("--globals-only")
 @pytest.mark.parametrize("options", ["--globals-only", "--roles-only --no-role-passwords", "--no-sync"])
 def test_pg_dumpall_is_restored(options, monkeypatch):
     monkeypatch.setenv("PGPASSWORD", "pw")  # pg_dumpall does not pass its own to pg_dump.

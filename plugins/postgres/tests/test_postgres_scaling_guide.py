@@ -14,6 +14,7 @@ from crescando.cli.main import main
 from crescando.runtime.children import python_command
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.nodes.test_growth import write_file
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
@@ -36,6 +37,7 @@ def background(tmp_path, monkeypatch):
         yield start
 
 
+@full_only
 def test_all_cores_of_one_host(source, background, monkeypatch, request):
     source.execute(
         "CREATE TABLE t AS SELECT g AS id FROM generate_series(1, 99) g; CREATE PUBLICATION live FOR TABLE t"
@@ -77,6 +79,7 @@ def test_all_cores_of_one_host(source, background, monkeypatch, request):
     until(both_answer, "both servers still answer")
 
 
+@full_only
 def test_several_hosts(background, capsys):
     assert main(["certs", "init"]) == 0
     write_file("data_dir = 'data'")

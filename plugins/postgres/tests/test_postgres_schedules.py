@@ -28,7 +28,7 @@ def both(server, referee, monkeypatch):  # noqa: F811
 
 
 def test_random_schedules_give_the_results_of_postgresql(both):
-    seeds = range(*map(int, os.environ.get("CRESCANDO_SCHEDULES", scaled("0:30", "0:400")).split(":")))
+    seeds = range(*map(int, os.environ.get("CRESCANDO_SCHEDULES", scaled("0:6", "0:400")).split(":")))
     counts, failures = Counter(), []
     for seed in seeds:
         try:
@@ -59,6 +59,7 @@ def without_comparison(monkeypatch):
     monkeypatch.setattr(Schedule, "excuse", lambda *_: "planted")
 
 
+@full_only
 def test_the_comparison_finds_a_share_lock_that_never_waits(both, monkeypatch):
     def grant_share(self, table, mode):
         return mode is not locks.LockMode.SHARE and may_block(self, table, mode)
@@ -68,6 +69,7 @@ def test_the_comparison_finds_a_share_lock_that_never_waits(both, monkeypatch):
     assert_found(both, "difference")
 
 
+@full_only
 @pytest.mark.usefixtures("without_comparison")
 def test_the_ledger_finds_a_for_update_that_releases_its_lock(both, monkeypatch):
     def lock_briefly(self, *arguments):
@@ -81,6 +83,7 @@ def test_the_ledger_finds_a_for_update_that_releases_its_lock(both, monkeypatch)
     assert_found(both, "lost update")
 
 
+@full_only
 @pytest.mark.usefixtures("without_comparison")
 def test_the_schedules_find_an_undetected_deadlock(both, monkeypatch):
     monkeypatch.setattr(locks, "_reached", lambda *_: set())

@@ -8,7 +8,7 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_dump import new_database
 from test_postgres_roles import both, connect, outcome  # noqa: F401
 
-from tests.scale import full_only
+from tests.scale import full_only, quick_cases
 
 SETUP = """
 CREATE SEQUENCE q; CREATE TABLE linked (id int PRIMARY KEY DEFAULT nextval('q'), n int);
@@ -61,6 +61,7 @@ def differences(both, *arguments):  # noqa: F811
     return [(x, y) for x, y in zip(ours, theirs, strict=True) if x != y]
 
 
+@quick_cases("SELECT-mine")
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("privilege", ["SELECT", pytest.param("USAGE", marks=full_only)])
 def test_sequences_move_as_in_postgresql(both, privilege, table):  # noqa: F811

@@ -8,6 +8,7 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_names import connect, outcome
 
 import crescando
+from tests.scale import full_only
 
 _LINES = Path(__file__).with_name("postgres_sequences.sql").read_text().splitlines()
 STATEMENTS = [each for each in _LINES if not each.startswith("--")]
@@ -27,6 +28,7 @@ def test_statements_have_the_same_outcomes(fresh_server, referee):  # noqa: F811
     assert not found, "\n".join(map(str, found))
 
 
+@full_only
 def test_the_embedded_dialect_has_the_same_outcomes(referee):  # noqa: F811
     def run(statement):
         try:

@@ -16,7 +16,7 @@ from crescando.query import executor
 from crescando.sql import recent
 from crescando.sql.postgres import statements, translator, variants
 from crescando.sql.tree import Node
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 SETUP = """
 CREATE TABLE hits (id int PRIMARY KEY, at timestamptz, wall timestamp, day date, tag text, price numeric(8,2),
@@ -288,6 +288,7 @@ def test_a_working_set_can_exceed_the_entries_on_probation(calls, monkeypatch):
 MOMENTS = ("2024-03-10", "2024-11-03", "2018-11-04", "2018-02-18", "2011-12-31", "1970-01-01", "1968-04-01")
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("zone", ["UTC", "America/Havana", "America/Sao_Paulo", "Pacific/Apia"])
 def test_comparisons_of_truncated_times_select_the_same_rows(both, zone):
     rng, days = Random(zone), ", ".join(f"(timestamptz '{each}Z')" for each in MOMENTS)

@@ -13,6 +13,7 @@ from crescando_postgres import ServerThread
 import crescando
 from crescando.client.alteration import changes
 from crescando.client.alteration.attempts import SchemaChange
+from tests.scale import quick_cover
 
 psycopg = pytest.importorskip("psycopg")
 
@@ -144,6 +145,7 @@ STALE = {
 }
 
 
+@quick_cover
 @pytest.mark.parametrize("level", ["", "READ COMMITTED", "SERIALIZABLE"])
 @pytest.mark.parametrize("has_parameter", [False, True])
 @pytest.mark.parametrize("case", STALE)

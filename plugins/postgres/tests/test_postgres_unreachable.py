@@ -109,7 +109,7 @@ def optional_filter(random, depth):
 
 def test_generated_switches_agree_with_postgres(both):
     differences = []
-    for seed in range(scaled(60, 1_500)):
+    for seed in range(scaled(10, 1_500)):
         random = Random(seed)
         shape = (
             f"SELECT i.id, j.id FROM items i LEFT JOIN items j ON j.id >= i.id"

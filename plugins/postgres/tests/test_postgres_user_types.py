@@ -13,6 +13,8 @@ from test_postgres_catalog import alchemy, connect, needs_psql, psql, rows
 from test_postgres_dialect import ours, referee  # noqa: F401
 from test_postgres_two_servers import pair, servers  # noqa: F401
 
+from tests.scale import quick_cases
+
 SCHEMA = """
 CREATE TYPE "Rating" AS ENUM ('G', 'R', 'NC-17');
 CREATE DOMAIN released AS integer DEFAULT 2000 CHECK (VALUE >= 1901);
@@ -50,6 +52,7 @@ def both(ours, referee):  # noqa: F811
     return [" ".join(f"{x}='{getattr(each.info, x)}'" for x in parts) for each in (ours, referee)]
 
 
+@quick_cases(every=2)
 @needs_psql
 @pytest.mark.parametrize(
     "command",

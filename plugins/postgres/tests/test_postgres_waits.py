@@ -11,7 +11,7 @@ from test_postgres_locks import connect, outcome
 
 from crescando.query.executor import READERS
 from crescando.transactions.locks import LockTable
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, quick_cover, scaled
 
 TABLES = """
 CREATE TABLE items{0} (id int PRIMARY KEY, n int); INSERT INTO items{0} VALUES (1, 10), (2, 20);
@@ -96,6 +96,7 @@ def clients(server):
         yield opened
 
 
+@quick_cover
 @pytest.mark.parametrize(("first", "last"), list(product(CONFLICTS, repeat=2)))
 def test_the_last_waiter_of_any_cycle_fails(clients, first, last):
     a, b = clients.a, clients.b
@@ -107,6 +108,7 @@ def test_the_last_waiter_of_any_cycle_fails(clients, first, last):
     assert other.result() in ("UPDATE 1", [("",)], [(1,)])
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("block", ["SELECT 1", pytest.param("BEGIN", marks=full_only)])
 @pytest.mark.parametrize("kind", [*CONFLICTS, *VARIANTS])
 def test_a_wait_ends_by_timeout_cancellation_or_deadlock(clients, kind, block):
@@ -134,6 +136,7 @@ READING_WRITES = {
 LARGE_INSERT = "INSERT INTO items1 SELECT id * 100000 + g FROM items2, generate_series(1, 70000) g"
 
 
+@quick_cover
 @pytest.mark.parametrize(("block", "mode"), list(product(["SELECT 1", "BEGIN"], ["SHARE", "EXCLUSIVE"])))
 @pytest.mark.parametrize(
     ("write", "expected"),
@@ -221,6 +224,7 @@ def test_a_writer_passes_a_queued_request_that_waits_for_it(clients):
     assert (run(a, "DELETE FROM items2"), queued.result()) == ("DELETE 0", "DELETE 1")
 
 
+@quick_cases("BEGIN")
 @pytest.mark.parametrize("block", ["SELECT 1", "BEGIN"])
 def test_a_large_insert_waits_only_for_its_own_keys(clients, block):
     a, b, c = clients.a, clients.b, clients.connect()
@@ -255,6 +259,7 @@ def test_a_large_copy_waits_for_unique_and_referenced_values(clients):
         assert (run(a, "COMMIT"), load.result()) == ("COMMIT", error)
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
 @pytest.mark.parametrize("lock", ["SHARE", "UPDATE"])
 def test_an_insert_does_not_wait_for_a_row_that_is_only_locked(clients, level, lock):
@@ -319,6 +324,7 @@ def test_waits_for_a_sequence_leave_workers_for_other_queries(clients):
     assert sorted(each.result()[0][0] for each in waits) == list(range(1, READERS + 1))
 
 
+@quick_cases(every=2)
 @pytest.mark.parametrize(
     "ddl",
     [
@@ -413,6 +419,7 @@ def test_ddl_follows_the_open_writers_and_precedes_later_ones(clients):
     assert run(clients.a, "SELECT n FROM items1 ORDER BY id") == [(23,), (40,)]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(
     "first",
     [
@@ -431,6 +438,7 @@ def test_any_first_query_takes_the_snapshot(clients, first):
     assert run(clients.a, "SELECT count(*) FROM items1") == [(2,)]
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize(
     ("before", "during"),
     [

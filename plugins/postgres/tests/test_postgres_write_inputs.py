@@ -11,7 +11,7 @@ import pytest
 from postgres_everyday import agree, outcome
 from test_postgres_dialect import ours, referee  # noqa: F401
 
-from tests.scale import scaled
+from tests.scale import full_only, quick_cases, scaled
 
 SAMPLES = {
     "numeric": ["7", "7.00", "10.5", "-1"],
@@ -51,6 +51,7 @@ def assert_same(connections, statements):
         assert agree(statement, *outcomes), (statement, *outcomes)
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("kind", SAMPLES)
 def test_subqueries_keep_their_types(ours, referee, kind):  # noqa: F811
     rows = ", ".join(f"({n}, '{value}')" for n, value in enumerate(SAMPLES[kind], 1))
@@ -119,7 +120,8 @@ INSERT INTO t SELECT generate_series(1, 200); INSERT INTO same (k, u) SELECT 1, 
 """
 
 
-@pytest.mark.parametrize("in_transaction", scaled([True], [False, True]))
+@full_only
+@pytest.mark.parametrize("in_transaction", [False, True])
 def test_volatile_inputs_are_evaluated_once(ours, referee, in_transaction):  # noqa: F811
     for each in (referee, ours):
         each.execute(f"{TABLES}; CREATE VIEW sample AS {SAMPLE}")

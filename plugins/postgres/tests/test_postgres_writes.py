@@ -8,7 +8,7 @@ import pytest
 from crescando_postgres import ServerThread
 
 import crescando
-from tests.scale import full_only, scaled
+from tests.scale import full_only, quick_cases, scaled
 
 
 @pytest.fixture(scope="module")
@@ -78,6 +78,7 @@ TABLES = {
 }
 
 
+@quick_cases(every=3)
 @pytest.mark.parametrize("name", TABLES)
 def test_inserts_return_and_number_their_rows_in_order(both, name):
     (columns, key), table, rng = TABLES[name], name.replace(" ", "_"), random.Random(name)
@@ -198,6 +199,7 @@ RESULTS = {
 }
 
 
+@full_only
 def test_the_results_of_subqueries_keep_their_types(both):
     both.prepare("CREATE TYPE mood AS ENUM ('sad', 'happy')")
     conditions = scaled([""], ["", "WHERE v IS NULL"])

@@ -98,6 +98,7 @@ def test_invalid_options(options, problem):
         crescando.open(routing=crescando.plugin("static", **options))
 
 
+@pytest.mark.full
 def test_flights_as_separate_processes(tmp_path):
     settings = """
         cluster = { routing = "static", replication = 1 }

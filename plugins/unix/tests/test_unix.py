@@ -221,6 +221,7 @@ def test_a_served_store_checks_the_admin_privilege(directory, tmp_path):
                 client.cluster.expand(standby).result(60)
 
 
+@pytest.mark.full
 def test_a_launched_store_serves_flights(directory, tmp_path):
     settings = f"""
         [cluster]
