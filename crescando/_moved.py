@@ -126,7 +126,6 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.records": ("engine.load_state",),
     "engine.rowset": ("engine.scan.read.rowset",),
     "engine.scan": ("engine.scan.engine",),
-    "engine.scan.read.lone": ("engine.scan.fast_paths.single_read",),
     "engine.scan.write.direct": ("engine.scan.fast_paths.by_key",),
     "engine.segment": ("engine.storage.segment",),
     "engine.sharing": ("engine.scan.match.batch",),

@@ -34,7 +34,6 @@ from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
-from crescando.composition.readers import Readers
 from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.base import ReadRounds
 from crescando.dashboard import PORT
@@ -113,10 +112,10 @@ class Cluster(Administration):
             undo.callback(self._loop.stop, timeout_s)
             self._inner_transport = components.make_embedded_transport(self._loop)
             self._transport = JointTransport(self._inner_transport)  # `serve` adds a network transport.
-            self._scanner = ScanThreads(1, n_background=spec.scan_threads)  # They scan with `_team`.
+            self._scanner = ScanThreads(1)  # It scans with `_team`.
             undo.callback(self._scanner.close, timeout_s)
-            self._processes = Processes(self._loop, self._transport, self._scanner)
-            self._readers = Readers(spec.scan_threads, self._team, self._processes.on_direct_fault)
+            self._processes = Processes(self._loop, self._transport, self._scanner, self._team)
+            self._readers = self._processes.readers
             if spec.routers == spec.storages == 1:
                 self._processes.sole_replica = SoleReplica(self._readers)
             undo.callback(self._loop.call, self._stop)

@@ -2,7 +2,7 @@
 
 All of them share one event loop. Scan cycles run in a scan thread and return their results to the loop. While
 that thread is idle, a brief cycle runs in the loop itself, which saves two thread switches. Deferred scans
-(long reads that run in slices, apart from the cycles) have their own thread.
+(long reads that run in slices, apart from the cycles) run in `readers`.
 
 Except for `identify`, `checkpoint` and `on_direct_fault`, methods must be called in the loop's thread.
 """
@@ -20,10 +20,11 @@ from typing import Any, cast
 
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
-from crescando.composition.readers import DirectTotals
+from crescando.composition.readers import DirectTotals, LoggedScan, Readers
 from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.plugin import refusal
 from crescando.engine.base import Engine
+from crescando.engine.parallel import Workers
 from crescando.errors import CrescandoError, DiskError
 from crescando.memory.pool import POOL
 from crescando.process import ProcessCore
@@ -38,7 +39,7 @@ from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.metering import Meter
 from crescando.runtime.pump import Pump
-from crescando.runtime.scan_threads import ScanThreads, run_within, worked_s
+from crescando.runtime.scan_threads import ScanThreads, worked_s
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
 
@@ -87,11 +88,18 @@ class Processes:
     """
 
     def __init__(
-        self, loop: LoopThread, transport: Transport, scanner: ScanThreads, meter: Meter | None = None
+        self,
+        loop: LoopThread,
+        transport: Transport,
+        scanner: ScanThreads,
+        workers: Workers,
+        meter: Meter | None = None,
     ) -> None:
         self._loop = loop
         self._transport = transport
         self._scanner = scanner
+        self.readers = Readers(workers.width, workers, self.on_direct_fault)
+        """Its owner must close them."""
         self._meter = meter
         self.sole_replica: SoleReplica | None = None
         """If set, the first storage process keeps it up to date."""
@@ -212,7 +220,7 @@ class Processes:
         """
         if isinstance(core, Storage):
             self._share_memory(core.memory, engine, n_local)
-            core.deferred.n_threads = self._scanner.n_background
+            core.deferred.n_threads = self.readers.n_threads
         meter = self._meter
         if meter is not None:
             meter_layers(meter, core)
@@ -238,11 +246,7 @@ class Processes:
             if hosted.engine is None:
                 return
             if isinstance(work, Slice):
-                resume = partial(run_within, work.n_threads, partial(self._run_slice, work))
-                self._scanner.background.submit(
-                    resume if meter is None else meter.timed_scan(resume),
-                    partial(self._on_executed, hosted, pump, 0),
-                )
+                self.readers.submit_logged(LoggedScan(work, partial(self._run_slice, hosted, pump)))
                 return
             engine = hosted.engine
             if replica is not None:
@@ -302,14 +306,20 @@ class Processes:
         if use_pool := getattr(type(engine), "use_pool", None):
             use_pool(engine, POOL, keeps_join_limit=is_explicit)
 
-    def _run_slice(self, work: Slice) -> SliceResult:
-        """Run a slice of a deferred scan, in its thread."""
-        if getattr(work.scan, "is_waiting", False):
-            POOL.pause()
+    def _run_slice(self, hosted: HostedProcess, pump: Pump, work: Slice) -> None:
+        """Run a slice of a deferred scan in a reader's thread, and pass its result to the loop."""
         if use_stopwatch := getattr(work.scan, "use_stopwatch", None):
             began_s = worked_s()
             use_stopwatch(lambda: worked_s() - began_s)
-        return work.run(clock=perf_counter, on_fault=log_scan_fault if SURVIVES_SCAN_FAULTS else None)
+        resume = partial(
+            work.run, clock=perf_counter, on_fault=log_scan_fault if SURVIVES_SCAN_FAULTS else None
+        )
+        try:
+            result = (resume if self._meter is None else self._meter.timed_scan(resume))()
+        except Exception as error:  # noqa: BLE001  # It stops the process.
+            self._on_executed(hosted, pump, 0, None, error)
+        else:
+            self._on_executed(hosted, pump, 0, result, None)
 
     def on_direct_fault(self, error: Exception) -> None:
         """Handle the exception of a scan that has skipped the log, in any thread."""

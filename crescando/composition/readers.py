@@ -1,8 +1,8 @@
-"""Run the scans that skip the log; see `sole_replica`.
+"""The one scheduler of long reads: those that skip the log (`sole_replica`), and deferred ones from the log.
 
-A scan runs in slices, each of which is one kernel call for a batch of scans. Those that have used the least
-work go first, so a cheap query waits for at most one slice of the long ones. Work is counted in the engine's
-units of about a nanosecond.
+A scan runs in slices. Those that have used the least work go first, so a cheap query waits for at most one
+slice of the long ones, and no estimate is needed. Work is counted in the engine's units of about a
+nanosecond.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
 from queue import Empty, SimpleQueue
@@ -20,7 +20,7 @@ from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.engine.base import Partials, Rows
 from crescando.engine.parallel import SERIAL, Workers
-from crescando.engine.scan import crowds
+from crescando.engine.scan import executors
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
 from crescando.memory.pool import RETRY_S
@@ -33,6 +33,7 @@ from crescando.protocol.requests import (
     ResultPage,
     SinglePageRead,
 )
+from crescando.roles.storage.scheduler.deferred import Slice
 from crescando.runtime.scan_threads import lower_priority, run_within
 from crescando.types import FULL_RING, Position
 
@@ -170,20 +171,40 @@ def _outcome(results: Any, position: Position) -> ReadOutcome:
     return MultiPartRead(position, tuple(ResultPage.of(_SCOPE, x.names, x.columns) for x in pages))
 
 
+class LoggedScan:
+    """The next slice of a storage process's deferred scan. `run` executes it, and reports to that process."""
+
+    def __init__(self, work: Slice, run: Callable[[Slice], None]) -> None:
+        self.slice, self.run, self.turn = work, run, 0
+        # Its reads share the time. The scans that have had the most are the oldest.
+        work_each = int(work.served_s * 1e9) // max(work.scan.n_reads, 1)
+        self.rank: float = work_each if work_each < LONG_WORK else LONG_WORK + 1 / work_each
+        self._retry_s = time.monotonic() + RETRY_S
+
+    def can_proceed(self) -> bool:
+        """Return whether the slice would do more than wait for memory, or should ask for that again."""
+        return not getattr(self.slice.scan, "is_waiting", False) or time.monotonic() >= self._retry_s
+
+    def is_young(self) -> bool:
+        """Return False, since any of its steps can take long."""
+        return False
+
+
 class Readers:
     """Up to `n_threads` threads and a spare one, which start on demand. It is thread-safe.
 
-    While some are idle, `workers` divides the scans of the others. `on_fault` receives an unexpected
-    exception of a slice, whose scans then take the log.
+    While some are idle, `workers` divides the direct scans of the others. `on_fault` receives an unexpected
+    exception of their slice, and they then take the log.
     """
 
     def __init__(self, n_threads: int, workers: Workers, on_fault: Callable[[Exception], None]) -> None:
-        self._n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
+        self.n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
         self._threads: list[threading.Thread] = []
         self._lock = threading.Lock()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         """Not a condition variable, which loses its next wake-up if Ctrl-C interrupts a notification."""
         self._waiting: list[ReplicaScan] = []
+        self._logged: list[LoggedScan] = []
         self._running: set[int] = set()
         """The threads that have a slice, apart from the spare one."""
         self._n_idle = self._turn = 0
@@ -191,10 +212,10 @@ class Readers:
 
     def is_crowded(self, shape: object) -> bool:
         """Return whether another scan of a shape should take the log."""
-        if not self._waiting[crowds.TEAM - 1 :]:
+        if not self._waiting[executors.TEAM - 1 :]:
             return False
         same = [x for each in self._waiting[:] if each.reads[0][0] is shape for x in each.executions[:1]]
-        return bool(same) and crowds.takes_log(same[0].prepared, len(same))
+        return bool(same) and executors.takes_log(same[0].prepared, len(same))
 
     def run(self, scan: ReplicaScan) -> None:
         """Start a scan that has no waiter yet, with a first slice in this thread.
@@ -232,12 +253,23 @@ class Readers:
                 return
         decline_all(scans)
 
+    def submit_logged(self, scan: LoggedScan) -> None:
+        """Pass the slice of a deferred scan to the threads."""
+        with self._lock:
+            if self._is_stopped:
+                return
+            if self._wake():
+                scan.turn = self._turn
+                self._logged.append(scan)
+                return
+        scan.run(scan.slice)
+
     def _wake(self) -> bool:
         """Have one more thread look for work; return False if there is none at all."""
         if self._n_idle:
             if self._wakeups.qsize() < self._n_idle:
                 self._wakeups.put(None)
-        elif len(self._threads) <= self._n_threads:
+        elif len(self._threads) <= self.n_threads:
             name = f"crescando-scan-reader-{len(self._threads)}"
             thread = threading.Thread(target=self._work, name=name, daemon=True)
             try:
@@ -247,17 +279,13 @@ class Readers:
             self._threads.append(thread)
         return True
 
-    def stop(self) -> None:
-        """Decline all scans, now and later. A running slice ends first."""
+    def close(self, timeout_s: float) -> None:
+        """Decline all direct scans and drop the others, now and later. Wait for the running slices."""
         with self._lock:
-            self._is_stopped, waiting, self._waiting = True, self._waiting, []
+            self._is_stopped, waiting, self._waiting, self._logged = True, self._waiting, [], []
             for _ in range(self._n_idle):
                 self._wakeups.put(None)
         decline_all(waiting)
-
-    def close(self, timeout_s: float) -> None:
-        """Stop, and wait for the threads."""
-        self.stop()
         end_s = time.monotonic() + timeout_s
         for thread in self._threads:
             thread.join(max(0.0, end_s - time.monotonic()))
@@ -265,15 +293,11 @@ class Readers:
     def _work(self) -> None:
         unfinished: list[ReplicaScan] = []
         lower_priority()
-        while (taken := self._next_slice(unfinished)) is not None:
-            try:
-                unfinished = self._run_slice(*taken)
-            except Exception as error:  # noqa: BLE001  # The log's path can still answer.
-                self._on_fault(error)
-                decline_all(taken[0])
-            del taken  # An idle thread must not keep results alive.
+        while (run_slice := self._next_slice(unfinished)) is not None:
+            unfinished = run_slice()
+            del run_slice  # An idle thread must not keep results alive.
 
-    def _next_slice(self, unfinished: list[ReplicaScan]) -> tuple[list[ReplicaScan], int, int] | None:
+    def _next_slice(self, unfinished: list[ReplicaScan]) -> Callable[[], list[ReplicaScan]] | None:
         """Queue what the last slice has left, and wait for the next; return None at the end."""
         me = threading.get_ident()
         with self._lock:
@@ -282,13 +306,16 @@ class Readers:
                 self._waiting += unfinished
                 unfinished.clear()
             while not self._is_stopped:
-                is_spare = len(self._running) >= self._n_threads
-                ready = list(filter(ReplicaScan.can_proceed, self._waiting))
-                if eligible := list(filter(ReplicaScan.is_young, ready)) if is_spare else ready:
+                is_spare = len(self._running) >= self.n_threads
+                queued: list[ReplicaScan | LoggedScan] = [*self._waiting, *self._logged]
+                ready = [each for each in queued if each.can_proceed()]
+                if eligible := [each for each in ready if each.is_young()] if is_spare else ready:
                     self._running.update(() if is_spare else (me,))
                     return self._take(eligible)
                 # Nothing reports free memory, so a scan that waits for it is polled.
-                self._idle(RETRY_S if len(ready) < len(self._waiting) else None)
+                timeout_s = RETRY_S if len(ready) < len(queued) else None
+                del queued, ready
+                self._idle(timeout_s)
         decline_all(unfinished)
         return None
 
@@ -304,29 +331,45 @@ class Readers:
             self._lock.acquire()
             self._n_idle -= 1
 
-    def _take(self, eligible: list[ReplicaScan]) -> tuple[list[ReplicaScan], int, int]:
-        """Take the scans of the next slice; return them, the budget of each, and the number of threads."""
+    def _take(self, eligible: list[ReplicaScan | LoggedScan]) -> Callable[[], list[ReplicaScan]]:
+        """Take the scans of the next slice. Return the function that runs it, and returns those to queue."""
         self._turn += 1
-        n_free = self._n_threads - len(self._running)
-        waiting = sorted(eligible, key=_RANK if self._turn % FAIR_TURN else _TURN)
-        budget = min(max(waiting[0].work, FIRST_WORK), SLICE_WORK)
-        share = -(-len(waiting) // (n_free + 1))
-        batch = waiting[:1]
-        # A preparation can take long, so nothing else waits for it.
-        for each in waiting[1 : min(BATCH_WORK // budget, share)] if batch[0].is_prepared() else ():
-            if each.work >= 2 * batch[0].work + FIRST_WORK or not each.is_prepared():
-                break
-            batch.append(each)
-        for each in batch:
-            each.turn = self._turn
-        self._waiting = [each for each in self._waiting if each.turn != self._turn]
-        is_any_left = len(eligible) > len(batch)
+        n_free = self.n_threads - len(self._running)
+        first, *others = sorted(eligible, key=_RANK if self._turn % FAIR_TURN else _TURN)
+        if isinstance(first, LoggedScan):
+            self._logged.remove(first)
+            run_slice, n_taken = partial(self._run_logged, first), 1
+        else:
+            budget = min(max(first.work, FIRST_WORK), SLICE_WORK)
+            share = -(-len(eligible) // (n_free + 1))
+            batch = _batch(first, others[: min(BATCH_WORK // budget, share) - 1])
+            for each in batch:
+                each.turn = self._turn
+            self._waiting = [each for each in self._waiting if each.turn != self._turn]
+            run_slice, n_taken = partial(self._run_direct, batch, budget), len(batch)
+        is_any_left = len(eligible) > n_taken
         if is_any_left and n_free:
             self._wake()
-        return batch, budget, 1 if is_any_left else n_free + 1
+        return partial(run_slice, 1 if is_any_left else n_free + 1)
 
-    def _run_slice(self, batch: list[ReplicaScan], budget: int, n_threads: int) -> list[ReplicaScan]:
-        """Advance scans and deliver the results; return the unfinished scans."""
+    def _run_logged(self, scan: LoggedScan, n_threads: int) -> list[ReplicaScan]:
+        def others_wait() -> bool:
+            lacks_threads = len(self._running) + n_threads - 1 > self.n_threads
+            return bool(self._waiting or self._logged) or lacks_threads or scan.slice.others_wait()
+
+        run_within(n_threads, partial(scan.run, replace(scan.slice, others_wait=others_wait)))
+        return []
+
+    def _run_direct(self, batch: list[ReplicaScan], budget: int, n_threads: int) -> list[ReplicaScan]:
+        try:
+            return self._advance(batch, budget, n_threads)
+        except Exception as error:  # noqa: BLE001  # The log's path can still answer.
+            self._on_fault(error)
+            decline_all(batch)
+            return []
+
+    def _advance(self, batch: list[ReplicaScan], budget: int, n_threads: int) -> list[ReplicaScan]:
+        """Advance scans in one kernel call and deliver the results; return the unfinished scans."""
         for each in batch:
             if each._is_done:  # It was cancelled.
                 each.decline()
@@ -338,6 +381,17 @@ class Readers:
         if ended := [each for each in batch if not each._is_done and each.settle()]:
             Pending.notify_all(ended)
         return [each for each in batch if each.executions]
+
+
+def _batch(first: ReplicaScan, others: Sequence[ReplicaScan | LoggedScan]) -> list[ReplicaScan]:
+    """Return a scan with the next ones that can share its slice."""
+    batch = [first]
+    # A preparation can take long, so nothing else waits for it.
+    for each in others if first.is_prepared() else ():
+        if isinstance(each, LoggedScan) or each.work >= 2 * first.work + FIRST_WORK or not each.is_prepared():
+            break
+        batch.append(each)
+    return batch
 
 
 def decline_all(scans: Sequence[ReplicaScan]) -> None:

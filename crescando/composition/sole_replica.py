@@ -163,7 +163,6 @@ class SoleReplica:
         """Close for good, because a process has stopped. Reads must then report an outage as writes do."""
         self._has_failed = True
         self.close()
-        self._readers.stop()
 
     def update(self, storage: Storage, engine: Engine | None) -> None:
         """Open or close after a turn of a storage process."""

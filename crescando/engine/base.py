@@ -546,7 +546,7 @@ class DeferredScan(Protocol):
 
     An exception of `resume` stops the process, unless the scan has a method ``recover()``. That returns the
     results so far, and must make the scan end eventually, by failing the reads at fault. The optional
-    attribute ``is_waiting`` is true while it can only wait for memory; it then runs only if no other does.
+    attribute ``is_waiting`` is true while it can only wait for memory; it is then resumed only now and then.
     Before each `resume`, the optional method ``use_stopwatch`` may receive a function that returns the CPU
     seconds since then.
     """

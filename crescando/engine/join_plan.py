@@ -41,9 +41,6 @@ _COUNT = (Aggregate("count", None, "n"),)
 
 _DECODER = msgspec.msgpack.Decoder(Relation)
 
-FilterPlans = dict[tuple[int, int, Term], ShapePlan]
-"""By table, schema version and predicate. New shapes mostly recombine the filters of earlier ones."""
-
 
 def columns_in(terms: Iterable[Term | None]) -> set[int]:
     """Return the ids of the columns that some expressions read."""
@@ -77,9 +74,7 @@ class JoinPlan:
         See `join_rules.guarding`.
     """
 
-    def __init__(
-        self, shape: JoinShape, schemas: Mapping[int, TableSchema], known: FilterPlans | None = None
-    ) -> None:
+    def __init__(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> None:
         self.shape, self.schemas = shape, {x: schemas[x] for x in shape.tables if x in schemas}
         self.filters: dict[int, ShapePlan] = {}
         self.visible: dict[int, Types] = {}
@@ -107,7 +102,7 @@ class JoinPlan:
                 self.stored[tables[number]].add(column)
         for each in reversed(relations):
             if each.number in tables:
-                self._plan_filter(each, {} if known is None else known)
+                self._plan_filter(each)
         self.guarding = guarding(relations, self.visible)
         self.placement = Placement(self.root, self.schemas)
 
@@ -126,7 +121,7 @@ class JoinPlan:
         self.visible[relation.number] = types
         return types
 
-    def _plan_filter(self, relation: Relation, known: FilterPlans) -> None:
+    def _plan_filter(self, relation: Relation) -> None:
         terms = [] if relation.where is None else [relation.where]
         for join in relation.joins:
             if join.needs_match and (theirs := self.filters.get(join.relation.number)):
@@ -135,10 +130,8 @@ class JoinPlan:
         if (where := all_of(terms)) is None:
             return
         schema = self.schemas[relation.table]
-        name = schema.id, schema.version, on_table(where)
-        if (plan := known.get(name)) is None:
-            plan = known[name] = make_plan(Shape(Kind.READ, *name, aggregates=_COUNT), schema)
-        self.filters[relation.number] = plan
+        shape = Shape(Kind.READ, schema.id, schema.version, on_table(where), aggregates=_COUNT)
+        self.filters[relation.number] = make_plan(shape, schema)
 
     def _source(self, relation: Relation) -> Types:
         source = relation.source

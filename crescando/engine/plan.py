@@ -144,8 +144,6 @@ class ShapePlan:
         aggregate is a count, and no output or assignment computes more than one sum or difference.
     reduces_rows : bool
         Whether the statement is a read that aggregates or limits its rows, and so needs no list of them.
-    cut_plans : dict
-        The cache of `scan.read.cutoffs`.
     """
 
     shape: Shape
@@ -167,7 +165,6 @@ class ShapePlan:
     fixes_key: bool
     is_simple: bool
     reduces_rows: bool
-    cut_plans: dict[bool, ShapePlan | None] = field(init=False, default_factory=dict, compare=False)
 
 
 def make_plan(shape: Shape, schema: TableSchema) -> ShapePlan:

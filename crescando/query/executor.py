@@ -21,7 +21,6 @@ from typing import Any, NoReturn
 import msgspec
 
 from crescando.client.execution.current_values import CurrentValues
-from crescando.client.execution.direct import DirectScan
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
@@ -52,9 +51,8 @@ from crescando.query.ddl.statements import Definition, plan_ddl
 from crescando.query.ddl.waiting import running_ddl
 from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.query.description import Description
-from crescando.query.execute.direct import DirectHandle, wait_for
+from crescando.query.execute.direct import DECLINED, DirectHandle, begin_directly, wait_for
 from crescando.query.execute.joins import JoinScheduler, SharedJoin
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import (
     COMPLETED,
@@ -214,20 +212,6 @@ def _keep_plan(
         return
     if plan.is_immediate or plan.may_scan or isinstance(plan, LockingQuery):
         text.planned = _KeptPlan(plan, catalog, planned_for, dispatcher.statements)
-
-
-_DECLINED = (*FALLBACK_ERRORS, RecursionError)
-"""Errors after which a query that began without the log starts again in the usual way."""
-
-
-def _begin_directly(plan: SqlPlan, session: Dispatcher, params: Any) -> tuple[DirectReads, DirectScan] | None:
-    """Start a query's reads without the log, if that is possible; see `execute.direct`."""
-    try:
-        direct = plan.direct_reads(session, params)
-    except _DECLINED:
-        return None
-    scan = None if direct is None else session.scan_now(direct.reads)
-    return None if direct is None or scan is None else (direct, scan)
 
 
 _Pending = dict[Waitable, StatementRun | TransactionDispatcher]
@@ -505,9 +489,9 @@ class Executor:
     ) -> Any:
         """Return the result or the handle of a query that skips the log, or None if it cannot."""
         dispatcher = self.dispatcher
-        if not (plan.may_scan and dispatcher.party is not None and dispatcher.has_replica):
+        if not plan.may_scan or dispatcher.party is None:
             return None
-        if (begun := _begin_directly(plan, dispatcher, values)) is None:
+        if (begun := begin_directly(plan, dispatcher, values)) is None:
             return None
         direct, scan = begun
         if not scan._is_done:
@@ -529,7 +513,7 @@ class Executor:
             answer = None if outcomes is None else INLINE.attempt(direct.answer, outcomes, None)
         except QueryMemoryError:
             raise
-        except _DECLINED:
+        except DECLINED:
             outcomes = None
         if outcomes is None:
             return self.submit(text, params, planned_for)
@@ -541,7 +525,7 @@ class Executor:
                 return direct.answer(outcomes, run)
             except QueryMemoryError:
                 raise
-            except _DECLINED:
+            except DECLINED:
                 pass
             return self._retrying(text, run, lambda plan: plan.run(run, params))
 
@@ -757,7 +741,7 @@ class Executor:
     def _run_directly(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         """Execute a query without the log; return None if it needs that."""
         run.check(is_change=False)
-        if (begun := _begin_directly(plan, run.dispatcher, params)) is None:
+        if (begun := begin_directly(plan, run.dispatcher, params)) is None:
             return None
         direct, scan = begun
         self._reading[scan] = run  # `close` waits for it, as for a read in the log.
@@ -769,14 +753,14 @@ class Executor:
             return None if outcomes is None else direct.answer(outcomes, run)
         except QueryMemoryError:
             raise
-        except _DECLINED:
+        except DECLINED:
             return None
 
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         return ClientGuard(run.check_query).run(self._run_plan, run, params, plan)
 
     def _run_plan(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
-        if plan.may_scan and run.dispatcher is self._home and run.dispatcher.has_replica:
+        if plan.may_scan:
             if plan.has_run and (answer := self._run_directly(run, params, plan)) is not None:
                 return answer
             plan.has_run = True

@@ -14,7 +14,7 @@ from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.query.cut import CutPlan
 from crescando.query.declines import declined_paths
-from crescando.query.execute.direct import wait_for
+from crescando.query.execute.direct import begin_directly, wait_for
 from crescando.query.execute.joins import JoinScheduler, SharedJoin
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.rounds import JoinStatement
@@ -73,9 +73,7 @@ def _executed(plan: SqlPlan, run: StatementRun, params: Params) -> tuple[Answer,
     """Run a query as a blocking call does; return its result and a description of its executor."""
     scan, session = None, run.dispatcher
     with suppress(*FALLBACK_ERRORS):
-        is_direct = plan.may_scan and session is session.home and session.has_replica
-        direct = plan.direct_reads(session, params) if is_direct else None
-        scan = None if direct is None else session.scan_now(direct.reads)
+        direct, scan = begin_directly(plan, session, params) or (None, None)
         if direct is not None and scan is not None and (outcomes := wait_for(run, scan)) is not None:
             executor = "a lookup by key" if scan.is_lookup else "a prepared program, without the log"
             reserved = f"; {scan.n_bytes / (1 << 20):,.1f} MiB reserved" if scan.n_bytes else ""

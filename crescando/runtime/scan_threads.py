@@ -59,15 +59,9 @@ Done = Callable[[Any, Exception | None], None]
 
 
 class ScanThreads:
-    """A pool of `n` threads that start work in submission order.
+    """A pool of `n` threads that start work in submission order."""
 
-    It owns another pool for work that must not delay its own, which starts on first use.
-    """
-
-    def __init__(
-        self, n: int, name: str = "crescando-scan", *, n_background: int = 1, is_urgent: bool = True
-    ) -> None:
-        self.n_background, self._is_urgent = n_background, is_urgent
+    def __init__(self, n: int, name: str = "crescando-scan") -> None:
         self._work: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
         self._is_closed = False
         self._threads = [
@@ -75,15 +69,6 @@ class ScanThreads:
         ]
         for thread in self._threads:
             thread.start()
-        self._background: ScanThreads | None = None
-
-    @property
-    def background(self) -> ScanThreads:
-        """The `n_background` threads for long work."""
-        if self._background is None:
-            n_threads = 0 if self._is_closed else self.n_background
-            self._background = ScanThreads(n_threads, "crescando-scan-background", is_urgent=False)
-        return self._background
 
     def submit(self, work: Callable[[], Any], done: Done) -> None:
         """Queue work and its callback. Work that has not started by `close` is dropped without a callback."""
@@ -95,14 +80,10 @@ class ScanThreads:
         for _ in self._threads:
             self._work.put(None)
         end_s = time.monotonic() + timeout_s
-        if self._background is not None:
-            self._background.close(max(0.0, end_s - time.monotonic()))
         for thread in self._threads:
             thread.join(max(0.0, end_s - time.monotonic()))
 
     def _run(self) -> None:
-        if not self._is_urgent:
-            lower_priority()
         while (item := self._work.get()) is not None:
             if self._is_closed:
                 continue

@@ -77,7 +77,7 @@ def eventually(condition: Callable[[], object]) -> None:
 def defer_all_scans(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ScanEngine, "is_brief", lambda *_: False)
     for each in hosted(store):
-        each.engine._long_rows = 1
+        each.engine._chooser.long_rows = 1
 
 
 @pytest.mark.parametrize("engine", ["scan", "deferring", "kv"])

@@ -16,6 +16,7 @@ from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork
+from crescando.roles.storage.scheduler.deferred import Slice
 from tests.composition.direct_scans import QUERIES, SHIP, TABLES, WAIT_S, scans  # noqa: F401
 from tests.nodes.clusters import until
 from tests.scale import scaled
@@ -289,7 +290,7 @@ def slices_until_done(monkeypatch, costs, arrivals):
     left = []
     for n in range(200):
         threads.submit([readers.ReplicaScan(executions=[Work(arrivals)])])
-        left = threads._run_slice(*threads._next_slice(left))
+        left = threads._next_slice(left)()
         ended = {at: n for at, each in enumerate(observed) if each.done()} | ended
     return [ended.get(at) for at in range(len(costs))]
 
@@ -303,6 +304,37 @@ def test_cheap_scans_go_first_and_long_ones_still_end(monkeypatch):
     assert None in slices_until_done(monkeypatch, costs, readers.FIRST_WORK)
 
 
+def logged(threads, ran, name, served_s, **attributes):
+    work = Slice(SimpleNamespace(n_reads=1, **attributes), bool, served_s)
+    threads.submit_logged(readers.LoggedScan(work, lambda given: ran.append((name, given.others_wait()))))
+
+
+def test_scans_from_the_log_take_turns_with_direct_ones(monkeypatch):
+    threads, ran = readers.Readers(1, SERIAL, pytest.fail), []
+    monkeypatch.setattr(threads, "_wake", lambda: True)
+    monkeypatch.setattr(threads, "_advance", lambda *_: ran.append("direct"))
+    logged(threads, ran, "long", 1.0)
+    logged(threads, ran, "oldest", 2.0)
+    threads.submit([readers.ReplicaScan(executions=[Work(1)], rank=readers.FIRST_WORK)])
+    logged(threads, ran, "new", 0.0)
+
+    for _ in range(4):
+        threads._next_slice([])()
+    assert ran == [("new", True), "direct", ("oldest", True), ("long", False)]
+
+
+def test_a_scan_from_the_log_that_waits_for_memory_is_polled_after_the_others(monkeypatch):
+    threads, ran = readers.Readers(1, SERIAL, pytest.fail), []
+    monkeypatch.setattr(threads, "_wake", lambda: True)
+    monkeypatch.setattr(readers, "RETRY_S", 0.3)
+    logged(threads, ran, "long", 1.0)
+    logged(threads, ran, "waiting", 0.0, is_waiting=True)
+
+    for _ in range(2):
+        threads._next_slice([])()
+    assert [name for name, _ in ran] == ["long", "waiting"]
+
+
 def test_the_spare_thread_takes_only_young_scans(monkeypatch):
     threads = readers.Readers(1, SERIAL, pytest.fail)
     monkeypatch.setattr(threads, "_wake", lambda: True)
@@ -310,7 +342,7 @@ def test_the_spare_thread_takes_only_young_scans(monkeypatch):
     threads.submit([old, young])
     threads._running.add(0)
 
-    assert threads._next_slice([])[0] == [young]
+    threads._next_slice([])
     assert (threads._waiting, threads._running) == ([old], {0})
 
 
@@ -319,7 +351,7 @@ def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
     monkeypatch.setattr(threads, "_wake", lambda: True)
     prepared = SimpleNamespace(is_join=False, n_apart=0)
     scan = readers.ReplicaScan(reads=[(shape, ())], executions=[SimpleNamespace(prepared=prepared)])
-    threads.submit([scan] * (readers.crowds.WORTH_THE_LOG + 1))
+    threads.submit([scan] * (readers.executors.WORTH_THE_LOG + 1))
     assert (threads.is_crowded(shape), threads.is_crowded(object())) == (True, False)
     prepared.n_apart = 1
     assert not threads.is_crowded(shape)

@@ -11,9 +11,6 @@ from tests.query.composed.large.history import EVENTS, differences
 from tests.query.test_composed import oracle  # noqa: F401
 from tests.scale import full_only, scaled
 
-CUTOFFS = "cutoffs of a limit"
-"""These need more zones than the tables with real zones have."""
-
 
 @pytest.fixture
 def run(oracle):  # noqa: F811
@@ -36,7 +33,7 @@ def test_each_read_sees_one_recent_state(run, seed):
 
     assert difference is None, str(difference)
     is_sole = seed % 5 in (0, 2, 4)
-    for path in PATHS.keys() - {CUTOFFS} | {"reads during a commit"}:
+    for path in PATHS.keys() | {"reads during a commit"}:
         assert counts[path] or ("short way" in path and not is_sole), path
 
 
@@ -47,7 +44,6 @@ def test_the_numpy_kernels_agree_on_small_zones(run, seed):
 
     assert difference is None, str(difference)
     assert counts["programs from the log"]
-    assert counts[CUTOFFS]
 
 
 @full_only

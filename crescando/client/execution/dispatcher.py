@@ -422,6 +422,11 @@ class Dispatcher:
         """Whether the store runs in this process, with one storage process that `read_now` may reach."""
         return getattr(self.backend, "has_replica", False) is True
 
+    @cached_property
+    def reads_replica(self) -> bool:
+        """Whether its queries read the live tables of that process, so that they may skip the log."""
+        return self.home is self and self.has_replica
+
     def read_now(self, shape: Shape, parameters: tuple[Any, ...]) -> ReadOutcome | None:
         """On `home`, read by key from the replica in this process; return None if the read must be sent."""
         if self._is_closed or self._generation != _forks.generation or not self.has_replica:
@@ -430,7 +435,7 @@ class Dispatcher:
         return None if found is None else outcome_of(shape, found[1], Position(found[0] + 1))
 
     def scan_now(self, reads: Reads) -> DirectScan | None:
-        """On a `home` that `has_replica`, start reads there; return None if they must be sent."""
+        """If it `reads_replica`, start reads there; return None if they must be sent."""
         if self._is_closed or self._generation != _forks.generation:
             return None
         return self.backend.scan_now(reads, self.party is None)

@@ -8,7 +8,8 @@
 3. Replays the operations in log order on copies of the dirty rows, and stores the final versions (`write`).
 4. Builds the results for each sender (`results`).
 
-Joins and most scans outside a crowd run as `programs` instead; `executors` and `crowds` make that choice.
+Joins and most scans outside a crowd run as `programs` instead; `executors` makes that choice, and `shapes`
+caches the plans of all executors.
 `fast_paths` executes very small batches without a cycle, `generations` defers long reads to a snapshot, and
 `bulk` implements bulk loads, range snapshots and pins.
 """

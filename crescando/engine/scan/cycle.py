@@ -32,7 +32,6 @@ from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.pacing import BlockQueue, first_block_rows
 from crescando.engine.scan.read.collector import Collector
-from crescando.engine.scan.read.cutoffs import with_cutoffs
 from crescando.engine.scan.read.families import Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
@@ -68,9 +67,6 @@ class Cycle:
     because they are invalid or concern another table.
 
     Its reads claim memory from `reservation`, and wait for that only if they `may_wait`.
-
-    If the cycle `may_repeat`, because it leaves the table unchanged, reads with a limit can get cutoffs
-    (`read.cutoffs`). The caller must then execute the batch `unanswered` too.
     """
 
     def __init__(
@@ -83,13 +79,9 @@ class Cycle:
         sample: TableSample,
         reservation: Reservation,
         *,
-        may_repeat: bool = False,
         may_wait: bool = False,
     ) -> None:
         self._table, zone_map = table, ZoneMap(table, sample)
-        if may_repeat:
-            groups = list(with_cutoffs(groups, zone_map, evaluator))
-        self._cut_short: list[ShapeGroup] = []
         self.reservation, self._may_wait = reservation, may_wait
         self.n_scanned = 0
         """The stored rows in the zones that the scan visits."""
@@ -264,16 +256,8 @@ class Cycle:
             self._report(collector, builder, workers)
 
     def _report(self, collector: Collector, builder: ResultBuilder, workers: Workers) -> None:
-        if (reads := collector.withdraw_cut_short()) is not None:
-            reads.n_attempts += 1
-            self._cut_short.append(reads)
         call_with(GUARD, self._guard(None), builder.add_reads, collector, workers)
         self._may_wait = False  # The cycle cannot start again once it has reported a result.
-
-    @property
-    def unanswered(self) -> list[ShapeGroup]:
-        """The reads whose cutoffs were too narrow, with the batch's writes; empty if there are none."""
-        return self._cut_short + self._writes if self._cut_short else []
 
     def _is_append_only(self) -> bool:
         """Whether the batch only inserts valid rows with new, distinct keys, and so needs no replay."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain
 from math import inf
 from operator import attrgetter, itemgetter
@@ -31,16 +31,16 @@ from crescando.engine.functions.cache import RESULTS
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.memory import UNRESERVED_BYTES, Pool
 from crescando.engine.parallel import SERIAL, Workers
-from crescando.engine.plan import ShapePlan, make_plan
-from crescando.engine.scan import crowds, executors
+from crescando.engine.plan import ShapePlan
+from crescando.engine.scan import executors
 from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.cycle_guard import ReadsCancelled
-from crescando.engine.scan.fast_paths import single_read
+from crescando.engine.scan.executors import LONG_ROWS, Chooser
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
-from crescando.engine.scan.generations import LONG_ROWS, CycleRun, Generations, PendingScan
+from crescando.engine.scan.generations import CycleRun, Generations, PendingScan
 from crescando.engine.scan.joins.reads import (
     JoinReads,
     JoinRefusedError,
@@ -54,14 +54,15 @@ from crescando.engine.scan.pins import ScanPin, ScanVersion
 from crescando.engine.scan.program_reads import LONG_WORK, ProgramBatch
 from crescando.engine.scan.programs.binding import Resources
 from crescando.engine.scan.programs.buffers import Buffers
-from crescando.engine.scan.programs.cache import Programs, Read
 from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.prepared import Prepared
-from crescando.engine.scan.programs.states import TableState, TableStates
+from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
 from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
@@ -89,8 +90,6 @@ from crescando.engine.write_results import Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
-
-_PLANS_MAX = 4_096
 
 READ_BYTES_MAX = 4 << 30
 """The memory that one program can hold in rows and groups, however much the pool has."""
@@ -150,13 +149,12 @@ class ScanEngine(OldEngineMethods):
     ) -> None:
         self._block_rows = block_rows
         self._workers = workers
-        self._long_rows = long_rows
         self._ranges: tuple[KeyRange, ...] = ()
         self._tables: dict[int, ScanTable] = {}
-        self._plans: dict[tuple[bytes, int], ShapePlan | Exception] = {}
-        self._plans_by_id: dict[int, tuple[Shape, int, ShapePlan | Exception]] = {}
+        self._shapes = Shapes()
+        self._chooser = Chooser(self._tables, self._shapes, long_rows)
         self._evaluator = Evaluator()
-        self._key_executor = KeyExecutor()
+        self._key_executor = KeyExecutor(self._shapes)
         self._joins = JoinReads()
         self._executed = int(NO_POSITION)
         self._counters = dict.fromkeys(_COUNTERS, 0)
@@ -169,11 +167,11 @@ class ScanEngine(OldEngineMethods):
         self._loads = ScanLoads(self._tables)
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
-        self._generations = Generations(self._tables, long_rows)
+        self._generations = Generations(self._tables)
         resources = Resources(
             self._evaluator, self._joins.indexes, Memos(), Buffers(), READ_BYTES_MAX, READ_BYTES_MAX
         )
-        self._programs = Programs(self._tables, resources, self._counters)
+        self._programs = Launcher(self._tables, resources, self._counters)
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
@@ -191,8 +189,8 @@ class ScanEngine(OldEngineMethods):
             raise InvariantError("a shadow engine cannot create another shadow engine")
         other = ScanEngine(self._block_rows, self._workers)
         other._main = self
-        # Plans and compiled expressions depend only on schemas, so both engines share them.
-        other._plans, other._evaluator = self._plans, self._evaluator
+        # Compiled expressions depend only on schemas, so both engines share them.
+        other._evaluator = self._evaluator
         other.set_ranges(ranges)
         for table in self._tables.values():
             other.create_table(table.schema)
@@ -247,10 +245,11 @@ class ScanEngine(OldEngineMethods):
 
     def _new_reader(self) -> ScanEngine:
         """Return an engine for the snapshots of tables, which shares this one's caches and counters."""
-        reader = ScanEngine(self._block_rows, self._workers, self._long_rows)
-        reader._plans, reader._plans_by_id, reader._counters = self._plans, self._plans_by_id, self._counters
+        reader = ScanEngine(self._block_rows, self._workers)
+        reader._shapes, reader._joins, reader._counters = self._shapes, self._joins, self._counters
         reader._evaluator, reader._key_executor = self._evaluator, self._key_executor
-        reader._joins, reader._programs = self._joins, self._programs.on(reader._tables)
+        reader._chooser = Chooser(reader._tables, self._shapes, self._chooser.long_rows)
+        reader._programs = Launcher(reader._tables, self._programs.resources, self._counters)
         reader._generations.pool = self._generations.pool
         return reader
 
@@ -270,6 +269,10 @@ class ScanEngine(OldEngineMethods):
             if isinstance(each, ProgramBatch):
                 each.anchor()
         self._generations.close_all()
+        self._forget_programs()
+
+    def _forget_programs(self) -> None:
+        self._shapes.forget_programs()
         self._programs.forget()
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
@@ -312,9 +315,7 @@ class ScanEngine(OldEngineMethods):
         for each in operations:
             if isinstance(each, (Operation, Operations)) and each.shape.kind is Kind.READ:
                 reads += (each,)
-        defers = bool(reads) and bool(
-            any(map(is_join, reads)) or self._generations.long_shapes(reads, self._plan)
-        )
+        defers = bool(reads) and bool(any(map(is_join, reads)) or self._chooser.long_shapes(reads))
         # A plug-in that derives from this class may override `execute`.
         return (
             self._execute(operations, cancelled, defers=True)
@@ -323,11 +324,12 @@ class ScanEngine(OldEngineMethods):
         )
 
     def _long_shapes(self, entries: Sequence[DataEntry]) -> set[int]:
-        """Return `Generations.long_shapes`. Reads of a few listed keys are not long, whatever the table."""
-        found = self._generations.long_shapes(entries, self._plan)
-        return (
-            set() if found and self._key_executor.is_brief(entries, self._tables, self._captured) else found
-        )
+        """Return `Chooser.long_shapes`. Reads of a few listed keys are not long, whatever the table."""
+        found = self._chooser.long_shapes(entries)
+        return set() if found and self._are_lookups(entries) else found
+
+    def _are_lookups(self, entries: Sequence[DataEntry]) -> bool:
+        return self._key_executor.is_brief(entries, self._tables, self._captured)
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
         """Return the outputs for each row of a valid read that lists a few keys, if that is quick.
@@ -335,7 +337,7 @@ class ScanEngine(OldEngineMethods):
         A key is the primary key, or the values of other columns; see `fast_paths.key_lists`.
         """
         table = self._tables.get(shape.table)
-        statement = None if table is None else self._key_executor.statement(shape, table)
+        statement = None if table is None else self._shapes.key_statement(shape, table)
         if table is None or type(statement) is not KeyStatement or not statement.is_read:
             return None
         rows = statement.read(table, parameters)
@@ -347,27 +349,12 @@ class ScanEngine(OldEngineMethods):
 
         This is quick. `programs.batches.advance` does the work, in any thread and during later writes.
         """
-        if kernels.compiled("programs") is None:
-            return None
-        return self._programs.begin_whole(reads, self._plan_of_read)
+        found = self._chooser.direct(reads) if _are_whole_ring(self._ranges) else None
+        return None if found is None else self._programs.begin_whole(found, reads)
 
     def watch(self, tables: Iterable[int]) -> Callable[[], bool]:
         """See `TableVersions.watch`."""
         return self._versions.watch(tables)
-
-    def _plan_of_read(self, shape: Shape) -> ShapePlan | JoinPlan | None:
-        if shape.kind is not Kind.READ or shape.table not in self._tables:
-            return None
-        if not self._ranges or coverage(self._ranges, FULL_RING) != WHOLE:
-            return None
-        if not isinstance(shape, JoinShape):
-            plan = self._plan(shape, self._tables[shape.table])
-            return None if isinstance(plan, Exception) else plan
-        schemas = {x: self._tables[x].schema for x in shape.tables if x in self._tables}
-        try:
-            return self._joins.plan(shape, schemas) if shape.relation else None
-        except (StaleShape, StatementError):
-            return None
 
     def defers_all(self, operations: Sequence[Entry]) -> bool:
         """Whether `execute_or_defer` would return at once, having deferred every operation."""
@@ -398,7 +385,13 @@ class ScanEngine(OldEngineMethods):
         reads = [
             x for x in operations if isinstance(x, (Operation, Operations)) and x.shape.kind is Kind.READ
         ]
-        if not (reads and (as_programs := self._program_shapes(reads, defers=defers))):
+        as_programs: Collection[int] = ()
+        if reads:
+            is_alone = not operations[1:] and type(reads[0]) is Operation
+            as_programs = self._chooser.program_shapes(
+                reads, self._generations.pending, self._are_lookups, defers=defers, is_alone=is_alone
+            )
+        if not as_programs:
             return self._execute_plain(operations, cancelled, defers=defers) if operations else []
         results: list[Results] = []
         plain, written, is_any_change = list[Entry](), set[int](), False
@@ -425,42 +418,6 @@ class ScanEngine(OldEngineMethods):
             results += batch.run(cancelled, self._executed)
         return results + builder.take(self._executed)
 
-    def _program_shapes(self, reads: Sequence[DataEntry], *, defers: bool) -> set[int]:
-        """Return the ids of the shapes whose reads run as programs."""
-        by_shape_id: dict[int, list[DataEntry]] = {}
-        for each in reads:
-            by_shape_id.setdefault(id(each.shape), []).append(each)
-        found = {key for key, own in by_shape_id.items() if type(own[0].shape) is JoinShape}
-        n_reads: dict[int, int] = {}
-        for key, own in by_shape_id.items():
-            shape, table = own[0].shape, self._tables.get(own[0].shape.table)
-            plan = None if key in found or table is None else self._plan(shape, table)
-            if table is None or not isinstance(plan, ShapePlan) or plan.fixes_key or not self._ranges:
-                continue
-            is_long = defers and bool(self._generations.long_shapes(own[:1], self._plan))
-            if executors.reason_for_cycle(plan, table, is_long=is_long):
-                continue
-            if shape.table not in n_reads:
-                n_reads[shape.table] = _n_operations(
-                    [each for each in reads if each.shape.table == shape.table and not is_join(each)]
-                )
-                n_reads[shape.table] += sum(
-                    [each.n_reads_of(shape.table) for each in self._generations.pending]
-                )
-            is_few = not crowds.is_crowd(
-                self._programs.measured(plan), _n_operations(own), n_reads[shape.table]
-            )
-            if is_few and self._can_be_programs(plan, singles(own)):
-                found.add(key)
-        return found
-
-    def _can_be_programs(self, plan: ShapePlan, reads: Sequence[Operation]) -> bool:
-        """Return whether some reads of one table are valid, and no fast path answers them."""
-        if self._key_executor.is_brief(reads, self._tables, self._captured):
-            return False
-        prepared = self._programs.prepared(plan)
-        return prepared.is_supported and all(x.step < 0 and prepared.is_valid(x.parameters) for x in reads)
-
     def _waiting_batch(self, prepared: Prepared) -> ProgramBatch:
         """Return the deferred batch that accepts a read."""
         shape = prepared if prepared.sharing is not None and prepared.work > LONG_WORK else None
@@ -476,20 +433,23 @@ class ScanEngine(OldEngineMethods):
     def _begin_program(self, read: Operation, batch: ProgramBatch | None, builder: ResultBuilder) -> None:
         """Add a read to a batch, by default a deferred one, unless it is a refused join or reads a stamp."""
         shape = read.shape
-        plan: ShapePlan | JoinPlan | Exception
         copies: TableStates
         tables: Sequence[int]
         floats = False
         if not isinstance(shape, JoinShape):
-            plan, copies, tables = self._plan(shape, self._tables[shape.table]), {}, (shape.table,)
+            known, copies, tables = self._shapes.find(shape, self._tables), {}, (shape.table,)
         else:
-            schemas = {x: self._tables[x].schema for x in shape.tables if x in self._tables}
             try:
                 if not shape.relation:
+                    schemas = {x: self._tables[x].schema for x in shape.tables if x in self._tables}
                     builder.add(read.sender, read_stamp(read, schemas, self._versions.stamps))
                     return
-                plan = self._joins.plan(shape, schemas)
-                copies, tables = self._joins.admit(plan, read, self._ranges), shape.tables
+                known = self._shapes.find(shape, self._tables)
+                if isinstance(known.plan, Exception):
+                    builder.fail_all(by_shape([read])[0][1], refusal_kind(known.plan), str(known.plan))
+                    return
+                assert isinstance(known.plan, JoinPlan)
+                copies, tables = self._joins.admit(known.plan, read, self._ranges), shape.tables
             except (StaleShape, StatementError, JoinRefusedError) as error:
                 builder.fail_all(by_shape([read])[0][1], refusal_kind(error), str(error))
                 return
@@ -499,10 +459,9 @@ class ScanEngine(OldEngineMethods):
             if not floats and self._is_overloaded():
                 builder.fail_all(by_shape([read])[0][1], "read", JOINS_OVERLOADED)
                 return
-        assert not isinstance(plan, Exception)
         for table in {*tables} & self._tables.keys() - self._programs.states.current.keys():
             self._tables[table].compact()
-        prepared = self._programs.prepared(plan, copies)
+        prepared = known.prepare(self._tables, copies)
         batch = batch or self._waiting_batch(prepared)
         if floats:
             batch.add_floating(read, partial(self._begin_floating, prepared, read))
@@ -584,27 +543,21 @@ class ScanEngine(OldEngineMethods):
 
     def _run_cycles(self, run: CycleRun, builder: ResultBuilder) -> Iterator[bool]:
         """Execute reads on a snapshot; see `generations.Runner`."""
-        (table, sample), entries = run.source, run.entries
+        table, entries = run.source.table, run.entries
         self._count(run.n_reads)
-        if len(entries) == 1 and isinstance(only := entries[0], Operation):
-            plan = self._plan(only.shape, table)
-            assert isinstance(plan, ShapePlan)
-            if single_read.qualifies(plan, table) and (
-                rows := single_read.try_read(plan, table, sample, only, self._counters)
-            ):
-                builder.add(only.sender, rows)
-                return
         shapes = by_shape(entries)
         n_operations = sum(len(members) for _, members in shapes)
         groups = self._group(table, [each for each in shapes if each[0].kind is Kind.READ], builder)
-        members = [(self._programs.measured(each.plan), len(each.members)) for each in groups]
+        tables = {table.schema.id: table}
+        members = [
+            (self._shapes.find(each.plan.shape, tables).prepared, len(each.members)) for each in groups
+        ]
         # The live table has reported the failures of the writes.
         unreported = ResultBuilder(each.sender for each in entries)
         groups += self._group(table, [each for each in shapes if each[0].kind is not Kind.READ], unreported)
         yield from self._reading_cycles().run(run, groups, n_operations, builder, may_wait=True)
-        n_reads = {prepared: n for prepared, n in members if prepared is not None}
-        if run.spent_s is not None and n_reads and len(n_reads) == len(members):
-            crowds.record_cycle(n_reads, run.spent_s())
+        if run.spent_s is not None:
+            executors.record_cycle(members, run.spent_s())
 
     def _reading_cycles(self) -> ReadingCycles:
         return ReadingCycles(self._evaluator, self._workers, self._block_rows, self._counters)
@@ -636,7 +589,7 @@ class ScanEngine(OldEngineMethods):
         seen: list[ScanTable] = []
         for shape in shapes:
             table = None if shape is None else self._tables.get(shape.table)
-            statement = None if shape is None or table is None else self._key_executor.statement(shape, table)
+            statement = None if shape is None or table is None else self._shapes.key_statement(shape, table)
             if table is None or statement is None or not statement.has_result:
                 return False
             if statement.searches and table.n_stored > _BRIEF_TABLE_ROWS:
@@ -700,9 +653,7 @@ class ScanEngine(OldEngineMethods):
         if n_dirty:
             for sample in self._samples.values():
                 sample.note_changed(n_dirty)
-        if len(rest) == 1 and not (cancelled and cancelled()) and self._try_single_read(rest[0], builder):
-            n_operations += 1
-        elif rest:
+        if rest:
             n_operations += self._execute_cycles(rest, builder, cancelled)
         # A chunk that is staged late has an earlier log position than operations already executed.
         if operations:
@@ -711,20 +662,6 @@ class ScanEngine(OldEngineMethods):
             self._executed = max(self._executed, load_outcomes[-1][0].position)
         self._count(n_operations)
         return builder
-
-    def _try_single_read(self, operation: DataEntry, builder: ResultBuilder) -> bool:
-        """Answer a read without a cycle, if possible."""
-        if not isinstance(operation, Operation) or (table := self._tables.get(operation.shape.table)) is None:
-            return False
-        plan = self._plan(operation.shape, table)
-        if isinstance(plan, Exception) or not single_read.qualifies(plan, table):
-            return False
-        table.compact()
-        with np.errstate(all="ignore"):
-            rows = single_read.try_read(plan, table, self._sample(table), operation, self._counters)
-        if rows is not None:
-            builder.add(operation.sender, rows)
-        return rows is not None
 
     def _execute_cycles(
         self, operations: Sequence[DataEntry], builder: ResultBuilder, cancelled: Cancelled | None
@@ -761,8 +698,7 @@ class ScanEngine(OldEngineMethods):
 
     def reclaim(self) -> None:
         """Free the memory of deleted rows and unused strings; see `ReclaimingEngine`."""
-        self._generations.release_unused()
-        self._programs.forget()
+        self._forget_programs()
         self._joins.forget()
         for table_id, table in self._tables.items():
             if table.reclaim():
@@ -786,10 +722,11 @@ class ScanEngine(OldEngineMethods):
             found = explain(table, plan, parameters, self._evaluator, self._block_rows)
         if not plan.is_read:
             return found
-        reason = executors.reason_for_cycle(plan, table, is_long=table.n_stored >= self._long_rows)
+        reason = executors.reason_for_cycle(plan, table, is_long=self._chooser.is_long(shape), is_alone=True)
         if reason in (None, executors.SHORT):
+            prepared = self._shapes.find(shape, self._tables).prepare(self._tables)
             with np.errstate(all="ignore"):
-                program = self._programs.describe(plan, parameters)
+                program = self._programs.describe(prepared, parameters)
             if isinstance(program, str):
                 reason = program
             else:
@@ -802,11 +739,11 @@ class ScanEngine(OldEngineMethods):
 
     def _explain_join(self, shape: JoinShape, table: ScanTable, parameters: tuple[Any, ...]) -> Explained:
         found = Explained("join", table.schema.name, table.n_rows, kernels=kernels.active(), is_program=True)
-        plan = None if shape.copies else self._plan_of_read(shape)
-        if plan is None:
+        is_local = bool(shape.relation) and not shape.copies and _are_whole_ring(self._ranges)
+        if not is_local or isinstance((known := self._shapes.find(shape, self._tables)).plan, Exception):
             return replace(found, listing=("no listing, since this process cannot run the join alone",))
         with np.errstate(all="ignore"):
-            program = self._programs.describe(plan, parameters)
+            program = self._programs.describe(known.prepare(self._tables), parameters)
         if isinstance(program, str):
             return replace(found, listing=(f"no listing, since {program}",))
         return replace(found, program=program.steps, listing=program.listing)
@@ -846,6 +783,7 @@ class ScanEngine(OldEngineMethods):
             "bytes": sum(x.n_bytes for x in tables)
             + self._retained_bytes(snapshots)
             + self._joins.kept_bytes
+            + self._shapes.n_bytes
             + self._programs.n_bytes,
             "pinned_bytes": self._retained_bytes(pins),
             **self._counters,
@@ -853,7 +791,7 @@ class ScanEngine(OldEngineMethods):
         }
 
     def _retained_bytes(
-        self, snapshots: Iterable[ScanRangeSnapshot | ScanVersion | TableSnapshot | TableState | None]
+        self, snapshots: Iterable[ScanRangeSnapshot | ScanVersion | TableSnapshot | None]
     ) -> int:
         """Return the memory that these snapshots retain and the live tables do not use."""
         kept: dict[int, int] = {}
@@ -874,25 +812,9 @@ class ScanEngine(OldEngineMethods):
         counters["operations_per_scan_max"] = max(counters["operations_per_scan_max"], n_operations)
 
     def _plan(self, shape: Shape, table: ScanTable) -> ShapePlan | Exception:
-        """Return a shape's plan, or the error that rejects it. Cached by identity and by encoding."""
-        version, known = table.schema.version, self._plans_by_id.get(id(shape))
-        if known is not None and known[1] == version:
-            return known[2]
-        key = (shape.encode(), version)
-        found = self._plans.get(key)
-        if found is None:
-            try:
-                found = make_plan(shape, table.schema)
-            except (StaleShape, StatementError) as fault:
-                found = fault.with_traceback(None)  # Its frames would retain the batch.
-            if len(self._plans) >= _PLANS_MAX:
-                self._plans.clear()
-            self._plans[key] = found
-        if len(self._plans_by_id) >= _PLANS_MAX:
-            self._plans_by_id.clear()
-        # Holding the shape prevents its id from being reused.
-        self._plans_by_id[id(shape)] = shape, version, found
-        return found
+        """Return the plan of a statement on one table, or the error that rejects it."""
+        plan = self._shapes.find(shape, {shape.table: table}).plan
+        return StatementError("a join cannot be read in parts") if isinstance(plan, JoinPlan) else plan
 
     def _execute_on(
         self,
@@ -930,8 +852,6 @@ class ScanEngine(OldEngineMethods):
             table.n_changed += cycle.n_dirty + 1
         self._counters["dirty_rows"] += cycle.n_dirty
         count_cycle(self._counters, cycle, groups)
-        if cycle.unanswered:
-            self._execute_on(table, cycle.unanswered, n_operations, builder, cancelled)
 
     def _scanned(
         self, table: ScanTable, groups: list[ShapeGroup], n_operations: int, cancelled: Cancelled | None
@@ -939,17 +859,8 @@ class ScanEngine(OldEngineMethods):
         """Return a cycle whose scan is complete, or None if its reads have stopped it. No row has changed."""
         n_reading, sample = sum([group.plan.is_read for group in groups]), self._sample(table)
         try:
-            may_repeat = n_reading == len(groups)
-            cycle = Cycle(
-                table,
-                groups,
-                self._ranges,
-                n_operations,
-                self._evaluator,
-                sample,
-                self._generations.pool.reservation(),
-                may_repeat=may_repeat,
-            )
+            reservation = self._generations.pool.reservation()
+            cycle = Cycle(table, groups, self._ranges, n_operations, self._evaluator, sample, reservation)
             cycle.scan(self._block_rows, self._workers, cancelled)
             if n_reading and (n_bytes := cycle.held_bytes) > UNRESERVED_BYTES:
                 cycle.reservation.grow(n_bytes, may_wait=False)
@@ -1009,8 +920,9 @@ class ScanEngine(OldEngineMethods):
         return ShapeGroup(plan, members, constants)
 
 
-def _n_operations(entries: Iterable[DataEntry]) -> int:
-    return sum([len(each) if isinstance(each, Operations) else 1 for each in entries])
+@lru_cache(maxsize=16)
+def _are_whole_ring(ranges: tuple[KeyRange, ...]) -> bool:
+    return bool(ranges) and coverage(ranges, FULL_RING) == WHOLE
 
 
 def _without_refused(groups: list[ShapeGroup], refused: tuple[int, ...]) -> list[ShapeGroup]:

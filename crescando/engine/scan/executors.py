@@ -1,41 +1,214 @@
-"""Choose between the two executors of a read of one table from the log. The choice affects only speed.
+"""Choose the route and the executor of every read. The choice affects only speed.
 
-A program has the lower fixed cost and the faster loops. A cycle matches many reads at once, and finds keys.
+The *route* is direct or the log. A client offers a read to the only replica whenever its session allows that
+(`query.execute.direct`), and `takes_log` and `Chooser.direct` can send it to the log instead.
+
+The *executor* is a lookup by key, a program or a cycle. A program has the lower fixed cost and the faster
+loops. A cycle matches many reads at once, so it runs a *crowd*. It does not share their groups, however, and
+can be slower than their programs. The time of each deferred cycle is therefore compared with their work, and
+after a loss its shapes run apart for a while.
+
+A *long* read from the log is deferred, so that writes and key reads need not wait for it.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+
 from crescando.engine import kernels
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan import pacing
+from crescando.engine.scan.cycle import LONG_STRING
+from crescando.engine.scan.generations import PendingScan, reserves_keys
+from crescando.engine.scan.programs.launcher import Read
+from crescando.engine.scan.programs.prepared import Prepared, names_keys
+from crescando.engine.scan.shapes import KnownShape, Shapes, Tables
+from crescando.engine.statement.operations import DataEntry, Operations, singles
+from crescando.engine.statement.shape import JoinShape, Kind, Shape
 from crescando.engine.storage.table import ScanTable
 
 PROGRAM_ROWS_MIN = 1 << 15
-"""On a smaller table, only joins and long reads run as programs."""
+"""On a smaller table, only joins and long reads from the log run as programs."""
 
 ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
 """A program tests about this many keys while the log routes and finds one, or carries one further read."""
+
+LONG_ROWS = 1 << 19
+"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
+
+SLOW_DICTIONARY_BYTES = 2 << 20
+"""A function of a string column is slow if the dictionary is this large, or the strings can be long."""
+
+SLOW_CALLS = 1 << 15
+"""Functions of any type are slow too if they may run Python code for this many values."""
+
+CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
+"""A crowd has more reads of one shape in a batch, or of one table in progress; see ``make bench-shared``."""
+
+WORTH_THE_LOG = 64
+"""Reads that could skip the log take it only if more of their shape are waiting."""
+
+TEAM, TEAM_WORK, TEAM_BYTES_MAX = 4, 3_000_000, 16 << 20
+"""So do this many joins of this much work, to form a team, unless their own groups need more memory."""
+
+_FIXED_WORK = 300_000
+"""What an execution costs in Python, beyond the work that it counts."""
+
+_REPAYMENT = 16
+"""After a loss, programs do this many times the lost work before a cycle is tried again."""
 
 SHORT = "it is short and takes the log"
 """The reason for a cycle that does not apply to a read which skips the log."""
 
 
-def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool) -> str | None:
-    """Return why a read runs in a cycle even if it is alone, or None if it runs as a program."""
+class Chooser:
+    """Chooses for the reads of one engine, to which its methods need exclusive access."""
+
+    def __init__(self, tables: Tables, shapes: Shapes, long_rows: int) -> None:
+        self._tables, self._shapes, self.long_rows = tables, shapes, long_rows
+
+    def direct(self, reads: Sequence[Read]) -> list[Prepared] | None:
+        """Return the programs of a statement's reads if they all skip the log."""
+        if kernels.compiled("programs") is None:
+            return None
+        tables, found = self._tables, list[Prepared]()
+        for shape, parameters, _ in reads:
+            if shape.kind is not Kind.READ or shape.table not in tables:
+                return None
+            known = self._shapes.find(shape, tables)
+            if known.prepared is None and isinstance(known.plan, Exception):
+                return None
+            prepared = known.prepared or known.prepare(tables)
+            if not (prepared.is_supported and prepared.is_valid(parameters)):
+                return None
+            if prepared.names_keys and _prefers_lookups(tables[shape.table], parameters, len(reads)):
+                return None
+            found += (prepared,)
+        return found
+
+    def program_shapes(
+        self,
+        reads: Sequence[DataEntry],
+        pending: Sequence[PendingScan],
+        are_lookups: Callable[[Sequence[DataEntry]], bool],
+        *,
+        defers: bool,
+        is_alone: bool,
+    ) -> set[int]:
+        """Return the ids of the shapes whose reads in a batch from the log run as programs."""
+        found, by_shape = set[int](), dict[int, list[DataEntry]]()
+        for each in reads:
+            if type(each.shape) is JoinShape:
+                found.add(id(each.shape))
+            else:
+                by_shape.setdefault(id(each.shape), []).append(each)
+        n_of_tables = None
+        for key, own in by_shape.items():
+            shape, table = own[0].shape, self._tables.get(own[0].shape.table)
+            if table is None or not table.ranges:
+                continue
+            known = self._shapes.find(shape, self._tables)
+            if not isinstance(known.plan, ShapePlan) or known.plan.fixes_key:
+                continue
+            is_long = defers and self.is_long(shape)
+            if reason_for_cycle(known.plan, table, is_long=is_long, is_alone=is_alone):
+                continue
+            n_of_tables = n_of_tables or _reads_in_progress(list(by_shape.values()), pending)
+            if _is_crowd(known.prepared, _n_reads(own), n_of_tables[shape.table]) or are_lookups(own):
+                continue
+            if self.can_be_programs(known, own):
+                found.add(key)
+        return found
+
+    def can_be_programs(self, known: KnownShape, reads: Sequence[DataEntry]) -> bool:
+        """Return whether programs support some reads of one table. Only a cycle reports invalid ones."""
+        prepared = known.prepare(self._tables)
+        return prepared.is_supported and all(
+            each.step < 0 and prepared.is_valid(each.parameters) for each in singles(reads)
+        )
+
+    def long_shapes(self, entries: Sequence[DataEntry]) -> set[int]:
+        """Return the ids of the shapes whose reads are long, in a batch without joins."""
+        shapes = {id(each.shape): each.shape for each in entries}
+        return {key for key, shape in shapes.items() if self.is_long(shape)}
+
+    def is_long(self, shape: Shape) -> bool:
+        """Return whether a shape is a long read of one table."""
+        table = self._tables.get(shape.table)
+        if shape.kind is not Kind.READ or table is None or not table.ranges or reserves_keys(table):
+            return False
+        known = self._shapes.find(shape, self._tables)
+        plan = known.plan
+        if not isinstance(plan, ShapePlan) or plan.fixes_key:
+            return False
+        if table.n_stored >= self.long_rows:
+            return True
+        if plan.is_simple:
+            return False
+        if known.lengthens_strings or (plan.calls and pacing.estimated_calls(plan, table)[1] > SLOW_CALLS):
+            return True
+        used = [table.dictionaries[each] for each in known.computed_columns & table.dictionaries.keys()]
+        return any(each.string_bytes >= SLOW_DICTIONARY_BYTES or each.longest >= LONG_STRING for each in used)
+
+
+def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool, is_alone: bool) -> str | None:
+    """Return why a read from the log runs in a cycle even outside a crowd, or None if it runs as a program.
+
+    A short and simple read shares the cycle of its batch, unless it `is_alone` in that.
+    """
     if plan.fixes_key or names_keys(plan, table):
         return "it names its primary keys"
     if kernels.compiled("programs") is None:
         return "the compiled kernels are not loaded"
-    if is_long or (plan.reduces_rows and not plan.is_simple and table.n_stored >= PROGRAM_ROWS_MIN):
+    gains_little_by_sharing = is_alone or (plan.reduces_rows and not plan.is_simple)
+    if is_long or (gains_little_by_sharing and table.n_stored >= PROGRAM_ROWS_MIN):
         return None
     return SHORT
 
 
-def names_keys(plan: ShapePlan, table: ScanTable) -> bool:
-    """Return whether the locators of the primary key can find the rows, so that no scan is needed."""
-    return {each.column for each in plan.column_paths if each.is_point}.issuperset(table.key_ids)
+def takes_log(prepared: Prepared, n_waiting: int) -> bool:
+    """Return whether a read should take the log, if so many of its shape that skipped it are waiting."""
+    if prepared.is_join and prepared.work > TEAM_WORK and prepared.facts.peak_bytes < TEAM_BYTES_MAX:
+        return n_waiting >= TEAM
+    return n_waiting > WORTH_THE_LOG and prepared.n_apart <= 0
 
 
-def prefers_lookups(table: ScanTable, parameters: tuple[object, ...], n_reads: int) -> bool:
+def record_cycle(members: Sequence[tuple[Prepared | None, int]], seconds: float) -> None:
+    """Keep the shapes of a finished cycle apart if their programs would have been faster.
+
+    `members` has the programs of each shape, if any, and the number of its reads.
+    """
+    measured = [(each, n) for each, n in members if each is not None and each.is_supported and each.work]
+    if not measured or len(measured) < len(members):
+        return
+    lost_share = seconds * 1e9 / sum([(each.work + _FIXED_WORK) * n for each, n in measured]) - 1
+    if lost_share > 0:
+        for prepared, n in measured:
+            prepared.n_apart = round(_REPAYMENT * lost_share * n)
+
+
+def _is_crowd(prepared: Prepared | None, n_of_shape: int, n_of_table: int) -> bool:
+    if prepared is not None and prepared.n_apart > 0:
+        return False
+    return n_of_shape > CROWD_OF_SHAPE or n_of_table > CROWD_OF_TABLE
+
+
+def _n_reads(entries: Sequence[DataEntry]) -> int:
+    return sum([len(each) if isinstance(each, Operations) else 1 for each in entries])
+
+
+def _reads_in_progress(
+    by_shape: Sequence[Sequence[DataEntry]], pending: Sequence[PendingScan]
+) -> Mapping[int, int]:
+    """Return the number of reads of each table of a batch, with those that are already deferred."""
+    counts = Counter[int]()
+    for own in by_shape:
+        counts[own[0].shape.table] += _n_reads(own)
+    return {table: n + sum([each.n_reads_of(table) for each in pending]) for table, n in counts.items()}
+
+
+def _prefers_lookups(table: ScanTable, parameters: tuple[object, ...], n_reads: int) -> bool:
     """Return whether a read that `names_keys` should take the log, with the other reads of its statement."""
     n_keys = sum([len(each) for each in parameters if isinstance(each, tuple)])
     return table.n_stored >= n_keys * ROWS_PER_LOOKUP + (n_reads - 1) * ROWS_PER_LOGGED_READ

@@ -11,41 +11,26 @@ Invariants:
 - An open generation has logged every write executed on its table since the snapshot. Any other change of
   the visible rows, the schema or the key ranges closes it.
 - A started generation shares nothing mutable with the live table, so another thread may run it.
-- A snapshot serves one cycle at a time, since a cycle may extend its dictionary views.
+- Each has its own snapshot, since a cycle may extend its dictionary views.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 import numpy as np
 
 from crescando.engine.base import Cancelled, DeferredScan, Lane, Results
-from crescando.engine.expressions import string_cost
 from crescando.engine.memory import UNLIMITED, Pool, Reservation
-from crescando.engine.plan import ShapePlan
-from crescando.engine.scan import pacing
-from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.match.sampling import SampledTable, Statistics, TableSample
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import DataEntry, Operations, by_shape, last_position
 from crescando.engine.statement.row_errors import SCAN_FAULT
-from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row, Shape
+from crescando.engine.statement.shape import Column, Kind, Operation, Row
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
-from crescando.engine.validate import columns_of, terms_of
 from crescando.types import ProcessId
-
-LONG_ROWS = 1 << 19
-"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
-
-SLOW_DICTIONARY_BYTES = 2 << 20
-"""A function of a string column is slow if the dictionary is this large, or the strings can be long."""
-
-SLOW_CALLS = 1 << 15
-"""Functions of any type are slow too if they may run Python code for this many values."""
 
 READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
@@ -53,19 +38,7 @@ READS_MAX = 4_096
 WRITTEN_ROWS_MAX = 16_384
 """A generation closes when its writes exceed this many rows, since replay then costs more than it saves."""
 
-_PLANS_MAX = 4_096
-
 ReadIds = Collection[tuple[ProcessId, int]]
-
-
-@dataclass(slots=True, eq=False)
-class CachedSnapshot:
-    """A snapshot and its statistics. The next generation reuses both while the table is unchanged."""
-
-    snapshot: TableSnapshot
-    sample: TableSample | None = None
-    is_current: bool = True
-    is_used: bool = False
 
 
 class CycleRun(NamedTuple):
@@ -110,8 +83,8 @@ class Generation:
         The reads that were cancelled after the scan began.
     """
 
-    def __init__(self, owner: Generations, table: int, cached: CachedSnapshot) -> None:
-        self.table, self.lane, self.cached = table, Lane(table), cached
+    def __init__(self, owner: Generations, table: int, snapshot: TableSnapshot) -> None:
+        self.table, self.lane, self.snapshot = table, Lane(table), snapshot
         self.entries: list[DataEntry] = []
         self.attempt: list[DataEntry] = []
         self._attempts: list[list[DataEntry]] = []
@@ -153,14 +126,12 @@ class Generation:
         self._owner.close(self)
         while self.entries[-1].shape.kind is not Kind.READ:
             self.entries.pop()
-        cached, statistics = self.cached, self._owner.statistics
-        cached.snapshot.freeze_dictionaries()
-        if cached.sample is None or not cached.sample.is_fresh():
-            cached.sample = TableSample(cached.snapshot.table, statistics.get(self.table))
-            statistics[self.table] = cached.sample.statistics
+        table, statistics = self.snapshot.table, self._owner.statistics
+        self.snapshot.freeze(list(table.dictionaries))
+        self._source = SampledTable(table, TableSample(table, statistics.get(self.table)))
+        statistics[self.table] = self._source.sample.statistics
         self._builder = ResultBuilder(each.sender for each in self.entries)
         self._attempts = [self.entries]
-        self._source = SampledTable(cached.snapshot.table, cached.sample)
         self._steps = self._run_attempts()
 
     def _run_attempts(self) -> Iterator[bool]:
@@ -247,9 +218,7 @@ class Generation:
         self._steps, self._should_pause = None, bool
         self._reservation.release()
         self._owner.close(self)
-        self.cached.is_used = False
-        if not self.cached.is_current:
-            self.cached.snapshot.close()
+        self.snapshot.close()
         self._owner.remove(self)
 
 
@@ -266,65 +235,23 @@ class Generations:
         Called after a scan has been removed.
     """
 
-    def __init__(self, tables: Mapping[int, ScanTable], long_rows: int) -> None:
-        self._tables, self._long_rows = tables, long_rows
+    def __init__(self, tables: Mapping[int, ScanTable]) -> None:
+        self._tables = tables
         self.pool: Pool = UNLIMITED
         self.pending: list[PendingScan] = []
         self.on_removed: Callable[[], None] | None = None
         self.statistics: dict[int, Statistics] = {}
         self._open: dict[int, Generation] = {}
-        self._current: dict[int, list[CachedSnapshot]] = {}
-        self._string_work: dict[int, tuple[ShapePlan, bool, list[int]]] = {}
-        """By plan id: the plan, whether it can lengthen strings, and the string columns of its functions."""
 
     @property
     def tracks_writes(self) -> bool:
-        """Whether a write must be logged, or would invalidate a cached snapshot."""
-        return bool(self._open or self._current)
+        """Whether a write must be logged."""
+        return bool(self._open)
 
     @property
     def snapshots(self) -> list[TableSnapshot]:
         """The snapshots that are being scanned or will be."""
-        return [each.cached.snapshot for each in list(self.pending) if isinstance(each, Generation)]
-
-    def long_shapes(
-        self, entries: Sequence[DataEntry], plan_of: Callable[[Shape, ScanTable], ShapePlan | Exception]
-    ) -> set[int]:
-        """Return the ids of the shapes whose reads are long."""
-        shapes = {id(each.shape): each.shape for each in entries}
-        found, is_large = set[int](), dict[int, bool]()
-        for key, shape in shapes.items():
-            table = self._tables.get(shape.table)
-            if shape.kind is not Kind.READ or table is None or not table.ranges:
-                continue
-            if _reserves_keys(table):
-                continue
-            if shape.table not in is_large:
-                is_large[shape.table] = table.n_stored >= self._long_rows
-            plan = plan_of(shape, table)
-            if isinstance(plan, Exception) or plan.fixes_key:
-                continue
-            if is_large[shape.table] or (not plan.is_simple and self._is_slow_on_strings(plan, table)):
-                found.add(key)
-        return found
-
-    def _is_slow_on_strings(self, plan: ShapePlan, table: ScanTable) -> bool:
-        if plan.calls and pacing.estimated_calls(plan, table)[1] > SLOW_CALLS:
-            return True
-        if id(plan) not in self._string_work:
-            if len(self._string_work) >= _PLANS_MAX:
-                self._string_work.clear()
-            terms = [*plan.residual, *(each for each in terms_of(plan.shape) if each is not plan.shape.where)]
-            computed = [each for each in terms if isinstance(each, Apply)]
-            columns = [
-                column for each in computed for column in columns_of(each) if column in table.dictionaries
-            ]
-            self._string_work[id(plan)] = plan, bool(string_cost.calls(terms, string_cost.GROWING)), columns
-        _, grows, columns = self._string_work[id(plan)]
-        dictionaries = [table.dictionaries[each] for each in columns]
-        return grows or any(
-            x.string_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in dictionaries
-        )
+        return [each.snapshot for each in list(self.pending) if isinstance(each, Generation)]
 
     def prepare(self, entries: Sequence[DataEntry], long_shapes: Collection[int]) -> set[int]:
         """Take the snapshots that must precede a batch's writes, and return their tables.
@@ -339,8 +266,6 @@ class Generations:
                 early.add(each.shape.table)
         for table in sorted(early):
             self._open_generation(table)
-        for table in written:
-            self._invalidate(table)
         return early
 
     def log(
@@ -370,7 +295,7 @@ class Generations:
             if table in written:
                 generation.n_written += n_changed
                 is_full = generation.n_written > WRITTEN_ROWS_MAX and table not in early
-                if is_full or _reserves_keys(self._tables[table]):
+                if is_full or reserves_keys(self._tables[table]):
                     self.close(generation)
         for each in entries:
             shape = each.shape
@@ -389,19 +314,11 @@ class Generations:
 
     def _open_generation(self, table: int) -> Generation:
         if (generation := self._open.get(table)) is None:
-            if table not in self._current:  # A cycle compacts it, since `Generation.start` must be quick.
-                self._tables[table].compact()
-            generation = self._open[table] = Generation(self, table, self._use_snapshot(table))
+            self._tables[table].compact()  # A cycle does this, since `Generation.start` must be quick.
+            snapshot = TableSnapshot(self._tables[table], with_locators=True)
+            generation = self._open[table] = Generation(self, table, snapshot)
             self.pending.append(generation)
         return generation
-
-    def _use_snapshot(self, table_id: int) -> CachedSnapshot:
-        current = self._current.setdefault(table_id, [])
-        cached = next((each for each in current if not each.is_used), None)
-        if cached is None:
-            current.append(cached := CachedSnapshot(TableSnapshot(self._tables[table_id])))
-        cached.is_used = True
-        return cached
 
     def close(self, generation: Generation) -> None:
         """Let no further reads join a generation."""
@@ -412,18 +329,6 @@ class Generations:
         """Close every generation, before a change that cannot be logged."""
         self._open.clear()
         self.statistics.clear()
-        self.release_unused()
-
-    def release_unused(self) -> None:
-        """Release the snapshots that are kept for reuse, since compaction would have to copy their arrays."""
-        for table in list(self._current):
-            self._invalidate(table)
-
-    def _invalidate(self, table: int) -> None:
-        for cached in self._current.pop(table, ()):
-            cached.is_current = False
-            if not cached.is_used:
-                cached.snapshot.close()
 
     def remove(self, scan: PendingScan) -> None:
         """Remove a scan that is complete or cancelled."""
@@ -432,7 +337,7 @@ class Generations:
             self.on_removed()
 
 
-def _reserves_keys(table: ScanTable) -> bool:
+def reserves_keys(table: ScanTable) -> bool:
     """Whether inserts depend on a sealed load, whose rows a snapshot lacks."""
     return any(each.is_sealed for each in table.staged.values())
 

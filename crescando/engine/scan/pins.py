@@ -61,7 +61,7 @@ class ScanVersion(TableVersion):
 
     def freeze(self) -> None:
         if isinstance(self._source, ScanTable):
-            self._source = TableSnapshot(self._source)
+            self._source = TableSnapshot(self._source, with_locators=True)
 
     @property
     def snapshot(self) -> TableSnapshot:

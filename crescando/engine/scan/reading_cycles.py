@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from crescando.engine.expressions.fused import Evaluator
@@ -44,10 +44,10 @@ class ReadingCycles(NamedTuple):
             yield False
             groups = batches.pop()
             reads = [group for group in groups if group.plan.is_read]
-            problem, unanswered = None, list[ShapeGroup]()
+            problem = None
             try:
                 yield from _admission(run.reservation)
-                unanswered = yield from self._cycle(run, groups, n_operations, builder, may_wait)
+                yield from self._cycle(run, groups, n_operations, builder, may_wait)
             except (NoRoomError, ReadsCancelled):
                 batches.append(groups)
                 continue
@@ -60,8 +60,6 @@ class ReadingCycles(NamedTuple):
                 batches += reversed(halve(groups))
             elif problem:
                 builder.fail_all(reads[0].members, "read", problem)
-            elif unanswered:
-                batches.append(unanswered)
             if batches and not problem:
                 yield True
 
@@ -72,8 +70,7 @@ class ReadingCycles(NamedTuple):
         n_operations: int,
         builder: ResultBuilder,
         may_wait: bool,
-    ) -> Generator[bool, None, list[ShapeGroup]]:
-        """Run one cycle, and return the batch that it leaves unanswered."""
+    ) -> Iterator[bool]:
         table, sample = run.source
         cycle = Cycle(
             table,
@@ -83,7 +80,6 @@ class ReadingCycles(NamedTuple):
             self.evaluator,
             sample,
             run.reservation,
-            may_repeat=True,
             may_wait=may_wait,
         )
         guard = MemoryGuard(table, groups, run.reservation, may_wait=may_wait)
@@ -92,18 +88,14 @@ class ReadingCycles(NamedTuple):
         for _ in cycle.report_in_steps(builder, self.workers, run.cancelled):
             yield False
         count_cycle(self.counters, cycle, groups)
-        return cycle.unanswered
 
 
 def count_cycle(counters: dict[str, int], cycle: Cycle, groups: list[ShapeGroup]) -> None:
     """Count the rows that a finished cycle has scanned, and the reads that have shared them."""
     counters["rows_scanned"] += cycle.n_scanned
-    if cycle.n_scanned and (n_answered := _n_scanning(groups) - _n_scanning(cycle.unanswered)) > 1:
-        counters["shared_reads"] += n_answered
-
-
-def _n_scanning(groups: list[ShapeGroup]) -> int:
-    return sum([len(each.members) for each in groups if each.plan.is_read and not each.plan.fixes_key])
+    n_scanning = sum([len(each.members) for each in groups if each.plan.is_read and not each.plan.fixes_key])
+    if cycle.n_scanned and n_scanning > 1:
+        counters["shared_reads"] += n_scanning
 
 
 def _admission(reservation: Reservation) -> Iterator[bool]:

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
 from crescando.engine.base import Engine
+from crescando.engine.parallel import SERIAL
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeClient
@@ -195,6 +196,7 @@ class Node:
             await asyncio.sleep(POLL_S)
         core, engine, processes, self._processes = hosted.core, hosted.engine, self._processes, None
         processes.stop(self.me, "the cluster is being recovered")
+        processes.readers.close(0.0)
         if isinstance(core, Storage) and core.follower.is_joined and engine is not None:
             return core, engine
         return None
@@ -225,9 +227,9 @@ class Node:
             engine.set_ranges(assembly.config.owned_arcs(self.me))
             core = assembly.storage(self.me, routers, start.journal)
             core.is_restored = start.engine is not None
-        self._scanner = self._scanner or ScanThreads(1, n_background=self.file.spec.scan_threads)
+        self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
-        processes = Processes(self._loop, self._transport, self._scanner, meter)
+        processes = Processes(self._loop, self._transport, self._scanner, self._team or SERIAL, meter)
         n_local = sum(
             entry.role == "storage" and entry.host == self._entry.host for entry in self.file.entries
         )
@@ -334,6 +336,8 @@ class Node:
             self._processes.checkpoint(timeout_s, trims=False)
         self._monitor.stop()
         self._run(end()).result(timeout_s)
+        if self._processes is not None:
+            self._processes.readers.close(timeout_s)
         if self._scanner is not None:
             self._scanner.close(timeout_s)
         if self._team is not None:

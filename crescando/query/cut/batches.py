@@ -54,7 +54,7 @@ def read_batch(run: StatementRun, dispatcher: Dispatcher, reads: Sequence[BoundR
     """Perform reads, or raise one of `FALLBACK_ERRORS`."""
     run.check_query()
     joins = JoinScheduler.of(dispatcher)
-    if reads_replica(dispatcher) and (answers := _scanned(run, dispatcher.home, reads)):
+    if dispatcher.reads_replica and (answers := _scanned(run, dispatcher.home, reads)):
         return answers
     # Only a join that runs on its own can have copies of tables from other storage processes, or be
     # recorded by a transaction. `Reading` passes several of those only if that has a snapshot.
@@ -69,12 +69,6 @@ def read_batch(run: StatementRun, dispatcher: Dispatcher, reads: Sequence[BoundR
     requests, finishers = zip(*(_request(run, joins, each) for each in reads), strict=True)
     outcomes = run.track(read_together(dispatcher, requests)).only_result(run.left_s)
     return [finish(outcome) for finish, outcome in zip(finishers, outcomes, strict=True)]
-
-
-def reads_replica(dispatcher: Dispatcher) -> bool:
-    """Return whether a dispatcher reads the live tables of a replica in this process."""
-    home = dispatcher.home
-    return home.has_replica and dispatcher in (home, home.unordered)
 
 
 def _is_join(read: BoundRead) -> bool:

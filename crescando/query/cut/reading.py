@@ -17,7 +17,7 @@ from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import wait
-from crescando.query.cut.batches import BoundRead, read_batch, reads_replica
+from crescando.query.cut.batches import BoundRead, read_batch
 from crescando.query.cut.parts import Parts
 from crescando.query.cut.restrictions import Restriction
 from crescando.query.cut.schedule import Schedule
@@ -135,7 +135,7 @@ class Reading:
 
     def _watch(self, dispatcher: Dispatcher, queries: Sequence[plan.Query]) -> Callable[[], bool] | None:
         tables = [schema.id for each in queries for schema in self._parts.fragments[each].schemas]
-        return dispatcher.backend.watch(tables) if reads_replica(dispatcher) else None
+        return dispatcher.backend.watch(tables) if dispatcher.reads_replica else None
 
     def _again(self, dispatcher: Dispatcher) -> bool:
         """Read all fragments together, and return whether their restrictions still hold."""

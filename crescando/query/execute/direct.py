@@ -18,9 +18,26 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps, block
 from crescando.errors import ReadCancelledError
 from crescando.protocol.requests import ReadOutcome
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.plans import DirectReads, SqlPlan
 from crescando.query.execute.running import StatementRun
 
 _CANCELLED = "the statement was cancelled"
+
+DECLINED = (*FALLBACK_ERRORS, RecursionError)
+"""Errors after which a query that began without the log starts again in the usual way."""
+
+
+def begin_directly(plan: SqlPlan, session: Dispatcher, params: Any) -> tuple[DirectReads, DirectScan] | None:
+    """Offer a query's reads to the replica, for which `engine.scan.executors` chooses their route."""
+    if not (plan.may_scan and session.reads_replica):
+        return None
+    try:
+        direct = plan.direct_reads(session, params)
+    except DECLINED:
+        return None
+    scan = None if direct is None else session.scan_now(direct.reads)
+    return None if direct is None or scan is None else (direct, scan)
 
 
 def wait_for(run: StatementRun, scan: DirectScan) -> Sequence[ReadOutcome] | None:

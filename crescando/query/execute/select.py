@@ -245,8 +245,7 @@ class TableQuery(RequestPlan):
 
     def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"
-        session = run.dispatcher
-        skips_log = self.may_scan and session is session.home and session.has_replica
+        skips_log = self.may_scan and run.dispatcher.reads_replica
         paths = access_paths(run, self.bind(params)[0], skips_log=skips_log)
         return [f"{what} {self.schema.name} (native, shared scan)", *paths]
 

@@ -69,7 +69,9 @@ class Erratic(ScanEngine):
 
     def __init__(self, block_rows=None, workers=SERIAL):
         super().__init__(block_rows, workers, long_rows=0)
-        self.random = Random(block_rows)
+        self.random = random = Random(block_rows)
+        can_be_programs = self._chooser.can_be_programs
+        self._chooser.can_be_programs = lambda *x: random.random() < 0.3 and can_be_programs(*x)
 
     def execute(self, operations, cancelled=None):
         results, start = [], 0
@@ -83,9 +85,6 @@ class Erratic(ScanEngine):
 
     def execute_or_defer(self, operations, cancelled=None):
         return self._execute(operations, cancelled, defers=True)
-
-    def _can_be_programs(self, plan, reads):
-        return self.random.random() < 0.3 and super()._can_be_programs(plan, reads)
 
     def dawdle(self):
         results = []
@@ -180,8 +179,9 @@ def test_the_oracle_finds_a_write_that_is_not_logged(monkeypatch):
 class InCycles(ScanEngine):
     """Runs no read as a program, as in a crowd."""
 
-    def _can_be_programs(self, plan, reads):
-        return False
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self._chooser.can_be_programs = lambda *_: False
 
 
 def loaded(n_rows=200, workers=SERIAL, long_rows=0):

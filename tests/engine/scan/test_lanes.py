@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from crescando.engine.scan import crowds
+from crescando.engine.scan import executors
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.execution import Execution
@@ -154,7 +154,7 @@ def test_a_crowd_of_one_shape_shares_a_cycle(n_more, lanes):
     log.upsert(range(2_000))
     where = Apply("<", (key, Parameter(0, INT)), BOOL)
     shape = Shape(Kind.READ, 1, SCHEMA.version, where, aggregates=(Aggregate("count", None, "n"),))
-    ends = range(3, 3 + crowds.OF_SHAPE + n_more)
+    ends = range(3, 3 + executors.CROWD_OF_SHAPE + n_more)
     log.engine.execute_or_defer([Operation(n, SENDER, n, shape, (100 * n,), (FULL_RING,)) for n in ends])
 
     assert [scan.lane.has_programs for scan in log.engine.deferred()] == lanes
@@ -179,9 +179,9 @@ def test_after_a_slow_cycle_a_shape_runs_as_programs_for_a_while(seconds, stays_
         return scan.lane.has_programs
 
     assert have_programs(1)
-    assert not have_programs(crowds.OF_SHAPE + 1)
-    assert have_programs(crowds.OF_SHAPE + 1) == stays_apart
-    assert not all(have_programs(crowds.OF_SHAPE + 1) for _ in range(200))
+    assert not have_programs(executors.CROWD_OF_SHAPE + 1)
+    assert have_programs(executors.CROWD_OF_SHAPE + 1) == stays_apart
+    assert not all(have_programs(executors.CROWD_OF_SHAPE + 1) for _ in range(200))
 
 
 def test_joins_are_refused_while_their_snapshots_exceed_the_memory_limit():

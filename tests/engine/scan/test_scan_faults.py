@@ -5,6 +5,7 @@ import pytest
 import crescando
 from crescando.composition import hosting
 from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.executors import Chooser
 from crescando.engine.scan.programs import compiler
 from crescando.engine.scan.results import ResultBuilder
 from crescando.errors import ReadFailedError
@@ -19,7 +20,7 @@ def test_the_other_reads_and_the_process_survive(monkeypatch, caplog):
         add_reads(builder, collector, workers)
 
     monkeypatch.setattr(ResultBuilder, "add_reads", faulty)
-    monkeypatch.setattr(ScanEngine, "_can_be_programs", lambda *_: False)
+    monkeypatch.setattr(Chooser, "can_be_programs", lambda *_: False)
     monkeypatch.setattr(hosting, "SURVIVES_SCAN_FAULTS", True)
     monkeypatch.setattr(ScanEngine.__init__, "__defaults__", (*ScanEngine.__init__.__defaults__[:2], 0))
     with crescando.open() as store:

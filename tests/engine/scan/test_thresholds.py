@@ -22,8 +22,7 @@ from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions import fused as evaluator
 from crescando.engine.kernels import comparing
 from crescando.engine.parallel import Workers
-from crescando.engine.scan import cycle, executors, task
-from crescando.engine.scan import engine as scan
+from crescando.engine.scan import cycle, executors, shapes, task
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import (
     batch,
@@ -40,12 +39,10 @@ from crescando.engine.scan.match import matcher as match
 from crescando.engine.scan.programs import assembler, lookups, rows
 from crescando.engine.scan.read import (
     collector,
-    cutoffs,
     families,
     leading,
     rowset,
     totals,
-    whole_blocks,
 )
 from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.write import coalescing as streaks
@@ -93,7 +90,7 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (dictionary, "DECODED_MAX", (0, 3, 4096)),
     (sampling, "SAMPLE_ROWS", (1, 1024)),
     (computed, "VARIANTS_MAX", (0, 1, 16)),
-    (scan, "_PLANS_MAX", (1, 4096)),
+    (shapes, "SHAPES_MAX", (1, 4096)),
     (task, "CHUNK_PAIRS", (1, 7, 1 << 18)),
     (comparisons, "CHUNK_PAIRS", (1, 7, 1 << 18)),
     (comparisons, "SWEEPS_PER_PROBE", (1, 48)),
@@ -102,7 +99,6 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (comparing, "_BROADCAST_ROWS_MAX", (0, 2048)),
     (batch, "LARGE_GROUP", (1, 3, 512)),
     (batch, "COMPOSITE_GROUP", (1, 128)),
-    (whole_blocks, "ROWS_MIN", (1, 1 << 15)),
     (predicates, "ROWS_MIN", (1, 1 << 15)),
     (query_sets, "ROWS_MIN", (1, 1 << 15)),
     (query_sets, "PAIR_COST", (0, 1 << 30)),
@@ -117,9 +113,6 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (lookups, "ENTRIES_MAX", (1, 1 << 18)),
     (assembler, "_REGION_WORDS", (2, 1 << 13)),
     (zones, "ZONE_ROWS", (1, 4, 8)),
-    (cutoffs, "MARGIN", (0.01, 1)),
-    (cutoffs, "GROWTH", (2,)),
-    (cutoffs, "SAVING_MIN", (1,)),
     (families, "SCATTERED_PAIRS_MAX", (9, 1 << 15)),
     (zones, "STRAYS_MAX", (2, 3)),
     (extents, "STRADDLING_MAX", (0, 48)),

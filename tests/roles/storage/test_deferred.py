@@ -7,9 +7,7 @@ from crescando.engine.scan import generations
 from crescando.protocol.messages import CancelReads, Inquire, InquiryReply
 from crescando.roles.storage.scheduler.deferred import (
     CYCLE_ALLOWANCE_S,
-    FAIR_TURN,
     GATHERING_CYCLES,
-    LONG_S,
     PROGRAM_ALLOWANCE_S,
     SCANS_MAX,
     DeferredScans,
@@ -26,8 +24,8 @@ class DeferringDesk(Desk):
     def __init__(self, n_rows=40, *, as_programs=False):
         self.slices = []
         super().__init__()
-        self.engine._generations._long_rows = 0
-        self.engine._can_be_programs = lambda *_: as_programs
+        self.engine._chooser.long_rows = 0
+        self.engine._chooser.can_be_programs = lambda *_: as_programs
         self.deliver(ALICE, 1, insert(*range(n_rows)))
         self.run()
 
@@ -35,7 +33,7 @@ class DeferringDesk(Desk):
         output = super().flush()
         if output.background is not None:
             self.slices.append(output.background)
-        assert len(self.slices) <= self.core.deferred.n_threads
+        assert len(self.slices) == len({each.scan for each in self.slices})
         return output
 
     def slice(self):
@@ -168,51 +166,11 @@ def begun_slices(scheduler, *scans):
     return list(iter(scheduler.next_slice, None))
 
 
-def turns(scheduler, running, n_turns, took_s):
-    """End a slice after `took_s` and begin the next, repeatedly; return the scans of the new slices."""
-    scans = []
-    for _ in range(n_turns):
-        scheduler.on_sliced(SliceResult(running.scan, [], took_s))
-        (running,) = begun_slices(scheduler)
-        scans.append(running.scan)
-    return scans, running
-
-
-def test_a_new_scan_gets_the_next_turn_beside_long_ones():
-    scheduler, new = DeferredScans(), EndlessScan(None, True)
-    (running,) = begun_slices(scheduler, *(EndlessScan(table) for table in range(3)))
-    _, running = turns(scheduler, running, 2 * FAIR_TURN, LONG_S)
-    assert not begun_slices(scheduler, new)
-
-    assert turns(scheduler, running, 1, LONG_S)[0] == [new]
-
-
-def test_a_lone_scan_gets_all_threads_until_another_arrives():
-    scheduler = DeferredScans()
-    scheduler.n_threads = 2
-    (lone,) = begun_slices(scheduler, EndlessScan(0))
-    assert (lone.n_threads, lone.others_wait()) == (2, False)
-
-    (second,) = begun_slices(scheduler, EndlessScan(1))
-    assert (second.n_threads, lone.others_wait(), second.others_wait()) == (1, True, False)
-
-
 def test_waiting_joins_never_delay_cycles():
     scheduler = DeferredScans()
     begun_slices(scheduler, *(EndlessScan(None, True) for _ in range(4 * SCANS_MAX)))
 
     assert not scheduler.is_saturated
-
-
-def test_a_short_scan_gets_most_turns_beside_many_long_ones_and_none_of_those_starves():
-    scheduler, short, long = DeferredScans(), EndlessScan(None, True), [EndlessScan(n) for n in range(9)]
-    (running,) = begun_slices(scheduler, *long)
-    _, running = turns(scheduler, running, 3 * FAIR_TURN, LONG_S)
-    scheduler.on_cycle([short], 0)
-
-    scans, _ = turns(scheduler, running, 9 * FAIR_TURN, LONG_S / 1_000)
-    assert scans.count(short) == 9 * (FAIR_TURN - 1)
-    assert set(scans) == {short, *long}
 
 
 @pytest.mark.parametrize(
@@ -221,19 +179,17 @@ def test_a_short_scan_gets_most_turns_beside_many_long_ones_and_none_of_those_st
 def test_a_scan_waits_only_for_the_allowance_of_an_endless_one_in_its_lane(lane, allowance_s):
     scheduler, first, second = DeferredScans(), EndlessScan(*lane), EndlessScan(*lane)
     (running,) = begun_slices(scheduler, first, second)
+    assert running.others_wait()
 
-    assert turns(scheduler, running, 2, allowance_s * 0.6)[0] == [first, second]
+    for expected in [first], [first, second]:
+        scheduler.on_sliced(SliceResult(first, [], allowance_s * 0.6))
+        assert [each.scan for each in begun_slices(scheduler)] == expected
+    assert not running.others_wait()
 
 
-def test_a_scan_that_waits_for_memory_runs_only_if_no_other_does():
-    scheduler, scans = DeferredScans(), [EndlessScan(table) for table in range(3)]
-    scheduler.n_threads = 3
-    scans[0].is_waiting = True
-    running = begun_slices(scheduler, *scans)
-    assert [each.scan for each in running] == scans[1:]
+def test_a_scan_that_waits_for_memory_delays_no_other_of_its_lane():
+    scheduler, first, second = DeferredScans(), EndlessScan(0), EndlessScan(0)
+    begun_slices(scheduler, first, second)
+    first.is_waiting = True
 
-    for each in running:
-        each.scan.is_waiting = True
-        scheduler.on_sliced(SliceResult(each.scan, [], 0.0))
-    assert scheduler.next_slice().scan is scans[0]
-    assert scheduler.next_slice() is None
+    assert [each.scan for each in begun_slices(scheduler)] == [second]

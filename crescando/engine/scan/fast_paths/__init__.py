@@ -1,5 +1,5 @@
 """Paths that execute very small batches without the fixed cost of a scan cycle.
 
-`ScanEngine` tries `by_key` (a few operations on listed rows) and then `single_read` (one selective read).
-Whatever they decline is executed by a cycle, with the same result.
+`ScanEngine` tries `by_key` (a few operations on listed rows) first.
+Whatever that declines is executed by a cycle, with the same result.
 """

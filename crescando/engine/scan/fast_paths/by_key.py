@@ -15,17 +15,13 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 
 from crescando.engine import kernels
-from crescando.engine.plan import make_plan
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
 from crescando.engine.scan.fast_paths.row_inserts import RowInsert
 from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.scan.shapes import Shapes
 from crescando.engine.statement.operations import DataEntry
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.shape import Operation, Shape
+from crescando.engine.statement.shape import Operation
 from crescando.engine.storage.table import ScanTable
-from crescando.engine.validate import StaleShape
-from crescando.errors import StatementError
-from crescando.schema import TableSchema
 
 RUNS_MAX, COMPILED_RUNS_MAX = 8, 64
 """More runs per table are cheaper in one cycle."""
@@ -33,16 +29,14 @@ RUNS_MAX, COMPILED_RUNS_MAX = 8, 64
 RUN_OPERATIONS = 5
 """With the compiled kernels, this many further operations of a run cost as much as a run."""
 
-_STATEMENTS_MAX = 4_096
-
 Statement = KeyStatement | RowInsert
 
 
 class KeyExecutor:
-    """Executes small batches of key operations, and caches a prepared statement per shape."""
+    """Executes small batches of key operations."""
 
-    def __init__(self) -> None:
-        self._statements: dict[int, tuple[Shape, TableSchema, Statement | None]] = {}
+    def __init__(self, shapes: Shapes) -> None:
+        self._statement = shapes.key_statement
 
     def execute(
         self,
@@ -94,7 +88,7 @@ class KeyExecutor:
             if entry.shape is not shape or entry.sender != sender or not runs[-1][0].joins_runs:
                 shape, sender = entry.shape, entry.sender
                 table = tables.get(shape.table)
-                statement = None if table is None or not table.segments else self.statement(shape, table)
+                statement = None if table is None or not table.segments else self._statement(shape, table)
                 if table is None or statement is None or not statement.has_result:
                     return []
                 if shape.table in captured and not statement.is_read:
@@ -118,26 +112,3 @@ class KeyExecutor:
                 if not statement.accepts(each.parameters):
                     return []
         return runs
-
-    def statement(self, shape: Shape, table: ScanTable) -> Statement | None:
-        """Return the cached statement, or None if the shape needs a cycle."""
-        found = self._statements.get(id(shape))
-        if found is None or found[1] is not table.schema:
-            if len(self._statements) >= _STATEMENTS_MAX:
-                self._statements.clear()
-            found = self._statements[id(shape)] = shape, table.schema, _prepare(shape, table)
-        return found[2]
-
-
-def _prepare(shape: Shape, table: ScanTable) -> Statement | None:
-    schema = table.schema
-    # A partitioner plug-in can store one key at several positions.
-    if (carries_positions(schema) and schema.primary_key) or any(
-        schema.column(name).type.is_float for name in schema.key_columns
-    ):
-        return None
-    try:
-        plan = make_plan(shape, schema)
-    except (StaleShape, StatementError):
-        return None
-    return RowInsert.of(table, shape) if plan.is_insert else KeyStatement.of(table, plan)

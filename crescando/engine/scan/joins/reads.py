@@ -1,25 +1,24 @@
-"""Admit the joins that an engine receives, and keep their plans, indexes and copies of tables."""
+"""Admit the joins that an engine receives, and keep their indexes and copies of tables."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 import numpy as np
-from msgspec.structs import replace
 
 from crescando.engine.base import Rows
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import validate_column
 from crescando.engine.expressions.values import Value, from_column, recode
-from crescando.engine.join_plan import FilterPlans, JoinPlan
+from crescando.engine.join_plan import JoinPlan
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
 from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_SHARED, decode_copy
-from crescando.engine.statement.shape import Column, JoinShape, Operation
+from crescando.engine.statement.shape import Column, Operation
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_scalars
 from crescando.errors import StatementError, TypeMismatchError
@@ -28,8 +27,6 @@ from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, ProcessId
 
 COPY_BYTES_MAX = 256 << 20
 """The copies of tables that an engine keeps; the least recently used is evicted."""
-
-_PLANS_MAX = 1_024
 
 
 class JoinRefusedError(Exception):
@@ -75,8 +72,6 @@ class JoinReads:
 
     def __init__(self) -> None:
         self.indexes = KeptIndexes()
-        self._plans: dict[Hashable, JoinPlan] = {}
-        self._filters: FilterPlans = {}
         self._copies: OrderedDict[tuple[ProcessId, int], tuple[TableCopy, int]] = OrderedDict()
 
     def forget(self) -> None:
@@ -93,16 +88,6 @@ class JoinReads:
     def _copy_bytes(self) -> int:
         """The copies count both as received and as tables."""
         return 2 * sum(n_bytes for _, n_bytes in self._copies.copy().values())
-
-    def plan(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> JoinPlan:
-        """Return the plan that equal shapes share, or raise `StaleShape` or `StatementError`."""
-        key = replace(shape, floats=False).encode(), *(each.version for each in schemas.values())
-        if (plan := self._plans.get(key)) is None:
-            if len(self._plans) >= _PLANS_MAX:
-                self._plans.clear()
-                self._filters.clear()
-            plan = self._plans[key] = JoinPlan(shape, schemas, self._filters)
-        return plan
 
     def admit(self, plan: JoinPlan, operation: Operation, ranges: tuple[KeyRange, ...]) -> TableStates:
         """Return the states of the copies that a valid join names, or raise its refusal."""
@@ -167,7 +152,7 @@ def read_stamp(read: Operation, schemas: Mapping[int, TableSchema], stamps: dict
 
 
 def refusal_kind(error: Exception) -> str:
-    """Return the `Failed.kind` for an error of `JoinReads.plan` or `JoinReads.admit`."""
+    """Return the `Failed.kind` for an error of planning or admitting a join."""
     if isinstance(error, JoinRefusedError):
         return "unsupported"
     return "schema" if isinstance(error, StaleShape) else "invalid"

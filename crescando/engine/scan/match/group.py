@@ -89,16 +89,11 @@ class ShapeGroup:
 
     `read.families` also merges reads of several shapes with the same output into one group. That group has
     the first shape's plan and no constants, and is used only to collect results.
-
-    A group with cutoffs (`read.cutoffs`) stands for the reads of `uncut`. `n_attempts` counts the cutoffs
-    that have proved too narrow.
     """
 
     plan: ShapePlan
     members: OperationArrays
     constants: Constants
-    uncut: ShapeGroup | None = None
-    n_attempts: int = 0
     every: I64 = field(init=False)
 
     def __post_init__(self) -> None:
@@ -112,7 +107,7 @@ class ShapeGroup:
     def keep(self, kept: Mask) -> ShapeGroup:
         """Return a group of some members."""
         members = self.members.keep(kept)
-        return ShapeGroup(self.plan, members, Constants(members.parameters), n_attempts=self.n_attempts)
+        return ShapeGroup(self.plan, members, Constants(members.parameters))
 
 
 def index_groups(groups: Sequence[ShapeGroup], n_operations: int) -> tuple[I64, I64]:

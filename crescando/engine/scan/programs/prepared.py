@@ -6,7 +6,6 @@ from collections.abc import Mapping
 
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
-from crescando.engine.scan.executors import names_keys
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.compiler import Compiler, Outline
 from crescando.engine.scan.programs.facts import Facts
@@ -50,7 +49,7 @@ class Prepared:
     work, team_work : int
         That of its latest execution for one read, and for a team.
     n_apart : int
-        How many more of its reads run as programs even in a crowd; see `scan.crowds`.
+        How many more of its reads run as programs even in a crowd; see `scan.executors`.
     """
 
     def __init__(self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable]) -> None:
@@ -99,6 +98,11 @@ class Prepared:
         self.programs = [program, *known[: PROGRAMS_MAX - 1]]
         self.n_bytes = sum([each.n_bytes for each in self.programs])
         return program
+
+
+def names_keys(plan: ShapePlan, table: ScanTable) -> bool:
+    """Return whether the locators of the primary key can find the rows, so that no scan is needed."""
+    return {each.column for each in plan.column_paths if each.is_point}.issuperset(table.key_ids)
 
 
 def _keys_of_states(plan: JoinPlan) -> dict[int, int]:

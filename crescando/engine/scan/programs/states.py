@@ -14,8 +14,6 @@ from weakref import ref
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.program_columns import complete_layout
@@ -28,6 +26,7 @@ from crescando.engine.statement.owned_ranges import NONE, PART, coverage
 from crescando.engine.statement.shape import Kind, Operation
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
+from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope
 
@@ -43,7 +42,7 @@ class Lease:
     __slots__ = ("__weakref__",)
 
 
-class TableState:
+class TableState(TableSnapshot):
     """A snapshot with its layout for the kernel.
 
     The constructor, `freeze` and `close` need exclusive access to the engine. The states of a table share
@@ -51,13 +50,11 @@ class TableState:
     """
 
     def __init__(self, live: ScanTable, depths: dict[int, int]) -> None:
-        self.table, self._snapshots = live.snapshot()
+        super().__init__(live)
         self.leases: set[ref[Lease]] = set()
         """Those of the reads that have not finished. Each removes itself."""
         self.indexes: dict[tuple[int, ...], tuple[KeptIndex, tuple[int, ...], I64]] = {}
         """By their columns, the kept indexes that cover it; see `joins.InPlace`."""
-        self.dictionaries: dict[int, Dictionary] = {}
-        """The frozen ones."""
         self.segments = [each for segments in self.table.segments for each in segments]
         self.nullable: set[int] = set()
         self.n_rows = 0
@@ -83,13 +80,6 @@ class TableState:
         self._layout = np.array(words, np.int64)
         self.layout: int = kernels.selected(complete_layout)(self._layout)
 
-    def freeze(self, columns: Iterable[int]) -> None:
-        """Make the dictionaries of some string columns readable in any thread."""
-        for column in columns:
-            if column not in self.dictionaries:
-                view = DictionaryView(self.table.dictionaries[column])
-                self.dictionaries[column] = self.table.dictionaries[column] = view
-
     def restricted(self, scope: Scope) -> int:
         """Return the address of a layout in which only the rows of a scope are live."""
         if scope not in self._restricted:
@@ -105,18 +95,6 @@ class TableState:
             self._held += (layout,)
             self._restricted[scope] = layout.ctypes.data
         return self._restricted[scope]
-
-    def close(self) -> None:
-        """Release the arrays, so that writes no longer copy them."""
-        for view in self.dictionaries.values():
-            assert isinstance(view, DictionaryView)
-            view.close()
-        for snapshot in self._snapshots:
-            snapshot.close()
-
-    def array_bytes(self) -> dict[int, int]:
-        """Return the size of each retained array, by its id."""
-        return {key: n_bytes for each in self._snapshots for key, n_bytes in each.array_bytes().items()}
 
     @cached_property
     def zone_map(self) -> ZoneMap:

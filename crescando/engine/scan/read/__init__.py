@@ -2,5 +2,5 @@
 
 `families` routes matches to one `collector` per distinct output. A collector keeps rows in a `rowset` or
 aggregates them (`totals`), and finally splits its results into pages (`paging`). For LIMIT,
-`leading` prunes matches, and `whole_blocks` selects from dense ones in the stored encoding.
+`leading` prunes matches.
 """

@@ -33,7 +33,7 @@ from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.row_errors import RowFailures
-from crescando.engine.scan.read import leading, paging, whole_blocks
+from crescando.engine.scan.read import leading, paging
 from crescando.engine.scan.read.paging import (
     RESULT_BYTES_MAX,
     RESULT_TOO_LARGE,
@@ -59,11 +59,6 @@ PAIRS_MIN = 1_024
 
 SHARED_MATCHES_MIN = (1.0, 1 / 96)
 """(a, b): outputs are computed per row, not per pair, from an average of a + b * reads matches per row."""
-
-DENSE_SHARE_MIN = 1 / 8
-"""With few reads, one that matches this share of a block is tried on the stored encoding (`whole_blocks`)."""
-
-_FEW_READS = 4
 
 _CACHED_PAIRS = 1 << 16
 """Pairs are aggregated in chunks whose intermediate arrays stay in the cache."""
@@ -109,10 +104,8 @@ class Collector:
         elif shape.limit is not None:
             limits = group.constants.scalar(shape.limit).data
             self._rows = self._top = TopRows(outputs, shape.order, limits)
-            # Outputs that cannot fail wait for the pruning. With cutoffs, none can.
-            self._late = {
-                index for index, term in enumerate(outputs) if group.uncut or not any(fallible_parts(term))
-            }
+            # Outputs that cannot fail wait for the pruning.
+            self._late = {index for index, term in enumerate(outputs) if not any(fallible_parts(term))}
 
     @property
     def members(self) -> OperationArrays:
@@ -145,18 +138,6 @@ class Collector:
             self.cancelled[newly] = True
             (self._rows if self._grouping is None else self._grouping).drop(newly)
 
-    def withdraw_cut_short(self) -> ShapeGroup | None:
-        """Return the reads whose cutoffs left fewer rows than their limits; they get no result here."""
-        if self._group.uncut is None or self._top is None:
-            return None
-        is_short = self._top.counts() < self._top.limits
-        if self.cancelled is not None:
-            is_short &= ~self.cancelled
-        if not np.count_nonzero(is_short):
-            return None
-        self.cancelled = is_short if self.cancelled is None else self.cancelled | is_short
-        return self._group.uncut.keep(is_short)
-
     def add(self, source: RowSource, rows: I64, operations: I64, errors: Errors | None) -> None:
         """Add pairs that are in scope and whose predicate is TRUE or an ERROR."""
         step = max(VALUES_MAX // max(self._n_computed, 1), 1)
@@ -167,12 +148,8 @@ class Collector:
 
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
         """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""
-        shape = self._group.plan.shape
         if self._counts is not None:
             self._counts[operations] += block.n_rows if visible is None else np.count_nonzero(visible)
-            return
-        if self._top is not None and whole_blocks.add_block(self._top, shape, block, operations, visible):
-            self._drop_oversized()
             return
         words = packed(np.ones(block.n_rows, np.bool_) if visible is None else visible)
         for subset in slices(operations):
@@ -184,24 +161,12 @@ class Collector:
         if self._counts is not None:
             self._counts[found.operations] += found.counts
             return
-        if self._top is not None and len(found.counts) <= _FEW_READS:
-            found = self._add_dense(self._top, block, found)
         is_shared = self._pays_to_share(block, found)
         n_rows = min(VALUES_MAX // len(self._terms), 2 * _CACHED_PAIRS) if is_shared else block.n_rows + 63
         for sub_block, subset in found.split(block, n_rows):
             for pairs in (self._add_shared(sub_block, subset) if is_shared else subset).pairs():
                 self.add(sub_block, pairs.rows, pairs.operations, None)
         self._drop_oversized()
-
-    def _add_dense(self, top: TopRows, block: Block, found: Bitmaps) -> Bitmaps:
-        """Add the reads that match much of a block on its stored encoding; return the others."""
-        is_added = found.counts >= DENSE_SHARE_MIN * block.n_rows
-        if not is_added.any():
-            return found
-        for index in is_added.nonzero()[0].tolist():
-            one, mask = found.operations[index : index + 1], found.mask(index, block.n_rows)
-            is_added[index] = whole_blocks.add_block(top, self._group.plan.shape, block, one, mask)
-        return found.pick((~is_added).nonzero()[0])
 
     def _pays_to_share(self, block: Block, found: Bitmaps) -> bool:
         """Return whether `_add_shared` is cheaper than listing the pairs."""

@@ -256,13 +256,6 @@ class TopRows(AllRows):
             self._is_descending.setdefault(sort.output, sort.is_descending)
         for output in range(len(terms)):
             self._is_descending.setdefault(output, False)
-        columns = [
-            (term.column, is_descending)
-            for output, is_descending in self._is_descending.items()
-            if isinstance(term := terms[output], ColumnRef)
-        ]
-        self.sort_columns = columns if len(columns) == len(terms) else []
-        """The total order as (column id, is descending); empty if any output is computed."""
         self._limits = np.ascontiguousarray(limits, np.int64)
         self.n_wanted: int = sum(limits.tolist())
         """The sum of the limits."""
@@ -278,12 +271,6 @@ class TopRows(AllRows):
         """The limit of each read."""
         return self._limits
 
-    def counts(self) -> I64:
-        """Return the rows that each read holds. Trimming never takes them below its limit."""
-        if not self._chunks:
-            return np.zeros(len(self._limits), np.int64)
-        return np.bincount(self._operations(), minlength=len(self._limits))
-
     def within_limits(self, operations: I64, keys: I64) -> I64:
         """Return the pairs that have the least keys of their reads, with ties."""
         reads = np.ascontiguousarray(operations, np.int64)
@@ -293,10 +280,6 @@ class TopRows(AllRows):
             else kernels.selected(within_limits)
         )
         return kernel(reads, np.ascontiguousarray(keys), self._limits)
-
-    def greatest_limit(self, operations: I64) -> int:
-        """Return the greatest limit of some reads."""
-        return max(self._limits[operations].tolist(), default=0)
 
     def oversized(self) -> list[int]:
         """Return the reads whose first rows exceed the size limit; see `AllRows.oversized`."""

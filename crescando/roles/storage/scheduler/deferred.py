@@ -1,9 +1,9 @@
-"""Schedule the engine's deferred scans, which run in time *slices* concurrently with cycles.
+"""Start and release the engine's deferred scans, which run in time *slices* concurrently with cycles.
 
 The engine defers long reads to a scan of a table snapshot, so that they do not delay other operations.
 Scans in the same *lane* could have shared their work, so a new one waits and gathers reads while the started
-ones are within their *allowance* of time. The started scan that has had the least time gets the next slice,
-so a short read waits for no long one, and no estimate is needed.
+ones are within their *allowance* of time. Each started scan offers its next slice to the driver, which
+chooses their order; see `composition.readers`.
 
 Invariants:
 
@@ -34,12 +34,6 @@ SLICE_S = 0.25
 CYCLE_ALLOWANCE_S, PROGRAM_ALLOWANCE_S = 0.5, 0.01
 """The allowance of a cycle or of long joins, whose reads share most work, and that of other programs."""
 
-LONG_S = 0.1
-"""The scans that have had this much time run oldest first, so that few of them hold memory at once."""
-
-FAIR_TURN = 4
-"""One in this many slices goes to the scan that has waited longest, so that none starves."""
-
 STEP_S = SLICE_S / 4
 """The assumed duration of a step if the driver has no clock."""
 
@@ -66,14 +60,14 @@ class SliceResult:
 
 @dataclass(slots=True)
 class Slice:
-    """Work for the driver: resume one scan, divided among at most `n_threads`.
+    """Work for the driver: resume a scan that has had `served_s` so far.
 
     It lasts up to `TURN_S` if `others_wait`, and otherwise up to `SLICE_S`.
     """
 
     scan: DeferredScan
     others_wait: Callable[[], bool]
-    n_threads: int = 1
+    served_s: float = 0.0
 
     def run(
         self,
@@ -151,9 +145,8 @@ class DeferredScans:
         self._tracked: dict[DeferredScan, _Tracked] = {}
         """Every scan that is not released, oldest first."""
         self._started: list[_Tracked] = []
-        """In the order of their turns."""
         self._running: set[_Tracked] = set()
-        self._n_gathering = self._n_slices = 0
+        self._n_gathering = 0
 
     def __len__(self) -> int:
         return len(self._tracked)
@@ -191,12 +184,10 @@ class DeferredScans:
             self.n_bytes += n_bytes
 
     def on_sliced(self, result: SliceResult) -> None:
-        """Record the end of a slice, and move its scan to the back of the queue."""
+        """Record the end of a slice."""
         tracked = self._tracked[result.scan]
         tracked.served_s += result.took_s
         self._running.remove(tracked)
-        self._started.remove(tracked)
-        self._started.append(tracked)
 
     def cancel(self, reads: Collection[tuple[ProcessId, int]]) -> None:
         """Cancel reads in the started scans, at their next block. A cycle may be extending the others."""
@@ -217,7 +208,7 @@ class DeferredScans:
         self._n_gathering = self._n_gathering + 1 if waiting else 0
         if not waiting or (has_queued and self._n_gathering <= GATHERING_CYCLES and not self.is_saturated):
             return
-        fresh = [each for each in self._runnable() if each.is_fresh]
+        fresh = [each for each in self._started if each.is_fresh and not each.is_waiting]
         for each in waiting:
             if self._may_start(each, fresh):
                 with self.engine_access:
@@ -246,28 +237,12 @@ class DeferredScans:
         """Whether `next_slice` would return one."""
         return self._next() is not None
 
-    def _runnable(self) -> list[_Tracked]:
-        """Return the started scans that do not wait for memory."""
-        return [each for each in self._started if not each.is_waiting]
-
     def _next(self) -> _Tracked | None:
-        if len(self._running) >= min(len(self._started), self.n_threads):
-            return None
-        ready = [each for each in self._runnable() if each not in self._running and each.scan.n_reads]
-        if not (ready or self._running):  # Nothing reports free memory, so a waiting scan polls for it.
-            ready = [each for each in self._started if each.scan.n_reads][:1]
-        if not ready[1:] or self._n_slices % FAIR_TURN == FAIR_TURN - 1:
-            return next(iter(ready), None)
-        oldest_first = [each for each in self._tracked.values() if each in ready]
-        return min(oldest_first, key=lambda each: min(each.served_s, LONG_S))
+        return next((each for each in self._started if each not in self._running and each.scan.n_reads), None)
 
     def next_slice(self) -> Slice | None:
-        """Return a slice for which a thread is free."""
+        """Return the next slice of a started scan whose previous one has ended."""
         if (chosen := self._next()) is None:
             return None
         self._running.add(chosen)
-        self._n_slices += 1
-        n_threads = max(self.n_threads // len(self._started), 1)
-        # A scan that is divided must also end its slice for one that could use a thread of its own.
-        n_alone = self.n_threads if n_threads == 1 else len(self._started)
-        return Slice(chosen.scan, lambda: len(self._tracked) > n_alone, n_threads)
+        return Slice(chosen.scan, lambda: len(self._tracked) > len(self._started), chosen.served_s)

@@ -18,7 +18,7 @@ from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports
-from tests.engine.scan.read.test_whole_blocks import COLUMNS
+from tests.engine.scan.read.test_encodings import COLUMNS
 from tests.engine.workbench import Bench, apply, par, table
 from tests.scale import full_only, quick_cases, quick_cover, scaled
 

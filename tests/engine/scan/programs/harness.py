@@ -10,6 +10,7 @@ from crescando.engine.expressions.aggregate import finish_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.parallel import SERIAL, SerialWorkers
 from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.executors import Chooser
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.scan.programs import batches, division
 from crescando.engine.scan.programs.execution import Execution
@@ -43,7 +44,7 @@ def routed(method):
 @contextmanager
 def in_cycles():
     """Let no read of one table run as a program."""
-    with through_the_log(), patch.object(ScanEngine, "_can_be_programs", lambda *_: False):
+    with through_the_log(), patch.object(Chooser, "can_be_programs", lambda *_: False):
         yield
 
 
@@ -122,7 +123,7 @@ class Recorded:
 
     def in_teams(self, **options):
         """Return the answers, and the size of each team that has a result."""
-        self.engine._programs.forget()  # The work of earlier executions may prevent a team.
+        self.engine._forget_programs()  # The work of earlier executions may prevent a team.
         with formed_teams() as formed:
             answers = self.answers(**options)
         return answers, [len(each.results) for each in formed if each.results is not None]

@@ -12,7 +12,8 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.engine.scan import ScanEngine, executors
+from crescando.engine.scan import executors
+from crescando.engine.scan.executors import Chooser
 from crescando.engine.scan.programs import joins
 from crescando.engine.scan.programs.execution import Execution
 from crescando.errors import CrescandoError
@@ -237,7 +238,7 @@ def test_a_transaction_adds_its_own_rows_to_the_result_of_a_program(store):
 
 def test_the_results_of_programs_and_cycles_merge(monkeypatch):
     monkeypatch.setattr(executors, "PROGRAM_ROWS_MIN", 0)
-    can_be_programs, engines = ScanEngine._can_be_programs, []
+    can_be_programs, engines = Chooser.can_be_programs, []
 
     def only_in_one(engine, *arguments):
         engines.append(engine)
@@ -249,7 +250,7 @@ def test_the_results_of_programs_and_cycles_merge(monkeypatch):
         for query in mixed_shapes(N_SHAPES // 2):
             with in_cycles():
                 expected = outcome(store.sql, query)
-            with patch.object(ScanEngine, "_can_be_programs", only_in_one):
+            with patch.object(Chooser, "can_be_programs", only_in_one):
                 assert outcome(store.sql, query) == expected, query
     assert len(set(engines)) == 2
     assert sum(call.args[0].results is not None for call in ended.call_args_list) >= 7

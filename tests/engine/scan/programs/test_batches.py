@@ -63,7 +63,7 @@ def recovered(batch):
 def test_a_fault_fails_only_the_read_that_causes_it(store, monkeypatch, sql, owner, name):
     recorded = Recorded(store, [OTHERS[0], sql, OTHERS[1]])
     expected = recorded.alone() | {1: SCAN_FAULT}
-    recorded.engine._programs.forget()
+    recorded.engine._forget_programs()
     monkeypatch.setattr(owner, name, lambda *_: [][0])
 
     assert recovered(recorded.batch()) == (expected, 1)

@@ -62,7 +62,7 @@ def test_division_changes_no_result(store, sql):
 def test_the_distinct_values_of_a_partial_scope_are_merged(store, monkeypatch, n_values_max):
     monkeypatch.setattr(totals, "_BITMAP_VALUES_MAX", n_values_max)
     recorded = Recorded(store, ["SELECT s, count(DISTINCT id % 5000) FROM t GROUP BY 1"])
-    recorded.engine._programs.forget()
+    recorded.engine._forget_programs()
     reads = [replace(recorded.reads[0], scope=(KeyRange(0, FULL_RING.high // 3),))]
 
     assert is_unchanged(recorded, BackwardWorkers(), reads)

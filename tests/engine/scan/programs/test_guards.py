@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
-from crescando.engine.scan import ScanEngine
-from crescando.engine.scan.programs import cache, lookups, totals
+from crescando.engine.scan import ScanEngine, shapes
+from crescando.engine.scan.programs import lookups, totals
 from crescando.engine.scan.programs.calls import Call
 from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
@@ -215,15 +215,15 @@ def test_ordinary_writes_and_new_constants_compile_nothing(store, run, compiled)
 def test_kept_programs_are_bounded_and_count_as_memory(store, run, monkeypatch):
     engines, begin = [], ScanEngine.begin_reads
     monkeypatch.setattr(ScanEngine, "begin_reads", lambda *x: engines.append(x[0]) or begin(*x))
-    monkeypatch.setattr(cache, "PREPARED_MAX", 3)
+    monkeypatch.setattr(shapes, "SHAPES_MAX", 3)
     run("SELECT count(*) FROM t WHERE f > 1")
     before = engines[0].statistics()["bytes"]
 
     for n_terms in range(1, 9):
         run(f"SELECT max({' + '.join(['n'] * n_terms)}) FROM t")
 
-    programs = engines[0]._programs
-    assert len(programs._by_plan) == len(programs._by_shape) == 3
+    programs = engines[0]._shapes
+    assert len(programs._entries) == len(programs._by_id) == 3
     assert programs.n_bytes > 0
     used = engines[0].statistics()["bytes"]
     assert used > before

@@ -175,7 +175,7 @@ def test_a_join_on_few_zones_is_delivered_first(store):
 def test_failing_and_cancelled_members_leave_the_others_alone(store, monkeypatch, failing, n_rounds):
     monkeypatch.setattr(batches, "_ROUNDS_MAX", 1)
     recorded = Recorded(store, [*map(failing.format, (5, 5, 4, 4, 6, 7, 8)), *statements(6)])
-    recorded.engine._programs.forget()
+    recorded.engine._forget_programs()
     expected, rounds = recorded.alone(), count()
     victims = [(recorded.reads[0].sender, 0)]
     with formed_teams() as formed:

@@ -11,7 +11,7 @@ from crescando.composition import readers
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.program_format import ZONE_ROWS
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.generations import LONG_ROWS
+from crescando.engine.scan.executors import LONG_ROWS
 
 REAL_ROWS = 1 << 20
 """Tables of more than half this size run with the engine's own thresholds."""
@@ -21,7 +21,7 @@ ZONED_ROWS = 6 * ZONE_ROWS
 
 _PACKAGES = "crescando.engine.scan.", "crescando.engine.storage.", readers.__name__
 _THRESHOLD = re.compile(
-    r"\w*ROWS_MIN|SCANNED_ROWS_MAX|(TAIL|LIGHT|MEDIUM)_ROWS|TASK_COST_MIN|SCAN_COST|SPAN_MIN|\w+_WORK(_MIN)?"
+    r"\w*ROWS_MIN|(TAIL|LIGHT|MEDIUM)_ROWS|TASK_COST_MIN|SCAN_COST|SPAN_MIN|\w+_WORK(_MIN)?"
 )
 _OF_WHOLE_ZONES = re.compile(r"(SEGMENT|COMPACT)_ROWS_MAX|(ZONE|GAP|SMALL|\w*BLOCK)_ROWS")
 _WORD_ROWS = 64
@@ -56,7 +56,7 @@ PATHS = {
         lambda zone_map, selected, *_: selected is not None and not selected.all(),
     ),
     "deferred scans": ("crescando.engine.scan.generations.Generation.start", None),
-    "programs from the log": (f"{_PROGRAMS}.cache.Programs.begin", None),
+    "programs from the log": (f"{_PROGRAMS}.launcher.Launcher.begin", None),
     "programs on the short way": ("crescando.composition.readers._outcome", None),
     "reads that the short way declines": ("crescando.composition.readers.ReplicaScan.decline", None),
     "programs that are reused": (
@@ -81,7 +81,6 @@ PATHS = {
     "compilations after a guard in the code": (f"{_PROGRAMS}.facts.OutdatedError.__init__", None),
     "compactions": ("crescando.engine.storage.segment.Segment.compact", None),
     "bounds with stray rows": ("crescando.engine.storage.zones._fill_ends", None),
-    "cutoffs of a limit": ("crescando.engine.scan.read.cutoffs._cut_plan", None),
     "remainders": ("crescando.query.cut.plan._remainder", None),
 }
 """The function that each path calls, and a test of the arguments unless all calls count."""

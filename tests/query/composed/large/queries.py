@@ -1,6 +1,6 @@
 """Composes queries whose joins follow references, so that their cost stays linear in the rows."""
 
-from crescando.engine.scan.crowds import OF_SHAPE
+from crescando.engine.scan.executors import CROWD_OF_SHAPE
 from crescando.engine.scan.programs.teams import MEMBERS_MIN
 from tests.query.composed import vocabulary as words
 from tests.query.composed.expressions import Term, listed, of_kind
@@ -113,7 +113,7 @@ def teams(values):
 
 def crowd(values):
     """Yield so many queries of two shapes that, sent together, they run in a cycle and not as programs."""
-    for number in range(OF_SHAPE + 2):
+    for number in range(CROWD_OF_SHAPE + 2):
         middle = values.rng.choice(values.hot[:2]) + values.rng.uniform(-0.01, 0.01)
         low, high = (values.at("events", "tz", middle + x) for x in (-values.radius, values.radius))
         yield f"SELECT count(*), max(k) FROM events WHERE tz BETWEEN {low} AND {high}"

@@ -11,7 +11,7 @@ from crescando.engine.expressions.aggregate import finish
 from crescando.engine.kernels import reducing
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.match import comparisons, query_sets
-from crescando.engine.scan.read import collector, totals, whole_blocks
+from crescando.engine.scan.read import collector, totals
 from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
@@ -39,20 +39,6 @@ COLUMNS = {
     "code": (DataType.STRING, ["b", "", "a", "é"]),
     "name": (DataType.STRING, [str(number) for number in range(5_000)]),
 }
-
-
-@pytest.fixture
-def accepted(monkeypatch):
-    """Scale the thresholds down to small tables, and record whether each block was accepted."""
-    add_block, outcomes = whole_blocks.add_block, []
-
-    def recording(*arguments):
-        outcomes.append(add_block(*arguments))
-        return outcomes[-1]
-
-    for name, value in {"ROWS_MIN": 1, "_STRIPES": 4, "_TIES_MAX": 0, "add_block": recording}.items():
-        monkeypatch.setattr(whole_blocks, name, value)
-    return outcomes
 
 
 def answers(results):
@@ -91,7 +77,7 @@ def random_read(random, bench):
 
 @quick_cover
 @pytest.mark.parametrize("seed", range(scaled(3, 30)))
-def test_every_encoding(seed, kernel_set, accepted):
+def test_every_encoding(seed, kernel_set):
     random = Random(seed)
     bench = Bench(table(*((name, kind) for name, (kind, _) in COLUMNS.items())), 211)
     reference = KvEngine()
@@ -116,22 +102,6 @@ def test_every_encoding(seed, kernel_set, accepted):
         if turn >= 40:
             batch += [bench.operation(delete, random.randrange(450)), bench.operation(shape, 100, 3)]
         check(*batch)
-    assert sum(accepted) > 20
-
-
-def test_ties_in_leading_columns_leave_few_candidates(monkeypatch):
-    bench, first_rows, sizes = Bench(table(("a", INT64), ("b", INT64)), 1 << 16), whole_blocks._first_rows, []
-
-    def recording(*arguments):
-        sizes.append(len(rows := first_rows(*arguments)))
-        return rows
-
-    monkeypatch.setattr(whole_blocks, "_first_rows", recording)
-    bench.load(*((-k, 7, k % 2) for k in range(8_000)))
-    outputs = tuple(Projection(name, bench.col(name)) for name in "abk")
-    found = bench.answer(bench.operation(Shape(Kind.READ, 1, 1, None, outputs, limit=par(0, INT64)), 2))
-    assert found == [(7, 0, -7_998), (7, 0, -7_996)]
-    assert 0 < sum(sizes) < 100
 
 
 def test_float_sums_are_identical_on_both_kernel_sets():

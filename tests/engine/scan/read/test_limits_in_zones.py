@@ -1,14 +1,12 @@
-"""Reads that skip zones and guess cutoffs equal the reference engine's, on rows roughly in time order."""
+"""Limited reads that skip zones equal the reference engine's, on rows roughly in time order."""
 
-from collections import Counter
 from random import Random
 
 import pytest
 
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.match import comparisons, extents, query_sets, sampling
-from crescando.engine.scan.read import collector, cutoffs
-from crescando.engine.scan.read.collector import Collector
+from crescando.engine.scan.read import collector
 from crescando.engine.statement.shape import Kind, Projection, Shape, Sort
 from crescando.engine.storage import zones
 from crescando.schema import DataType
@@ -30,8 +28,6 @@ def small_zones(monkeypatch):
     monkeypatch.setattr(extents, "STRADDLING_MAX", 2)
     monkeypatch.setattr(comparisons, "BITMAP_ROWS_MIN", 20)
     monkeypatch.setattr(collector, "PAIRS_MIN", 2)
-    monkeypatch.setattr(cutoffs, "GROWTH", 3)
-    monkeypatch.setattr(cutoffs, "MARGIN", 0.3)
 
 
 def random_row(random, key, null_share):
@@ -99,29 +95,11 @@ def agrees(seed):
 
 @quick_cases("*-0")
 @pytest.mark.parametrize("seed", range(scaled(2, 20)))
-def test_limited_reads_between_writes(seed, kernel_set, monkeypatch):
-    attempts, guess = Counter(), cutoffs.guess
-
-    def counting(*arguments):
-        attempts[arguments[-1]] += 1
-        return guess(*arguments)
-
-    monkeypatch.setattr(cutoffs, "guess", counting)
-
+def test_limited_reads_between_writes(seed, kernel_set):
     assert agrees(seed)
-    assert attempts[0] > attempts[1] > 0
 
 
-@pytest.mark.parametrize(
-    ("owner", "name", "fault"),
-    [
-        (Collector, "withdraw_cut_short", lambda _: None),
-        (cutoffs, "may_lead_with_nulls", lambda *_, **__: False),
-        (cutoffs, "_succeeds", lambda *_: True),
-        (zones, "_fill_ends", lambda ends, keys, _: ends.fill(keys[0])),
-    ],
-)
-def test_a_planted_fault_is_found(owner, name, fault, monkeypatch):
-    monkeypatch.setattr(owner, name, fault)
+def test_wrong_ends_of_zones_are_found(monkeypatch):
+    monkeypatch.setattr(zones, "_fill_ends", lambda ends, keys, _: ends.fill(keys[0]))
 
     assert not agrees(1)

@@ -1,0 +1,146 @@
+"""The one cache of an engine's plans: an entry per shape, with what each executor has prepared for it."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from crescando.engine.expressions import string_cost
+from crescando.engine.join_plan import JoinPlan
+from crescando.engine.plan import ShapePlan, make_plan
+from crescando.engine.scan.fast_paths.key_statements import KeyStatement
+from crescando.engine.scan.fast_paths.row_inserts import RowInsert
+from crescando.engine.scan.programs.prepared import Prepared
+from crescando.engine.scan.programs.states import TableStates
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.shape import Apply, JoinShape, Shape, Term
+from crescando.engine.storage.table import ScanTable
+from crescando.engine.validate import StaleShape, columns_of, terms_of
+from crescando.errors import StatementError
+from crescando.schema import TableSchema
+
+SHAPES_MAX = 2_048
+"""A limit on memory: beyond so many shapes, the oldest is evicted."""
+
+Tables = Mapping[int, ScanTable]
+
+Versions = tuple[tuple[int, int | None], ...]
+"""The id and the schema version of each table of a shape; None for a table that does not exist."""
+
+
+class KnownShape:
+    """A shape with its plan, or with the error that rejects it."""
+
+    def __init__(self, plan: ShapePlan | JoinPlan | Exception, versions: Versions) -> None:
+        self.plan, self.versions = plan, versions
+        self.is_evicted = False
+        self.prepared: Prepared | None = None
+        self.key_statement: KeyStatement | RowInsert | None = None
+        self.key_schema: TableSchema | None = None
+        """The schema for which `key_statement` has been prepared."""
+
+    def prepare(self, tables: Tables, copies: TableStates | None = None) -> Prepared:
+        """Return what the programs of a valid read share. `copies` has those that a join needs."""
+        if self.prepared is None:
+            assert not isinstance(self.plan, Exception)
+            copied = {key: each.table for key, each in (copies or {}).items()}
+            self.prepared = Prepared(self.plan, {**tables, **copied})
+        return self.prepared
+
+    @cached_property
+    def lengthens_strings(self) -> bool:
+        """Whether a read of one table calls a function whose result can be far longer than its arguments."""
+        return bool(string_cost.calls(self._computed_terms(), string_cost.GROWING))
+
+    @cached_property
+    def computed_columns(self) -> set[int]:
+        """The columns that a read of one table passes to functions or operators."""
+        return {column for each in self._computed_terms() for column in columns_of(each)}
+
+    def _computed_terms(self) -> list[Term]:
+        plan = self.plan
+        assert isinstance(plan, ShapePlan)
+        outputs = [each for each in terms_of(plan.shape) if each is not plan.shape.where]
+        return [each for each in (*plan.residual, *outputs) if isinstance(each, Apply)]
+
+
+class Shapes:
+    """Finds entries by the identity of a shape, and then by its encoding. A race plans a shape twice."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[tuple[bytes, Versions], KnownShape] = OrderedDict()
+        self._by_id: OrderedDict[int, tuple[Shape, KnownShape]] = OrderedDict()
+        """Holding a shape prevents its id from being reused."""
+
+    @property
+    def n_bytes(self) -> int:
+        """The approximate memory of the programs."""
+        return sum([found.n_bytes for each in list(self._entries.values()) if (found := each.prepared)])
+
+    def find(self, shape: Shape, tables: Tables) -> KnownShape:
+        """Return the entry of a shape for the schemas of some tables. A single table must be among them."""
+        found = self._by_id.get(id(shape))
+        if found is None or found[1].is_evicted:
+            return self._find_equal(shape, tables)
+        for table, version in found[1].versions:
+            if version != (tables[table].schema.version if table in tables else None):
+                return self._find_equal(shape, tables)
+        return found[1]
+
+    def key_statement(self, shape: Shape, table: ScanTable) -> KeyStatement | RowInsert | None:
+        """Return the statement that finds the rows of a shape by their keys, or None if it needs a scan."""
+        found = self._by_id.get(id(shape))
+        if found is not None and found[1].key_schema is table.schema:
+            return found[1].key_statement
+        if isinstance(shape, JoinShape):
+            return None
+        known = self.find(shape, {shape.table: table})
+        if known.key_schema is not table.schema:
+            known.key_statement = _by_key(known.plan, table) if isinstance(known.plan, ShapePlan) else None
+            known.key_schema = table.schema
+        return known.key_statement
+
+    def forget_programs(self) -> None:
+        """Drop the programs, which depend on more than the versions of the schemas."""
+        for each in list(self._entries.values()):
+            each.prepared = None
+
+    def _find_equal(self, shape: Shape, tables: Tables) -> KnownShape:
+        if isinstance(shape, JoinShape):
+            encoded, used = replace(shape, floats=False).encode(), shape.tables
+        else:
+            encoded, used = shape.encode(), (shape.table,)
+        schemas = {table: tables[table].schema for table in used if table in tables}
+        versions = tuple([(table, schemas[table].version if table in schemas else None) for table in used])
+        if (known := self._entries.get((encoded, versions))) is None:
+            if len(self._entries) >= SHAPES_MAX:
+                _, oldest = self._entries.popitem(last=False)
+                oldest.is_evicted, oldest.prepared = True, None
+            planned = KnownShape(_planned(shape, schemas), versions)
+            known = self._entries.setdefault((encoded, versions), planned)
+        if len(self._by_id) >= SHAPES_MAX:
+            self._by_id.popitem(last=False)
+        self._by_id[id(shape)] = shape, known
+        return known
+
+
+def _planned(shape: Shape, schemas: Mapping[int, TableSchema]) -> ShapePlan | JoinPlan | Exception:
+    try:
+        if isinstance(shape, JoinShape):
+            return JoinPlan(shape, schemas)
+        return make_plan(shape, schemas[shape.table])
+    except (StaleShape, StatementError) as fault:
+        return fault.with_traceback(None)  # Its frames would retain the batch.
+
+
+def _by_key(plan: ShapePlan, table: ScanTable) -> KeyStatement | RowInsert | None:
+    schema = table.schema
+    # A partitioner plug-in can store one key at several positions.
+    if carries_positions(schema) and schema.primary_key:
+        return None
+    if any(schema.column(name).type.is_float for name in schema.key_columns):
+        return None
+    return RowInsert.of(table, plan.shape) if plan.is_insert else KeyStatement.of(table, plan)
