@@ -17,10 +17,12 @@ from contextlib import suppress
 from functools import partial
 from itertools import repeat
 from operator import attrgetter
+from time import perf_counter
 from typing import Any
 
 from crescando._signals import refuse_reentry
 from crescando.backend.queue import SubmissionQueue
+from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
@@ -38,6 +40,7 @@ Callback = Callable[[Completion], None]
 """Receives the end of a control request, that is, any request other than a data operation."""
 
 _IS_CONCURRENT = attrgetter("is_concurrent")
+_READ = Kind.READ
 
 
 class PendingOperations(dict[int, Pending]):
@@ -57,7 +60,10 @@ class PendingOperations(dict[int, Pending]):
 
     def settle(self, executed: ExecutedBatch) -> list[Pending]:
         """Store outcomes, and return the operations that have waiters to notify."""
-        return Pending.fulfil_all(map(self.pop, executed.tokens, repeat(None)), executed.outcomes)
+        pendings = list(map(self.pop, executed.tokens, repeat(None)))
+        if starts := [each.read_since_s for each in pendings if each is not None and each.read_since_s]:
+            timings.LOG.add(len(starts), len(starts) * perf_counter() - sum(starts))
+        return Pending.fulfil_all(pendings, executed.outcomes)
 
     def settle_stable(self, tokens: Sequence[int]) -> None:
         """Mark operations as stable."""
@@ -147,6 +153,11 @@ class ClientDriver:
         """Number operations and queue them for the loop's thread."""
         if self.read_refusal and any(request.isolation != "sequential" for request in requests):
             raise PluginError(self.read_refusal)
+        # Indexing a `RequestBatch` would build each of its requests.
+        now_s, common = perf_counter(), requests.shape if type(requests) is RequestBatch else None
+        for index, pending in enumerate(pendings):
+            if (common or requests[index].shape).kind is _READ:
+                pending.read_since_s = now_s
         caller_loop = _get_running_loop() if may_defer else None
         queue = self._queue
         with self._loop.lock:

@@ -26,6 +26,7 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.backend.sequences import Reserves
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.cluster.client_metrics import ClientFigures, client_families
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.served import LIFETIME, published
@@ -38,6 +39,7 @@ from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.base import ReadRounds
 from crescando.dashboard import PORT
 from crescando.dashboard.server import Dashboard
+from crescando.dashboard.view import Service
 from crescando.durability.directory import locked
 from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
 from crescando.nodes.monitor.endpoints import MonitoringServer
@@ -119,8 +121,9 @@ class Cluster(Administration):
             if spec.routers == spec.storages == 1:
                 self._processes.sole_replica = SoleReplica(self._readers)
             undo.callback(self._loop.call, self._stop)
-            self._monitor = MonitoringServer.embedded(self._loop, self._processes)
-            self._dashboard = Dashboard(self._health)
+            self._monitor = MonitoringServer.embedded(self._loop, self._processes, client_families)
+            figures = ClientFigures()
+            self._dashboard = Dashboard(self._health, service=lambda: figures.added_to(Service()))
             self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
             self._processes.on_disk_error = self._on_disk_error
             # Starts all storage processes and supervisors, including the initial ones.

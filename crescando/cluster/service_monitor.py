@@ -10,6 +10,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from crescando.cluster.client_metrics import ClientFigures, client_families
 from crescando.cluster.embedded import Cluster
 from crescando.dashboard.server import Dashboard
 from crescando.dashboard.view import Figure, Service
@@ -47,8 +48,11 @@ class ServiceMonitor:
         self._store, self._liveness = store, liveness
         self._cluster: Any = store.cluster if isinstance(store, Store) else None
         self._is_embedded = isinstance(self._cluster, Cluster)
-        self.endpoints = MonitoringServer(self._describe, readiness, families)
-        self.dashboard = Dashboard(self._health, SAMPLE_S, service)
+        self.endpoints = MonitoringServer(
+            self._describe, readiness, lambda: [*client_families(), *families()]
+        )
+        figures = ClientFigures()
+        self.dashboard = Dashboard(self._health, SAMPLE_S, lambda: figures.added_to(service()))
         self._stopped = threading.Event()
         self._outage = ""
 

@@ -24,6 +24,8 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
     is_concurrent : bool
         Whether it is a read that the session's later scans need not follow: a thread is blocked on it, or it
         belongs to a query that has no place in the session's order.
+    read_since_s : float
+        The `time.perf_counter` at which a read was submitted; 0 for a write.
     """
 
     number: int = 0
@@ -31,6 +33,7 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
     inputs: Any = None
     sessions: tuple[int, ...] = ()
     is_concurrent: bool = False
+    read_since_s: float = 0.0
     _is_stable: bool = False
     _stable: Promise[None] | None = None
 

@@ -54,13 +54,15 @@ class MonitoringServer:
         )
 
     @classmethod
-    def embedded(cls, loop: LoopThread, processes: Processes) -> MonitoringServer:
+    def embedded(
+        cls, loop: LoopThread, processes: Processes, families: Callable[[], Sequence[Family]] = tuple
+    ) -> MonitoringServer:
         """Return the monitor of a whole cluster that runs in one event loop."""
 
         def describe() -> NodeStatus:
             return loop.call(lambda: describe_processes(processes, (), (), 0))
 
-        return cls(describe, lambda: _cluster_readiness(describe()))
+        return cls(describe, lambda: _cluster_readiness(describe()), families)
 
     def start(self, host: str, port: int) -> str:
         """Start listening and return the base URL. Port 0 selects a free port.

@@ -57,7 +57,7 @@ class Parts:
         for each in staged:
             self.stages[each] = Remainder(each, given, typing.kept)
             given[each] = [column.seen_as(column.name) for column in typing.columns(each)]
-        self.remainder = Remainder(root, given, typing.kept)
+        self.remainder = Remainder(root, given, typing.kept, is_final=True)
         self.filters = [
             KeyFilter(test, number, given[test.keys.scan.query], typing.kept)
             for number, test in enumerate(tests)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
 from functools import partial
+from time import perf_counter
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution import timings
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
@@ -38,12 +40,19 @@ class Remainder:
     ----------
     inputs : dict
         The columns of the given queries that it reads, in the order of its program's inputs.
+    is_final : bool
+        Whether it finishes a query. Other parts add to their executor's time, but not to its count.
     """
 
     def __init__(
-        self, root: plan.Query, given: Mapping[plan.Query, Sequence[TypedColumn]], types: KeptTypes
+        self,
+        root: plan.Query,
+        given: Mapping[plan.Query, Sequence[TypedColumn]],
+        types: KeptTypes,
+        *,
+        is_final: bool = False,
     ) -> None:
-        self._root, self._kept_types = root, types
+        self._root, self._kept_types, self.is_final = root, types, is_final
         reached = [root]
         for query in reached:
             if query not in given:
@@ -71,13 +80,16 @@ class Remainder:
         duck = installed_database()
         if (answer := self.interpreted(run, values, answers)) is not None:
             return answer, "the interpreter"
+        began_s = perf_counter()
         program: CompiledQuery = self.programs.get(values)
         answer_of = partial(Answer.of, _position(answers), tuple(self._root.names))
 
         def compute(worker: Cancellation) -> Answer:
             return answer_of(duck.run(program, [[answers[each]] for each in self.inputs], worker))
 
-        return run_interruptibly(compute, run.left_s, run.track(Cancellation()), run.duckdb_workers), "DuckDB"
+        answer = run_interruptibly(compute, run.left_s, run.track(Cancellation()), run.duckdb_workers)
+        timings.DUCKDB.add(int(self.is_final), perf_counter() - began_s)
+        return answer, "DuckDB"
 
     def interpreted(
         self, run: StatementRun, values: ParamValues, answers: Answers, *, is_inline: bool = False
@@ -85,6 +97,7 @@ class Remainder:
         """Like `run`, but return None instead of using DuckDB or, if it `is_inline`, of taking long."""
         if not self.may_interpret:
             return None
+        began_s = perf_counter()
         given = {query: answers[query]._columns for query in self.inputs}
         typing, n_rows = self.typing(values), sum([len(answers[each]) for each in given])
         interpreter = Interpreter(self._steps, typing, given, run.check_query, is_inline=is_inline)
@@ -98,8 +111,11 @@ class Remainder:
         except DeclinedError as error:
             self.may_interpret = not isinstance(error, UnimplementedError)
             return None
+        if not columns:
+            return None
+        timings.INTERPRETER.add(int(self.is_final), perf_counter() - began_s)
         names = tuple([each.name for each in typing.columns(self._root)])
-        return Answer.of(_position(answers), names, columns) if columns else None
+        return Answer.of(_position(answers), names, columns)
 
     def is_interpreted(self, values: ParamValues) -> bool:
         """Return whether the interpreter implements it, which that finds out only by running.

@@ -12,11 +12,13 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from time import perf_counter
 from typing import Any, Self
 
 import numpy as np
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution import timings
 from crescando.client.execution.clauses import RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
@@ -124,9 +126,12 @@ class AnalyticPlan(SqlPlan):
 
     def run(self, run: StatementRun, params: Params, reason: str | None = None) -> Answer:
         cancellation, reason = run.track(analytic.Cancellation()), reason or self.reason
-        return self._query.run(
+        began_s = perf_counter()
+        answer = self._query.run(
             run.dispatcher, params, run.left_s, cancellation, run.planned_for, run.duckdb_workers, reason
         )
+        timings.DUCKDB.add(1, perf_counter() - began_s)
+        return answer
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         return self._query.explain(run.dispatcher, params)
