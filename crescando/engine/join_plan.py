@@ -13,9 +13,9 @@ from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.relations import (
     RELATIONS_MAX,
     Grouped,
-    Join,
     Placement,
     Relation,
+    RelationJoin,
     can_be_keys,
     column_id,
     on_table,
@@ -148,7 +148,7 @@ class JoinPlan:
             raise StaleShape(f"table {source.table} has been altered or dropped")
         return {column_id(relation.number, each.id): each.type for each in schema.columns}
 
-    def _check_join(self, types: Types, join: Join) -> Types:
+    def _check_join(self, types: Types, join: RelationJoin) -> Types:
         joined = self._check(join.relation)
         _check_terms(types, join.probes, None)
         _check_terms(joined, join.keys, None)

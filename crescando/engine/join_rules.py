@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from msgspec.structs import replace
 
 from crescando.engine.plan import ShapePlan
-from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
+from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
@@ -22,7 +22,7 @@ def all_of(terms: Sequence[Term]) -> Term | None:
     return Apply("and", tuple(terms), DataType.BOOL) if len(terms) > 1 else next(iter(terms), None)
 
 
-def column_pairs(relation: Relation, join: Join) -> list[tuple[ColumnRef, ColumnRef]]:
+def column_pairs(relation: Relation, join: RelationJoin) -> list[tuple[ColumnRef, ColumnRef]]:
     """Return the probes and keys of a join that are columns of the sources of its two relations."""
     return [
         (probe, key)

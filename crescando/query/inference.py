@@ -25,7 +25,7 @@ from crescando.query.typer.expressions import ExpressionTyper, InputColumn
 from crescando.schema import DataType
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.constant import normalise
-from crescando.sql.lexer import Parameter
+from crescando.sql.lexer import ParameterMarker
 from crescando.sql.tree import COMPARISON_SYMBOLS, DEFINITIONS, WRITES, Node, Parsed
 
 _BOOL, _INT, _STRING = DataType.BOOL, DataType.INT32, DataType.STRING
@@ -285,7 +285,7 @@ class _InferringTyping(Typing):
                     continue
                 for cells in row.value:
                     for cell, kind in zip(cells, kinds, strict=False):
-                        if isinstance(cell, Parameter):
+                        if isinstance(cell, ParameterMarker):
                             self._inference.assign(cell.key, kind)
         elif source:
             query = self._binder.subquery(source, scope)

@@ -43,7 +43,7 @@ _PART = re.compile(
 )
 
 
-class _Level(Struct):
+class _Nesting(Struct):
     """The statement, or a part of it in parentheses."""
 
     clause: str = ""
@@ -72,7 +72,7 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
     fragments: list[str] = []
     first = verb[0].lstrip().lower()
     at, is_query = 0, first in ("select", "with")
-    level, outer = _Level("select" if first == "select" else ""), list[_Level]()
+    level, outer = _Nesting("select" if first == "select" else ""), list[_Nesting]()
     try:
         for part in _PART.finditer(text, verb.end()):
             if (kind := part.lastgroup) is None:
@@ -88,7 +88,7 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
             elif kind == "open":
                 outer.append(level)
                 is_fixed = level.is_fixed or level.clause not in _WITH_LIFTED_SUBQUERIES
-                level = _Level(level.clause, level.clause == "from", is_fixed)
+                level = _Nesting(level.clause, level.clause == "from", is_fixed)
             elif kind == "close" and outer:
                 level = outer.pop()
             elif kind in ("refused", "write", "close"):

@@ -10,7 +10,7 @@ from crescando.sql.tree import Node
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
 
-class Aggregate(NamedTuple):
+class AggregateSignature(NamedTuple):
     """A signature. An argument of None takes any type, and a result of None has the type of the first."""
 
     arguments: tuple[DataType | None, ...]
@@ -26,8 +26,8 @@ class Aggregate(NamedTuple):
 
 def _each(
     names: str, *arguments: DataType | None, returns: DataType | None, **facts: Any
-) -> dict[str, Aggregate]:
-    return dict.fromkeys(names.split(), Aggregate(arguments, returns, **facts))
+) -> dict[str, AggregateSignature]:
+    return dict.fromkeys(names.split(), AggregateSignature(arguments, returns, **facts))
 
 
 SIGNATURES = {
@@ -68,6 +68,6 @@ ARRAY_OF_ROWS = "array_of_rows"
 """The function that collects the rows of a subquery in their order, for ``ARRAY(query)``."""
 
 
-def aggregate_of(node: Node) -> Aggregate | None:
+def aggregate_of(node: Node) -> AggregateSignature | None:
     """Return the aggregate or window function that a node calls, if any."""
     return SIGNATURES.get(node.this) if node.key == "function" else None

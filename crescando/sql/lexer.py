@@ -49,7 +49,7 @@ _UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
-class Parameter:
+class ParameterMarker:
     """A parameter, by its position from 0 or its name."""
 
     key: int | str
@@ -274,7 +274,7 @@ class Scanner:
             sqlstate = "42601" if error.sqlstate == StatementError.sqlstate else error.sqlstate
             raise SqlError(str(error), self.text, at, sqlstate) from None
 
-    def _parameter(self, text: str, at: int) -> Parameter:
+    def _parameter(self, text: str, at: int) -> ParameterMarker:
         style = text if text == "?" else ":name" if text[0] == ":" else "$1"
         if self._style not in ("", style):
             raise SqlError(f"use either {self._style} or {style} for parameters, not both", self.text, at)
@@ -283,7 +283,7 @@ class Scanner:
         self._style = style
         key = next(self._positions) if text == "?" else text[1:] if text[0] == ":" else int(text[1:]) - 1
         self.keys.setdefault(key, len(self.keys))
-        return Parameter(key)
+        return ParameterMarker(key)
 
 
 def number(text: str) -> int | float:

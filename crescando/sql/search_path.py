@@ -61,7 +61,7 @@ class Name(NamedTuple):
 
     @classmethod
     def of(cls, node: Node) -> Name:
-        """Return the name in a ``table`` or ``type`` node, or in a result of `Reader.relation`."""
+        """Return the name in a ``table`` or ``type`` node, or in a result of `PostgresParser.relation`."""
         return cls(node.name, node.db, node.text("catalog"), start_of(node) + 1)
 
     @classmethod

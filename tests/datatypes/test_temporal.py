@@ -24,7 +24,7 @@ from crescando.engine.statement.functions import Cause, result_type
 from crescando.errors import PostgresError
 from crescando.sql.bound import parsed_from
 from crescando.sql.postgres import zones
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.printer import printed
 from tests.durability.sample import write_crashed
 from tests.scale import scaled
@@ -174,7 +174,7 @@ def test_replay_and_views_need_no_zone_database(tmp_path, monkeypatch):
     ],
 )
 def test_evident_intervals_are_computed_as_integers(expression):
-    source = Translator().translate(f"SELECT {expression} FROM (SELECT now(), 1) t (a, n)", {}).source
+    source = PostgresTranslator().translate(f"SELECT {expression} FROM (SELECT now(), 1) t (a, n)", {}).source
     bound = printed(parsed_from(source).tree)
     assert "micros" in bound
     assert "interval" not in bound

@@ -20,7 +20,7 @@ from crescando.engine.columns import sort_keys as keys
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions import aggregate, decimals, grouping
 from crescando.engine.expressions import evaluate as terms
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.limits import within_limits
 from crescando.engine.scan import engine as scan
@@ -169,7 +169,7 @@ def upper_bounds_excluded(patch: pytest.MonkeyPatch) -> None:
 def unknown_is_false(patch: pytest.MonkeyPatch) -> None:
     junction = terms._junction
 
-    def planted(arguments: Any, frame: Frame, *, dominant: bool) -> Value:
+    def planted(arguments: Any, frame: RowFrame, *, dominant: bool) -> Value:
         value = junction(arguments, frame, dominant=dominant)
         return Value(value.type, value.data, None, value.error)
 

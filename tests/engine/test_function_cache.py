@@ -93,7 +93,7 @@ def reversing(monkeypatch):
 
 def test_scans_share_nested_calls_and_their_comparison(reversing, monkeypatch):
     bench, shape, calls = reversing
-    monkeypatch.delattr(operands.Truth, "load")  # It would make a pass per operation.
+    monkeypatch.delattr(operands.TruthOperand, "load")  # It would make a pass per operation.
 
     def found(keys):
         (rows,) = bench.run(*(bench.operation(shape, f"s{k}") for k in keys)).rows

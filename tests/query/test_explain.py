@@ -1,7 +1,7 @@
 import pytest
 
-from crescando.engine.scan.programs.facts import DeclinedError
-from crescando.engine.scan.programs.prepared import Prepared
+from crescando.engine.scan.programs.facts import ProgramDeclinedError
+from crescando.engine.scan.programs.prepared import PreparedShape
 from tests.engine.compiled import using
 
 WINDOW = "it has the window function rank()"
@@ -89,11 +89,11 @@ def test_explain_analyze_names_the_executor_that_ran(store, query, executor):
 
 def test_explain_analyze_says_why_a_program_has_declined(store, monkeypatch):
     def decline(*_):
-        raise DeclinedError("it is too large")
+        raise ProgramDeclinedError("it is too large")
 
     read, join = "SELECT sum(price) FROM sales", "SELECT count(*) FROM sales JOIN shops s ON s.id = shop"
     store.sql(join)
-    monkeypatch.setattr(Prepared, "program", decline)
+    monkeypatch.setattr(PreparedShape, "program", decline)
     with using("numba"):
         found = [store.sql(f"EXPLAIN ANALYZE {each}").column("QUERY PLAN")[-2] for each in (read, join)]
 

@@ -18,7 +18,7 @@ from crescando.errors import MemoryFullError, QueryMemoryError, ReadCancelledErr
 from crescando.memory import host_memory
 from crescando.memory import pool as memory_pool
 from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
-from crescando.query.execute.analytic.admission import Admission
+from crescando.query.execute.analytic.admission import RunningQueries
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.spec import ClusterSpec, StorageLimits
 from crescando.transactions.growth import LocalGrowth
@@ -237,5 +237,5 @@ def test_duckdb_tries_again_once_the_caches_have_made_room(monkeypatch, freed_by
     monkeypatch.setattr(POOL, "reclaim", lambda: freed_bytes)
     query = Mock(side_effect=ReadFailedError("no memory", sqlstate="53200"))
     with pytest.raises(ReadFailedError):
-        Admission().run(query, Cancellation(), is_repeatable=True, is_exempt=False)
+        RunningQueries().run(query, Cancellation(), is_repeatable=True, is_exempt=False)
     assert query.call_count == n_attempts

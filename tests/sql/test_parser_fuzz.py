@@ -10,8 +10,8 @@ import pytest
 import crescando
 from crescando.errors import PostgresError, SqlError, StatementError
 from crescando.sql.parser import parse
-from crescando.sql.parser.queries import Queries
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.parser.queries import QueryParser
+from crescando.sql.postgres.translator import PostgresTranslator
 from tests.scale import scaled
 from tests.sql import differential, generator
 
@@ -95,11 +95,14 @@ def test_the_parser_raises_only_sql_errors():
 
 def test_the_binder_raises_only_postgresql_errors(schemas):
     statements = mutants(2, scaled(4000, 100_000))
-    assert foreign_errors(lambda text: Translator().translate(text, schemas), PostgresError, statements) == []
+    assert (
+        foreign_errors(lambda text: PostgresTranslator().translate(text, schemas), PostgresError, statements)
+        == []
+    )
 
 
 def test_a_planted_bug_is_found(monkeypatch):
-    monkeypatch.setattr(Queries, "_grouping", lambda self: self.tokens[10**6])
+    monkeypatch.setattr(QueryParser, "_grouping", lambda self: self.tokens[10**6])
     assert foreign_errors(parse, SqlError, mutants(1, 200))
 
 

@@ -19,7 +19,7 @@ from crescando.schema import DataType
 from crescando.sql.column_input import UUID, ColumnInput
 from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals, zones
-from crescando.sql.postgres.bound_values import Inputs, Literal, rendered
+from crescando.sql.postgres.bound_values import Inputs, LiteralSlot, rendered
 from crescando.sql.postgres.lifting import constant_in
 from crescando.sql.postgres.plain_literals import plain_reader
 from crescando.sql.postgres.types import Type
@@ -75,7 +75,7 @@ def _exactly(value):
 
 
 def _assert_readers_agree(render, make, sign=""):
-    rng, slot = Random(1), Literal(Inputs({}), "", 0, sign).slot(render)
+    rng, slot = Random(1), LiteralSlot(Inputs({}), "", 0, sign).slot(render)
     read, n_plain = plain_reader(slot), 0
     for text in (make(rng) for _ in range(COUNT)):
         if (value := read(text)) is not None:

@@ -9,7 +9,7 @@ import numpy as np
 
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame, RowSource
+from crescando.engine.expressions.frame import RowFrame, RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.unpacked import value_of
 from crescando.engine.expressions.values import Value, from_column
@@ -65,5 +65,5 @@ class ValueRows(NamedTuple):
 
 def _evaluated(rows: RowSource, term: Term, parameters: tuple[Any, ...]) -> Value:
     with np.errstate(all="ignore"):
-        value = evaluate(term, Frame(rows, Constants([[parameters]]), None, 0, Evaluator()))
+        value = evaluate(term, RowFrame(rows, Constants([[parameters]]), None, 0, Evaluator()))
     return value.broadcast(rows.n_rows)

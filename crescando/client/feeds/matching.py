@@ -20,7 +20,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.distinct import factorise
 from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import make_plan
 from crescando.expressions.values.columns import take
@@ -134,7 +134,9 @@ class SubscriptionGroup:
             subs, evts = subs[is_new], evts[is_new]
             if self._where is not None and len(subs):
                 with np.errstate(all="ignore"):
-                    value = evaluate(self._where, Frame(side_rows, self._constants, evts, subs, Evaluator()))
+                    value = evaluate(
+                        self._where, RowFrame(side_rows, self._constants, evts, subs, Evaluator())
+                    )
                 holds, errors = matches(value, len(subs))
                 if errors is not None:
                     failed.append(subs[errors != 0])

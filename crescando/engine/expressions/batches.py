@@ -13,12 +13,12 @@ import numpy as np
 from crescando.engine import guard
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.distinct import factorise
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value, as_integers, concatenate, new_dictionary, recode
 from crescando.engine.guard import BATCH_BYTES, IS_DIVISIBLE, BatchTooLargeError
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 
-Operator = Callable[[Apply, Frame], Value]
+Operator = Callable[[Apply, RowFrame], Value]
 
 _LONG_ROW_BYTES = 512
 """From this size of a row's values, it pays to evaluate rows with equal inputs only once."""
@@ -27,7 +27,7 @@ _GROWTH_STREAK = 8
 """After so many batches that fit, the next one has twice the rows."""
 
 
-def in_batches(apply: Operator, term: Apply, frame: Frame) -> Value:
+def in_batches(apply: Operator, term: Apply, frame: RowFrame) -> Value:
     """Return ``apply(term, frame)`` for a frame of several rows, outside any batch."""
     try:
         IS_DIVISIBLE.set(True)
@@ -48,7 +48,7 @@ def _fewer(n_rows: int, n_bytes: int) -> int:
     return max(n_rows * BATCH_BYTES // (2 * n_bytes), 1)
 
 
-def _joined(apply: Operator, term: Apply, frame: Frame, rows: I64, n_rows: int) -> Value:
+def _joined(apply: Operator, term: Apply, frame: RowFrame, rows: I64, n_rows: int) -> Value:
     """Evaluate some rows of a frame, beginning with batches of `n_rows`."""
     dictionary = new_dictionary(term.type) if term.type.is_textual else None
     parts, lengths = list[Value](), list[int]()
@@ -70,13 +70,13 @@ def _joined(apply: Operator, term: Apply, frame: Frame, rows: I64, n_rows: int) 
     return concatenate(parts, lengths)
 
 
-def _restricted(frame: Frame, batch: I64) -> Frame:
+def _restricted(frame: RowFrame, batch: I64) -> RowFrame:
     rows = batch if frame.rows is None else frame.rows[batch]
     operations = frame.operations if isinstance(frame.operations, int) else frame.operations[batch]
-    return Frame(frame.source, frame.constants, rows, operations, frame.evaluator)
+    return RowFrame(frame.source, frame.constants, rows, operations, frame.evaluator)
 
 
-def _distinct_rows(term: Apply, frame: Frame) -> tuple[I64, I64]:
+def _distinct_rows(term: Apply, frame: RowFrame) -> tuple[I64, I64]:
     """Return one row for each combination of the expression's inputs, and each row's index among those."""
     arrays = [np.broadcast_to(frame.operations, frame.n_rows)]
     for column in dict.fromkeys(_columns(term)):

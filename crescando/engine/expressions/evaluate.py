@@ -40,7 +40,7 @@ from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.batches import in_batches
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.distinct import factorise
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.intervals import Spans, canonical_intervals, compared_intervals
@@ -71,7 +71,7 @@ _PRINTED_ROWS_MIN = 256
 """Fewer numbers are cast to strings one by one."""
 
 
-def evaluate(term: Term, frame: Frame) -> Value:
+def evaluate(term: Term, frame: RowFrame) -> Value:
     """Evaluate an expression on every row of a frame; a constant result may have length 1."""
     if isinstance(term, ColumnRef):
         return frame.column(term.column)
@@ -86,7 +86,7 @@ def evaluate(term: Term, frame: Frame) -> Value:
     return _applied(term, frame)
 
 
-def _once(term: Apply, frame: Frame) -> Value:
+def _once(term: Apply, frame: RowFrame) -> Value:
     """Evaluate a function, unless the frame has the result of an equal expression."""
     parameters = frame.constants.only
     key = term if parameters is None else repeats.skeleton(term).key(parameters)
@@ -98,7 +98,7 @@ def _once(term: Apply, frame: Frame) -> Value:
     return found
 
 
-def _applied(term: Apply, frame: Frame) -> Value:
+def _applied(term: Apply, frame: RowFrame) -> Value:
     handler = _SPECIAL.get(term.op)
     if handler is not None:
         return handler(term, frame)
@@ -109,7 +109,7 @@ def _applied(term: Apply, frame: Frame) -> Value:
     return _STRICT.get(term.op, _function)(term, [evaluate(argument, frame) for argument in term.args])
 
 
-def _fused(program: str, operands: tuple[Term, ...], frame: Frame) -> Value:
+def _fused(program: str, operands: tuple[Term, ...], frame: RowFrame) -> Value:
     values = [evaluate(operand, frame) for operand in operands]
     valid, error = _merge_masks(values)
     arrays = [convert(value, DataType.FLOAT64).broadcast(frame.n_rows).data for value in values]
@@ -168,7 +168,7 @@ def _compare(term: Apply, values: list[Value]) -> Value:
     return _result(BOOL, values, compare(term.op, values[0], values[1]))
 
 
-def _in(term: Apply, frame: Frame) -> Value:
+def _in(term: Apply, frame: RowFrame) -> Value:
     value = evaluate(term.args[0], frame)
     parameter = term.args[1]
     assert isinstance(parameter, Parameter)
@@ -183,7 +183,7 @@ def _in(term: Apply, frame: Frame) -> Value:
     return Value(BOOL, found, broadcast_array(known, found.shape), value.error)
 
 
-def _lookup(term: Apply, frame: Frame) -> Value:
+def _lookup(term: Apply, frame: RowFrame) -> Value:
     key, keys, values = term.args
     assert isinstance(keys, Parameter)
     assert isinstance(values, Parameter)
@@ -211,20 +211,20 @@ def _not(term: Apply, values: list[Value]) -> Value:
     return Value(BOOL, ~value.data, value.valid, value.error)
 
 
-def _and(term: Apply, frame: Frame) -> Value:
+def _and(term: Apply, frame: RowFrame) -> Value:
     return conjunction(term.args, frame)
 
 
-def conjunction(terms: tuple[Term, ...], frame: Frame) -> Value:
+def conjunction(terms: tuple[Term, ...], frame: RowFrame) -> Value:
     """Combine predicates by AND, one at a time so that wide ones need little memory."""
     return _junction(terms, frame, dominant=False)
 
 
-def _or(term: Apply, frame: Frame) -> Value:
+def _or(term: Apply, frame: RowFrame) -> Value:
     return _junction(term.args, frame, dominant=True)
 
 
-def _junction(terms: tuple[Term, ...], frame: Frame, *, dominant: bool) -> Value:
+def _junction(terms: tuple[Term, ...], frame: RowFrame, *, dominant: bool) -> Value:
     """Evaluate AND (`dominant` is False) or OR (`dominant` is True).
 
     For both, the precedence is: the dominant value, then UNKNOWN, then ERROR, then the other truth value.
@@ -287,7 +287,7 @@ def _wide(term: Apply, values: list[Value]) -> Value | None:
     return found
 
 
-def _rounding(term: Apply, frame: Frame) -> Value:
+def _rounding(term: Apply, frame: RowFrame) -> Value:
     """Round a number. A quotient, as in the bucket ``floor(x / n) * n``, skips the digits to be dropped."""
     number, places = term.args[0], [evaluate(each, frame) for each in term.args[1:]]
     if not (isinstance(number, Apply) and number.op in ("div", "truediv") and number.type is VARDECIMAL):
@@ -381,7 +381,7 @@ def _cast(term: Apply, values: list[Value]) -> Value:
     return convert(value, target)
 
 
-def _coalesce(term: Apply, frame: Frame) -> Value:
+def _coalesce(term: Apply, frame: RowFrame) -> Value:
     undecided: Mask = np.ones(1, np.bool_)
     error: Errors | None = None
     merger = _BranchMerger(term.type)
@@ -396,7 +396,7 @@ def _coalesce(term: Apply, frame: Frame) -> Value:
     return found
 
 
-def _extreme(term: Apply, frame: Frame) -> Value:
+def _extreme(term: Apply, frame: RowFrame) -> Value:
     """Evaluate GREATEST or LEAST, which ignore NULL arguments."""
     op = ">" if term.op == "greatest" else "<"
     merger = _BranchMerger(term.type)
@@ -439,7 +439,7 @@ def _nullif(term: Apply, values: list[Value]) -> Value:
     return Value(term.type, broadcast_array(left.data, same.shape), valid, error, left.dictionary)
 
 
-def _case(term: Apply, frame: Frame) -> Value:
+def _case(term: Apply, frame: RowFrame) -> Value:
     undecided: Mask = np.ones(frame.n_rows, np.bool_)
     failed: Errors = np.zeros(frame.n_rows, np.uint8)
     merger = _BranchMerger(term.type)
@@ -513,7 +513,7 @@ class _BranchMerger:
 
 
 # Handlers in `_SPECIAL` evaluate their own arguments; those in `_STRICT` receive them evaluated.
-_SPECIAL: dict[str, Callable[[Apply, Frame], Value]] = {
+_SPECIAL: dict[str, Callable[[Apply, RowFrame], Value]] = {
     "and": _and,
     "or": _or,
     "in": _in,
@@ -549,7 +549,7 @@ def matches(value: Value, n_rows: int) -> tuple[Mask, Errors | None]:
     return mask, spread.error
 
 
-def satisfied(terms: tuple[Term, ...], frame: Frame) -> tuple[Mask, Errors | None]:
+def satisfied(terms: tuple[Term, ...], frame: RowFrame) -> tuple[Mask, Errors | None]:
     """Return the rows for which all predicates are TRUE, and the errors of their conjunction."""
     if predicates.is_fused(terms, frame.n_rows):
         mask = predicates.Fusion(frame, evaluate).true_rows(terms)

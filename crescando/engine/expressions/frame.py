@@ -73,7 +73,7 @@ class Selection:
         return found
 
 
-class Frame:
+class RowFrame:
     """Rows of a source, each paired with an operation.
 
     `rows` gives the source row of each frame row, or is None for all rows in order. `operations` gives each

@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import unify_equality, unify_order
 from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value, broadcast_array
 from crescando.engine.statement.shape import Apply, Term
 
@@ -59,7 +59,7 @@ def is_fused(terms: Sequence[Term], n_rows: int) -> bool:
 class Fusion:
     """Evaluates predicates on a frame; `evaluate` computes their operands."""
 
-    def __init__(self, frame: Frame, evaluate: Callable[[Term, Frame], Value]) -> None:
+    def __init__(self, frame: RowFrame, evaluate: Callable[[Term, RowFrame], Value]) -> None:
         self._frame, self._evaluate = frame, evaluate
 
     def true_rows(self, terms: Sequence[Term]) -> Mask | None:

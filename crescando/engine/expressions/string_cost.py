@@ -12,14 +12,14 @@ from typing import Any
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.functions import GROWING as GROWING
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.engine.statement.shape import Apply, Parameter, Term
 
-Evaluate = Callable[[Term, Frame], Value]
+Evaluate = Callable[[Term, RowFrame], Value]
 
 CHUNK_COST = 1 << 24
 
@@ -52,7 +52,7 @@ def _leaves(terms: Sequence[Term]) -> Iterator[Term]:
 class _Estimate:
     """The cost of each row from the actual lengths if `per_row`, otherwise one bound for any row."""
 
-    def __init__(self, terms: Sequence[Term], frame: Frame, evaluate: Evaluate, *, per_row: bool) -> None:
+    def __init__(self, terms: Sequence[Term], frame: RowFrame, evaluate: Evaluate, *, per_row: bool) -> None:
         self._frame, self._evaluate, self._per_row = frame, evaluate, per_row
         self.cost: Any = 0.0
         for term in terms:
@@ -94,7 +94,7 @@ class _Estimate:
         return np.maximum(counts.astype(np.float64), 0.0) if self._per_row else float(counts.max(initial=0))
 
 
-def partition(terms: Sequence[Term], frame: Frame, evaluate: Evaluate) -> list[I64] | None:
+def partition(terms: Sequence[Term], frame: RowFrame, evaluate: Evaluate) -> list[I64] | None:
     """Split a frame's rows into chunks of about `CHUNK_COST`, or return None if one chunk suffices.
 
     Rows with equal arguments share a chunk and count once. `evaluate` is passed to avoid an import cycle.

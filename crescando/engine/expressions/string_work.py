@@ -10,12 +10,12 @@ from collections.abc import Sequence
 
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.string_cost import partition
 from crescando.engine.statement.shape import Term
 
 
-def chunks(terms: Sequence[Term], frame: Frame) -> list[I64] | None:
+def chunks(terms: Sequence[Term], frame: RowFrame) -> list[I64] | None:
     """Partition a frame's rows, or return None if the expressions are cheap to evaluate on all of them.
 
     Each chunk costs at most `string_cost.CHUNK_COST` or is one distinct combination of arguments.

@@ -18,7 +18,7 @@ from crescando.datatypes.array_literals import lower_bound, mapped, starting_at
 from crescando.datatypes.arrays import BYTES_MAX
 from crescando.datatypes.registry import DataError
 from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.slices import Incomplete
 from crescando.engine.expressions.values import Value
@@ -95,7 +95,7 @@ def _mapped_arrays(arrays: Value, expression: Value, *others: Value) -> Incomple
     if not len(owners):
         return None
     columns = [listed.flattened(), *(each.take(owners) for each in columns)]
-    frame = Frame(_Columns(columns, len(owners)), Constants([[()]]), None, 0, Evaluator())
+    frame = RowFrame(_Columns(columns, len(owners)), Constants([[()]]), None, 0, Evaluator())
     results = evaluate(term, frame).broadcast(len(owners))
     elements = Value(results.type, results.data, results.valid, None, results.dictionary)
     found = arrays_of(elements, listed.lengths, kind, listed.lowers)

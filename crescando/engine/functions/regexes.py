@@ -19,7 +19,7 @@ from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS, Function, Signature, define, register
 from crescando.engine.functions.vectors import Computed, constant_of, from_results
 from crescando.engine.regex import columns, similar
-from crescando.engine.regex.program import Program, Span, compiled
+from crescando.engine.regex.program import CompiledPattern, Span, compiled
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.schema import DataType
 
@@ -43,7 +43,7 @@ class _Search:
         self, string: str, pattern: str, flags: str, collation: str, start: int = 1, n: int = 0
     ) -> None:
         _check("start", start, 1)
-        self.program: Program = compiled(pattern, flags, collation)
+        self.program: CompiledPattern = compiled(pattern, flags, collation)
         self.program.check(string)
         self.data, self._n = self.program.encode(string), n
         self._offset = len(self.program.encode(string[: start - 1])) + (start - 1 > len(string))

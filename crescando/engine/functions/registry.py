@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from crescando.datatypes import STORED_AS
 from crescando.engine.functions.stored import exact_number
-from crescando.engine.statement.functions import OPERATORS, Cause, Operator, Types, type_error
+from crescando.engine.statement.functions import OPERATORS, AllowedOperator, Cause, Types, type_error
 from crescando.errors import PostgresError
 from crescando.schema import DataType
 
@@ -98,7 +98,7 @@ class Function:
     typing : callable, optional
         Replaces `signatures` as the typing rule, for a result type that depends on a decimal's scale.
     constant_types : tuple, optional
-        Replaces `argument_types` as the types of untyped constants; see `Operator`.
+        Replaces `argument_types` as the types of untyped constants; see `AllowedOperator`.
     is_read_only : bool
         Whether its results can differ between hosts, so that no write may use it.
     expects : str
@@ -250,10 +250,10 @@ def _overloads(function: Function) -> Iterator[Overload]:
             yield Overload(name, tuple(arguments), result)
 
 
-def _operator(function: Function) -> Operator:
+def _operator(function: Function) -> AllowedOperator:
     counts = [len(each.arguments) for each in function.signatures]
     constants, kinds = function.constant_types, function.extended(function.argument_types, VARIADIC_MAX)
-    return Operator(
+    return AllowedOperator(
         function.operator,
         (min(counts), VARIADIC_MAX if function.is_variadic else max(counts)),
         function.typing or (lambda _, types: widened(function.signature(types).result)),

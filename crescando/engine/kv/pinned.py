@@ -44,7 +44,7 @@ class KvVersion(TableVersion):
         self.table = KvTable(self.table.schema, ())
 
 
-class PinSource(Protocol):
+class KvPinSource(Protocol):
     """What a pin uses of the engine that created it."""
 
     _versions: TableVersions[KvVersion]
@@ -57,7 +57,7 @@ class PinSource(Protocol):
 class KvPin:
     """Whole tables at one log position; implements `engine.base.PinnedTables` and `PinnedQueries`."""
 
-    def __init__(self, engine: PinSource, versions: dict[int, KvVersion]) -> None:
+    def __init__(self, engine: KvPinSource, versions: dict[int, KvVersion]) -> None:
         self._engine, self._versions = engine, versions
         self.schemas: tuple[TableSchema, ...] = tuple(each.table.schema for each in versions.values())
 

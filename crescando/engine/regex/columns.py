@@ -19,7 +19,7 @@ from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.work import WORK
 from crescando.engine.kernels.base import U32
-from crescando.engine.regex.program import Program
+from crescando.engine.regex.program import CompiledPattern
 
 ROWS_MIN = 16
 """Arrow compiles the pattern in every call, which fewer strings do not repay."""
@@ -36,12 +36,14 @@ def _arrow(strings: StringArray) -> Any:
     return pa.Array.from_buffers(pa.large_string(), len(strings), buffers)
 
 
-def can_replace(program: Program, *, is_global: bool) -> bool:
+def can_replace(program: CompiledPattern, *, is_global: bool) -> bool:
     """Return whether `replaced` is exact. For a first match, Arrow searches again without its context."""
     return program.is_unambiguous and (is_global or program.matches_once or not program.has_constraints)
 
 
-def replaced(program: Program, strings: StringArray, replacement: str, *, is_global: bool) -> list[str]:
+def replaced(
+    program: CompiledPattern, strings: StringArray, replacement: str, *, is_global: bool
+) -> list[str]:
     """Replace all matches or the first, if `can_replace`. The replacement is in RE2's syntax."""
     import pyarrow.compute as pc
 
@@ -51,8 +53,8 @@ def replaced(program: Program, strings: StringArray, replacement: str, *, is_glo
     return list(found.to_pylist())
 
 
-def matching(program: Program, dictionary: Dictionary, codes: NDArray[Any]) -> Mask:
-    """Return which strings contain a match. The caller checks `Program.bytes_max`."""
+def matching(program: CompiledPattern, dictionary: Dictionary, codes: NDArray[Any]) -> Mask:
+    """Return which strings contain a match. The caller checks `CompiledPattern.bytes_max`."""
     if len(codes) < ROWS_MIN or not program.is_plain:
         return np.fromiter(map(program.test, dictionary.decode(codes)), np.bool_, len(codes))
     import pyarrow.compute as pc
@@ -65,7 +67,7 @@ def matching(program: Program, dictionary: Dictionary, codes: NDArray[Any]) -> M
 class RegexAutomata(Automata):
     """Automata whose final bits are corrected to be exact. A pattern's bit is that of its first chain."""
 
-    def __init__(self, programs: Sequence[Program]) -> None:
+    def __init__(self, programs: Sequence[CompiledPattern]) -> None:
         distinct = dict.fromkeys(programs)
         super().__init__([chain for each in distinct for chain in each.approximation.chains])
         ends = zip(self.words, self.bits, strict=True)

@@ -57,19 +57,19 @@ Span = tuple[int, int]
 """Offsets in an encoded string; -1 for a group that took no part in a match."""
 
 
-def compiled(pattern: str, flags: str = "", collation: str = "") -> Program:
+def compiled(pattern: str, flags: str = "", collation: str = "") -> CompiledPattern:
     """Return the program of a pattern, or raise `DataError`."""
     if len(pattern) + len(flags) > syntax.SIZE_MAX:
         raise syntax.too_complex()
-    if isinstance(found := _compiled(pattern, flags, collation), Program):
+    if isinstance(found := _compiled(pattern, flags, collation), CompiledPattern):
         return found
     raise DataError(*found)
 
 
 @lru_cache(maxsize=512)
-def _compiled(pattern: str, flags: str, collation: str) -> Program | tuple[str, str]:
+def _compiled(pattern: str, flags: str, collation: str) -> CompiledPattern | tuple[str, str]:
     try:
-        return Program(pattern, flags, collation)
+        return CompiledPattern(pattern, flags, collation)
     except DataError as error:  # Cached, because every row would parse the pattern again.
         return error.sqlstate, str(error)
 
@@ -84,12 +84,12 @@ def _built(source: str, captures: bool, is_longest: bool, is_large: bool) -> Any
     return re2.compile(source.encode(), options)
 
 
-class Program:
+class CompiledPattern:
     """A valid pattern. `source` is its translation, which alone decides a match if `is_plain`."""
 
     def __init__(self, pattern: str, flags: str, collation: str = "") -> None:
         alphabet = alphabet_of(collation)
-        parser = syntax.Parser(pattern, flags, alphabet)
+        parser = syntax.PatternParser(pattern, flags, alphabet)
         tree, self.n_groups, n_ranges = parser.tree, parser.n_groups, _size(parser.tree, 1, math.inf)
         self.size = n_ranges if alphabet is OWN else _size(tree, 1, _CLASS_SIZE_MAX)
         if self.size > syntax.SIZE_MAX or n_ranges > _COLLATED_RANGES_MAX:

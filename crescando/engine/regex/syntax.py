@@ -70,7 +70,7 @@ def _invalid(problem: str) -> DataError:
     return DataError("2201B", f"invalid regular expression: {problem}")
 
 
-class Parser:
+class PatternParser:
     """Reads a pattern into `tree`, and notes which `constraints` it has. Raises `DataError`."""
 
     def __init__(self, pattern: str, flags: str, alphabet: Alphabet = OWN) -> None:

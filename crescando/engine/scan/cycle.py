@@ -17,7 +17,7 @@ import numpy as np
 
 from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.frame import Frame, Selection
+from crescando.engine.expressions.frame import RowFrame, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.guard import GUARD, call_with
@@ -221,7 +221,7 @@ class Cycle:
         """
         n_splits = 1
         for group in groups:
-            frame = Frame(block, group.constants, None, 0, self._evaluator)
+            frame = RowFrame(block, group.constants, None, 0, self._evaluator)
             n_splits = max(n_splits, len(chunks(group.plan.residual, frame) or ()))
         step = -(-block.n_rows // n_splits)
         return [

@@ -57,7 +57,7 @@ from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
-from crescando.engine.scan.programs.prepared import Prepared
+from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
@@ -418,7 +418,7 @@ class ScanEngine(OldEngineMethods):
             results += batch.run(cancelled, self._executed)
         return results + builder.take(self._executed)
 
-    def _waiting_batch(self, prepared: Prepared) -> ProgramBatch:
+    def _waiting_batch(self, prepared: PreparedShape) -> ProgramBatch:
         """Return the deferred batch that accepts a read."""
         shape = prepared if prepared.sharing is not None and prepared.work > LONG_WORK else None
         for each in self._generations.pending:
@@ -468,7 +468,7 @@ class ScanEngine(OldEngineMethods):
         else:
             batch.add(read, self._programs.begin(prepared, read, copies))
 
-    def _begin_floating(self, prepared: Prepared, read: Operation) -> tuple[Operation, Execution]:
+    def _begin_floating(self, prepared: PreparedShape, read: Operation) -> tuple[Operation, Execution]:
         """Begin a join on the current state, whose position its result reports."""
         read = replace(read, position=max(read.position, self._executed))
         return read, self._programs.begin(prepared, read, {})

@@ -22,7 +22,7 @@ from crescando.engine.scan import pacing
 from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.generations import PendingScan, reserves_keys
 from crescando.engine.scan.programs.launcher import Read
-from crescando.engine.scan.programs.prepared import Prepared, names_keys
+from crescando.engine.scan.programs.prepared import PreparedShape, names_keys
 from crescando.engine.scan.shapes import KnownShape, Shapes, Tables
 from crescando.engine.statement.operations import DataEntry, Operations, singles
 from crescando.engine.statement.shape import JoinShape, Kind, Shape
@@ -68,11 +68,11 @@ class Chooser:
     def __init__(self, tables: Tables, shapes: Shapes, long_rows: int) -> None:
         self._tables, self._shapes, self.long_rows = tables, shapes, long_rows
 
-    def direct(self, reads: Sequence[Read]) -> list[Prepared] | None:
+    def direct(self, reads: Sequence[Read]) -> list[PreparedShape] | None:
         """Return the programs of a statement's reads if they all skip the log."""
         if kernels.compiled("programs") is None:
             return None
-        tables, found = self._tables, list[Prepared]()
+        tables, found = self._tables, list[PreparedShape]()
         for shape, parameters, _ in reads:
             if shape.kind is not Kind.READ or shape.table not in tables:
                 return None
@@ -167,14 +167,14 @@ def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool, is_alo
     return SHORT
 
 
-def takes_log(prepared: Prepared, n_waiting: int) -> bool:
+def takes_log(prepared: PreparedShape, n_waiting: int) -> bool:
     """Return whether a read should take the log, if so many of its shape that skipped it are waiting."""
     if prepared.is_join and prepared.work > TEAM_WORK and prepared.facts.peak_bytes < TEAM_BYTES_MAX:
         return n_waiting >= TEAM
     return n_waiting > WORTH_THE_LOG and prepared.n_apart <= 0
 
 
-def record_cycle(members: Sequence[tuple[Prepared | None, int]], seconds: float) -> None:
+def record_cycle(members: Sequence[tuple[PreparedShape | None, int]], seconds: float) -> None:
     """Keep the shapes of a finished cycle apart if their programs would have been faster.
 
     `members` has the programs of each shape, if any, and the number of its reads.
@@ -188,7 +188,7 @@ def record_cycle(members: Sequence[tuple[Prepared | None, int]], seconds: float)
             prepared.n_apart = round(_REPAYMENT * lost_share * n)
 
 
-def _is_crowd(prepared: Prepared | None, n_of_shape: int, n_of_table: int) -> bool:
+def _is_crowd(prepared: PreparedShape | None, n_of_shape: int, n_of_table: int) -> bool:
     if prepared is not None and prepared.n_apart > 0:
         return False
     return n_of_shape > CROWD_OF_SHAPE or n_of_table > CROWD_OF_TABLE

@@ -24,7 +24,7 @@ from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.scan.programs.prepared import Prepared
+from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.states import Lease, TableState
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import by_shape
@@ -41,7 +41,7 @@ LONG_WORK = 4_000_000
 
 
 @dataclass(slots=True, eq=False)
-class _Read:
+class _ProgramRead:
     operation: Operation
     execution: Execution
     lease: Lease | None
@@ -52,7 +52,7 @@ class _Read:
 class _Fallback(NamedTuple):
     """The cycles of some declined reads."""
 
-    reads: list[_Read]
+    reads: list[_ProgramRead]
     steps: Iterator[bool]
     reservation: Reservation
 
@@ -69,14 +69,14 @@ class ProgramBatch:
         workers: Workers,
         run: Runner,
         on_release: Callable[[ProgramBatch], object],
-        shape: Prepared | None = None,
+        shape: PreparedShape | None = None,
     ) -> None:
         self.shape, self.lane = shape, Lane(None, has_programs=True, are_long=shape is not None)
         self._members_min = teams.MEMBERS_MIN if shape is None else teams.LONG_MEMBERS_MIN
         self._workers, self._run, self._on_release = workers, run, on_release
-        self._jobs: dict[Execution, list[_Read]] = {}
+        self._jobs: dict[Execution, list[_ProgramRead]] = {}
         """The executions that have not ended, each with its read or the members of its team."""
-        self._unanswered: dict[tuple[ProcessId, int], _Read] = {}
+        self._unanswered: dict[tuple[ProcessId, int], _ProgramRead] = {}
         self._floating: dict[tuple[ProcessId, int], Callable[[], tuple[Operation, Execution]]] = {}
         """The joins that have not begun, each with the function that begins it on the current state."""
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
@@ -105,7 +105,7 @@ class ProgramBatch:
 
     def add(self, operation: Operation, execution: Execution) -> None:
         """Add a read that has begun."""
-        read = self._unanswered[operation.sender, operation.number] = _Read(
+        read = self._unanswered[operation.sender, operation.number] = _ProgramRead(
             operation, execution, execution.lease
         )
         self._jobs[execution] = [read]
@@ -126,7 +126,7 @@ class ProgramBatch:
         self.anchor()
         self.is_started = True
         self._builder = ResultBuilder(sender for sender, _ in self._unanswered)
-        by_name: dict[Hashable, list[_Read]] = {}
+        by_name: dict[Hashable, list[_ProgramRead]] = {}
         for read in self._unanswered.values() if len(self._unanswered) >= self._members_min else ():
             prepared, request = read.execution.prepared, read.execution.binding.request
             if prepared.sharing is not None:
@@ -142,7 +142,7 @@ class ProgramBatch:
             for number in range(n_teams):
                 self._form_team(reads[number::n_teams])
 
-    def _form_team(self, reads: list[_Read]) -> None:
+    def _form_team(self, reads: list[_ProgramRead]) -> None:
         """Let one execution answer some reads, unless the last such team did more work than they would."""
         members = [each.execution for each in reads]
         prepared = members[0].prepared
@@ -186,7 +186,7 @@ class ProgramBatch:
         self._report_ended()
 
     def _report_ended(self) -> None:
-        declined: dict[TableState, list[_Read]] = {}
+        declined: dict[TableState, list[_ProgramRead]] = {}
         for execution in [each for each in self._jobs if each.is_done]:
             reads = self._jobs.pop(execution)
             for number, read in enumerate(reads):
@@ -227,16 +227,16 @@ class ProgramBatch:
                 self._forget(each)
         self._is_in_cycle = False
 
-    def _end_cycle(self) -> list[_Read]:
+    def _end_cycle(self) -> list[_ProgramRead]:
         """Remove the first cycle and return its reads. Its steps can outlive it, but its memory must not."""
         ended = self._cycles.popleft()
         ended.reservation.release()
         return ended.reads
 
-    def _forget(self, read: _Read) -> None:
+    def _forget(self, read: _ProgramRead) -> None:
         self._unanswered.pop((read.operation.sender, read.operation.number), None)
 
-    def _fail(self, read: _Read, message: str) -> None:
+    def _fail(self, read: _ProgramRead, message: str) -> None:
         kind = "unsupported" if message == NO_JOINS else "read"
         self._builder.fail_all(by_shape([read.operation])[0][1], kind, message)
         self._forget(read)

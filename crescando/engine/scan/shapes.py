@@ -13,7 +13,7 @@ from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
 from crescando.engine.scan.fast_paths.row_inserts import RowInsert
-from crescando.engine.scan.programs.prepared import Prepared
+from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Apply, JoinShape, Shape, Term
@@ -37,17 +37,17 @@ class KnownShape:
     def __init__(self, plan: ShapePlan | JoinPlan | Exception, versions: Versions) -> None:
         self.plan, self.versions = plan, versions
         self.is_evicted = False
-        self.prepared: Prepared | None = None
+        self.prepared: PreparedShape | None = None
         self.key_statement: KeyStatement | RowInsert | None = None
         self.key_schema: TableSchema | None = None
         """The schema for which `key_statement` has been prepared."""
 
-    def prepare(self, tables: Tables, copies: TableStates | None = None) -> Prepared:
+    def prepare(self, tables: Tables, copies: TableStates | None = None) -> PreparedShape:
         """Return what the programs of a valid read share. `copies` has those that a join needs."""
         if self.prepared is None:
             assert not isinstance(self.plan, Exception)
             copied = {key: each.table for key, each in (copies or {}).items()}
-            self.prepared = Prepared(self.plan, {**tables, **copied})
+            self.prepared = PreparedShape(self.plan, {**tables, **copied})
         return self.prepared
 
     @cached_property

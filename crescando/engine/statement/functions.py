@@ -171,7 +171,7 @@ Types = Sequence[DataType]
 
 
 @dataclass(frozen=True, slots=True)
-class Operator:
+class AllowedOperator:
     """One entry of the allow-list.
 
     Attributes
@@ -372,8 +372,8 @@ def _row_hash(op: str, types: Types) -> DataType:
     return DataType.INT64
 
 
-OPERATORS: dict[str, Operator] = {
-    name: Operator(name, (least, most), typing)
+OPERATORS: dict[str, AllowedOperator] = {
+    name: AllowedOperator(name, (least, most), typing)
     for names, least, most, typing in (
         ("= <> < <= > >= in", 2, 2, _comparison),
         ("is_null", 1, 1, _any_to_bool),

@@ -56,7 +56,7 @@ class Grouped(msgspec.Struct, frozen=True, array_like=True, tag="g"):
     aggregates: tuple[Aggregate, ...]
 
 
-class Join(msgspec.Struct, frozen=True, array_like=True):
+class RelationJoin(msgspec.Struct, frozen=True, array_like=True):
     """A row matches a row of `relation` if its `probes` equal that row's `keys`, and `condition` is true."""
 
     kind: JoinKind
@@ -96,7 +96,7 @@ class Relation(msgspec.Struct, frozen=True, array_like=True):
     number: int
     source: Stored | Grouped
     where: Term | None
-    joins: tuple[Join, ...]
+    joins: tuple[RelationJoin, ...]
     conditions: tuple[Term, ...]
     first_rows: FirstRows | None = None
     """Only that of the root has an effect, and only without groups."""
@@ -201,7 +201,7 @@ class Placement:
                 found |= self._aligned(join.relation)
         return found
 
-    def _is_in_place(self, relation: Relation, aligned: set[int], join: Join) -> bool:
+    def _is_in_place(self, relation: Relation, aligned: set[int], join: RelationJoin) -> bool:
         ours, theirs = (self._schemas[each.table].partition for each in (relation, join.relation))
         if join.kind == "not in" or ours != theirs:
             return False

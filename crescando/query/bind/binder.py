@@ -23,11 +23,11 @@ from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.locks import place_clauses
 from crescando.query.logical.plan import (
     COMMA,
-    Aggregate,
     CommonTable,
     Distinct,
     Field,
     Filter,
+    GroupBy,
     GroupingSet,
     Join,
     Limit,
@@ -41,7 +41,7 @@ from crescando.query.logical.plan import (
     Scan,
     Series,
     SetOperation,
-    Sort,
+    SortBy,
     SubqueryScan,
     Values,
     Window,
@@ -282,7 +282,7 @@ class QueryBinder:
         if where is not None:
             root = Filter(root, where, self.at(args["where"]))
         if group or aggregates or having is not None:
-            root = Aggregate(root, keys, aggregates, self.at(group or node), bool(group) and not keys)
+            root = GroupBy(root, keys, aggregates, self.at(group or node), bool(group) and not keys)
         if having is not None:
             root = Filter(root, having, self.at(args["having"]))
         if windows or qualify is not None:
@@ -300,7 +300,7 @@ class QueryBinder:
         self, root: Operator, node: Node, order: Sequence[Ordering], terms: ExpressionBinder
     ) -> Operator:
         if order:
-            root = Sort(root, order, self.at(node.args["order"]))
+            root = SortBy(root, order, self.at(node.args["order"]))
         count, offset = terms.clause(node, "limit"), terms.clause(node, "offset")
         if count is None and offset is None:
             return root

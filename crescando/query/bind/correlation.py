@@ -59,7 +59,7 @@ def _ranked_outputs(query: plan.Query, limit: plan.Limit) -> plan.Operator:
     order = walk.with_keys(keys, lambda key: plan.Reference(scan.fields[_position(key, rows)], location))
     outputs = outputs_of(scan.fields[: len(query.names)], location)
     project = plan.Project(_ranked(scan, order, limit, location), outputs)
-    return plan.Sort(project, order, location) if order else project
+    return plan.SortBy(project, order, location) if order else project
 
 
 def _with_sort_keys(query: plan.Query, limit: plan.Limit) -> tuple[plan.Query, list[Ordering]]:

@@ -16,7 +16,6 @@ from crescando.query.bind.translate import StatementTranslator, is_constant_quer
 from crescando.query.logical.plan import (
     Aggregation,
     Field,
-    Frame,
     GroupingSet,
     Invocation,
     Operand,
@@ -25,6 +24,7 @@ from crescando.query.logical.plan import (
     Query,
     Reference,
     Subquery,
+    WindowFrame,
 )
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.sequence_functions import is_sequence_call, routine_of
@@ -298,7 +298,7 @@ class ExpressionBinder(StatementTranslator):
         keys, order = self.listed(parts.get("partition_by", ())), self.order(parts.get("order"))
         return Over(keys, order, self._frame(parts["frame"]) if "frame" in parts else None)
 
-    def _frame(self, node: Node) -> Frame:
+    def _frame(self, node: Node) -> WindowFrame:
         ends = node.args["low"], node.args["high"]
         bounds = [(self.expression(each.this) if each.this else None, each.value.upper()) for each in ends]
-        return Frame(node.value.upper(), bounds, node.text("exclude").upper())
+        return WindowFrame(node.value.upper(), bounds, node.text("exclude").upper())

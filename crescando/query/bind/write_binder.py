@@ -35,7 +35,7 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.lexer import Parameter
+from crescando.sql.lexer import ParameterMarker
 from crescando.sql.parser import Parser
 from crescando.sql.tree import QUERIES, Node, Parsed
 
@@ -288,7 +288,8 @@ class _WriteBinder(QueryBinder):
                 added = [[self._cell(each, terms) for each in cells]]
             elif self._parsed.keys:
                 added = [
-                    [Placeholder(x.key) if type(x) is Parameter else x for x in row] for row in item.value
+                    [Placeholder(x.key) if type(x) is ParameterMarker else x for x in row]
+                    for row in item.value
                 ]
             else:
                 added = item.value

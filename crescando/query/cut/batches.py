@@ -18,7 +18,7 @@ from crescando.query.execute.direct import wait_for
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import JoinStatement, Statistics
+from crescando.query.execute.joins.rounds import JoinStatement, JoinStatistics
 from crescando.query.execute.joins.scheduler import JoinScheduler
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
@@ -33,7 +33,7 @@ class BoundRead(NamedTuple):
 
 
 def direct_form(
-    reads: Sequence[BoundRead], statistics: Statistics
+    reads: Sequence[BoundRead], statistics: JoinStatistics
 ) -> tuple[Reads, list[Finish[Answer]]] | None:
     """Bind reads for `Dispatcher.scan_now`, unless the sizes of a join's tables must be read first."""
     bound, finishers = [], []
@@ -86,7 +86,7 @@ def _request(run: StatementRun, joins: JoinScheduler, bound: BoundRead) -> tuple
 
 def _scanned(run: StatementRun, home: Dispatcher, reads: Sequence[BoundRead]) -> list[Answer] | None:
     """Perform reads without the log, if the only replica accepts them."""
-    statistics = Statistics.of(home)
+    statistics = JoinStatistics.of(home)
     if (bound := direct_form(reads, statistics)) is None:
         schemas = {
             x: y for read, _ in reads if isinstance(read, JoinTemplate) for x, y in read.schemas.items()

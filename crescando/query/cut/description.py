@@ -7,7 +7,7 @@ from crescando.expressions.expression import Expr
 from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.parts import Parts
 from crescando.query.cut.reading import Reading
-from crescando.query.cut.restrictions import Form, KeyFilter
+from crescando.query.cut.restrictions import KeyFilter, KeyForm
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.plan import join_lines
 from crescando.query.execute.plans import ParamValues, indented, measured
@@ -53,7 +53,9 @@ def _filter_line(key_filter: KeyFilter, source: str, reading: Reading | None) ->
         return line
     for each in reading.restrictions[key_filter.target]:
         if each.filter is key_filter:
-            return f"{line} ({counted(len(each.keys), 'key') if each.form is Form.LIST else 'their bounds'})"
+            return (
+                f"{line} ({counted(len(each.keys), 'key') if each.form is KeyForm.LIST else 'their bounds'})"
+            )
     return f"{line} (not used)"
 
 

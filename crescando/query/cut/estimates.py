@@ -50,7 +50,7 @@ class Estimator:
         count = plan.Aggregation("count", [], False, None, [], [], None, False)
         rows = walk.filtered(scan, list(map(walk.without_aliases, tests)), location)
         query = selecting(
-            plan.Aggregate(rows, [], [count], location), [plan.Reference(count, location)], location
+            plan.GroupBy(rows, [], [count], location), [plan.Reference(count, location)], location
         )
         return BoundRead(read_of(self._context, query, Typing(self._values))[0], self._values)
 

@@ -48,7 +48,7 @@ class KeyTest(NamedTuple):
     keys: Keys
 
 
-class _Place(NamedTuple):
+class _FilterPosition(NamedTuple):
     query: plan.Query
     scan: plan.SubqueryScan
     is_nullable: bool
@@ -78,7 +78,7 @@ class _Finder:
     ) -> None:
         self._fragments, self._typing = fragments, typing
         self.tests: dict[tuple[object, ...], KeyTest] = {}
-        self._places: dict[plan.Field, _Place] = {}
+        self._places: dict[plan.Field, _FilterPosition] = {}
         for query in remainder:
             groups = query.pipeline.aggregate
             self._add_places(query, query.pipeline.source, is_nullable=bool(groups and groups.sets))
@@ -88,7 +88,7 @@ class _Finder:
             self._add_places(query, source.right, is_nullable=is_nullable or source.side in ("LEFT", "FULL"))
             is_nullable, source = is_nullable or source.side in ("RIGHT", "FULL"), source.left
         if isinstance(source, plan.SubqueryScan):
-            self._places |= dict.fromkeys(source.fields, _Place(query, source, is_nullable))
+            self._places |= dict.fromkeys(source.fields, _FilterPosition(query, source, is_nullable))
 
     def visit(self, query: plan.Query) -> None:
         """Add the tests that follow from the conditions on a query's rows."""
@@ -170,7 +170,7 @@ class _Finder:
                 name = fragment, identity_of(probe), op, identity_of(keys.term)
                 self.tests[name] = KeyTest(fragment, probe, probe_type, op, keys)
 
-    def _place_of(self, term: Expr) -> _Place | None:
+    def _place_of(self, term: Expr) -> _FilterPosition | None:
         """Return the one scan whose rows determine an expression."""
         places = {self._places.get(each) for each in walk.fields([term])}
         if len(places) != 1 or (place := places.pop()) is None or not walk.is_scalar(term):

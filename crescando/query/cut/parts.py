@@ -13,7 +13,7 @@ from crescando.query.cut.cutter import Cutter
 from crescando.query.cut.fragments import Fragment, Read, read_of
 from crescando.query.cut.key_filters import KeyTest, key_tests
 from crescando.query.cut.remainder import Remainder
-from crescando.query.cut.restrictions import Form, KeyFilter, Restriction
+from crescando.query.cut.restrictions import KeyFilter, KeyForm, Restriction
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.merging import UnmergeableError
@@ -24,7 +24,7 @@ from crescando.query.logical.substitution import used_fields
 from crescando.query.rewrite.simplification import simplified
 from crescando.query.typer import TypedColumn, Typing
 
-_Conditions = tuple[tuple[KeyFilter, Form], ...]
+_Conditions = tuple[tuple[KeyFilter, KeyForm], ...]
 
 
 class Parts:

@@ -31,7 +31,7 @@ from crescando.query.execute.analytic.extracts import copy_warnings
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
-from crescando.query.execute.joins.rounds import Statistics
+from crescando.query.execute.joins.rounds import JoinStatistics
 from crescando.query.execute.merging import UnmergeableError
 from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, measured
 from crescando.query.execute.query_handle import n_rows_of
@@ -182,7 +182,7 @@ class CutPlan(SqlPlan):
         self._cuts: dict[Hashable, _Cut | str] = {}
         """Each cut, or why there is none."""
         self._constants = ConstantCalls(uncut.logical)
-        self._statistics = Statistics.of(context.dispatcher)
+        self._statistics = JoinStatistics.of(context.dispatcher)
         limits = [each.pipeline.limit for each in walk.queries(uncut.logical)]
         self._limits = walk.parameters([term for each in limits if each for term in each.terms()])
 

@@ -27,7 +27,7 @@ _KEY_BYTES = 10
 """What a key adds to a request, apart from its characters."""
 
 
-class Form(Enum):
+class KeyForm(Enum):
     """How a read receives keys."""
 
     LIST = auto()
@@ -62,10 +62,10 @@ class KeyFilter:
         """Whether a row must equal one of the keys."""
         return self.test.op in ("=", NULL_SAFE)
 
-    def condition(self, form: Form) -> Expr:
+    def condition(self, form: KeyForm) -> Expr:
         """Return the condition on the rows of its fragment."""
         probe, op = self.test.probe, self.test.op
-        if form is Form.LIST:
+        if form is KeyForm.LIST:
             test: Expr = InList(probe, Placeholder(self._listed))
         elif self.is_equality:
             test = probe.between(Placeholder(self._low), Placeholder(self._high))
@@ -96,13 +96,13 @@ class KeyFilter:
         if keys.type.is_textual and len(keys):
             n_bytes += int(keys.strings.lengths[keys.values].sum())
         if not len(keys) or (self.is_equality and len(keys) <= keys_max and n_bytes <= bytes_max):
-            return Restriction(self, Form.LIST, {self._listed: self._as_list(keys)}, keys)
+            return Restriction(self, KeyForm.LIST, {self._listed: self._as_list(keys)}, keys)
         if not (has_ranges(keys.type) and has_ranges(self.test.probe_type)):
             return None
         low, high = (_constant(keys, at) for at in (0, -1))
         if low is None or high is None:
             return None
-        return Restriction(self, Form.BOUNDS, {self._low: low, self._high: high}, keys)
+        return Restriction(self, KeyForm.BOUNDS, {self._low: low, self._high: high}, keys)
 
     def _as_list(self, keys: Column) -> tuple[Any, ...]:
         probe, kind = self.test.probe_type, keys.type
@@ -127,7 +127,7 @@ class Restriction(NamedTuple):
     """The condition that one execution adds to a read, with its `parameters`."""
 
     filter: KeyFilter
-    form: Form
+    form: KeyForm
     parameters: dict[int | str, Any]
     keys: Column
 
@@ -135,6 +135,6 @@ class Restriction(NamedTuple):
         """Return whether it also keeps the rows for other keys."""
         if keys is None or not len(keys):
             return keys is not None
-        if self.form is Form.LIST:
+        if self.form is KeyForm.LIST:
             return set(keys.to_list()).issubset(self.keys.to_list())
         return bool(self.keys.values[0] <= keys.values[0] and keys.values[-1] <= self.keys.values[-1])

@@ -31,12 +31,12 @@ from crescando.query.logical.building import evaluated_queries, standalone, used
 from crescando.query.logical.given_rows import first_row_of, materialized
 from crescando.query.logical.volatility import has_effect, is_effect, is_volatile, uses_sequence
 from crescando.query.rewrite.postponement import (
-    Calls,
     Compute,
     EffectCall,
     Fetch,
     Page,
     Postponed,
+    RowCalls,
     Test,
     count_uses,
     input_label,
@@ -98,7 +98,7 @@ class EffectSteps:
     def __init__(self, divided: Postponed, n_later_calls: int = 0) -> None:
         self.input, self._steps, self._outputs = divided.input, divided.steps, divided.outputs
         self._bound: BoundTerms = {}
-        n_calls = n_later_calls + sum(isinstance(each, Calls | Fetch) for each in self._steps)
+        n_calls = n_later_calls + sum(isinstance(each, RowCalls | Fetch) for each in self._steps)
         # Batches would make the first call of all rows before the second one of any.
         self._is_row_wise = n_calls > 1
         self._branches = [EffectSteps(each, n_calls) for each in divided.branches]
@@ -149,7 +149,7 @@ class EffectSteps:
     def _applied(self, batch: _Batch, pages: Iterator[_Counter], execution: _Execution) -> list[Column]:
         for step in self._steps:
             match step:
-                case Calls():
+                case RowCalls():
                     _make_calls(step.calls, batch, execution.functions)
                 case Fetch():
                     batch.add(step.label, _fetched(step, batch, execution))

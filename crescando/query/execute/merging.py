@@ -301,7 +301,7 @@ class Select:
         """Accept a percentile or distinct sum. A plain read cannot, since a plug-in engine may lack them."""
         raise UnmergeableError("it has a percentile, or a sum or mean of distinct values")
 
-    def _group_by(self, groups: plan.Aggregate) -> list[Expr]:
+    def _group_by(self, groups: plan.GroupBy) -> list[Expr]:
         if not groups.has_keys:
             return []
         if groups.infers_keys:

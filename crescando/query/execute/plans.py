@@ -141,7 +141,7 @@ class RequestPlan(SqlPlan):
 
     is_immediate = True
     schema: TableSchema
-    _binding: Binding
+    _binding: RequestBuilder
 
     def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
@@ -159,9 +159,9 @@ class RequestPlan(SqlPlan):
         # Trees are large and rarely needed again, so a cached plan does not keep its own.
         return PlanContext(self._home, parsed_from(self._statement), catalog)
 
-    def bound(self, template: Template, *, is_lazy: bool = False) -> Binding:
+    def bound(self, template: Template, *, is_lazy: bool = False) -> RequestBuilder:
         """Return the binding of a template on the plan's table."""
-        binding = Binding(self._home, template, self.schema, is_lazy=is_lazy)
+        binding = RequestBuilder(self._home, template, self.schema, is_lazy=is_lazy)
         # A write may contain the defaults of this version.
         binding.is_for_one_version = self.is_exact or (self.is_write and self.schema.has_rules)
         return binding
@@ -171,7 +171,7 @@ class RequestPlan(SqlPlan):
         raise NotImplementedError
 
 
-class Binding:
+class RequestBuilder:
     """Makes the requests of a template. Templates that differ only in constants share their plans.
 
     If it `is_lazy`, the first request reports the template's errors, which saves binding it twice.

@@ -159,7 +159,7 @@ class _LockedSubquery:
             query = query.with_root(walk.with_row_filter(query, [~is_skipped]))
         if (limit := query.pipeline.limit) is None:
             return query
-        sort = query.pipeline.sort or plan.Sort(limit.input, [], location)
+        sort = query.pipeline.sort or plan.SortBy(limit.input, [], location)
         keys = [*sort.keys, *(Ordering(each.term, False, False) for each in self.identities)]
         return query.with_root(walk.replaced(query.root, limit.input, replace(sort, keys=keys)))
 

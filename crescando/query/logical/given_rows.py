@@ -41,7 +41,7 @@ def query_of(answer: Answer, location: plan.Location) -> plan.Query:
     for output, name in zip(outputs, answer.names, strict=True):
         output.name = name
     order = [Ordering(position.term, False, False)]
-    return plan.Query(plan.Sort(plan.Project(scan, outputs), order, location), location)
+    return plan.Query(plan.SortBy(plan.Project(scan, outputs), order, location), location)
 
 
 def materialized(

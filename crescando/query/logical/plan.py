@@ -67,7 +67,7 @@ class Output(Struct, eq=False):
         return f"{self.name}@{id(self)}"
 
 
-class Frame(NamedTuple):
+class WindowFrame(NamedTuple):
     """The frame of a window. Each bound is an optional offset and its keywords."""
 
     unit: str
@@ -80,11 +80,11 @@ class Over(NamedTuple):
 
     partition: Sequence[Expr]
     order: Sequence[Ordering]
-    frame: Frame | None
+    frame: WindowFrame | None
 
 
 class Aggregation(Struct, eq=False):
-    """A column of an `Aggregate` or a `Window`. The sort key of WITHIN GROUP is its first argument."""
+    """A column of a `GroupBy` or a `Window`. The sort key of WITHIN GROUP is its first argument."""
 
     name: str
     arguments: Sequence[Expr]
@@ -208,7 +208,7 @@ def operands(expressions: Iterable[Expr]) -> list[Operand]:
 
 
 class GroupingSet(NamedTuple):
-    """A key of an `Aggregate` that lists others. `kind` is a key of `tree.GROUPINGS`."""
+    """A key of a `GroupBy` that lists others. `kind` is a key of `tree.GROUPINGS`."""
 
     kind: str
     items: Sequence[Expr | GroupingSet]
@@ -227,7 +227,7 @@ class Operator(Struct, eq=False, frozen=True):
     """Produces rows."""
 
     def columns(self) -> Sequence[Field | Output]:
-        """Return the columns of its rows, without those that an `Aggregate` or a `Window` adds."""
+        """Return the columns of its rows, without those that a `GroupBy` or a `Window` adds."""
         raise NotImplementedError
 
     def terms(self) -> Sequence[Expr]:
@@ -365,7 +365,7 @@ class Filter(Unary, frozen=True):
         return [self.condition]
 
 
-class Aggregate(Unary, frozen=True):
+class GroupBy(Unary, frozen=True):
     """Returns one row per group. The operators above it can use its keys and its calls."""
 
     keys: Sequence[Expr | GroupingSet]
@@ -395,7 +395,7 @@ class Window(Unary, frozen=True):
 
 
 class Project(Unary, frozen=True):
-    """Computes the columns of a query. The keys of a `Distinct` or `Sort` above it can also use its input."""
+    """Computes a query's columns. The keys of a `Distinct` or `SortBy` above it can also use its input."""
 
     outputs: Sequence[Output]
 
@@ -407,7 +407,7 @@ class Project(Unary, frozen=True):
 
 
 class Distinct(Unary, frozen=True):
-    """Removes duplicate rows or, given keys, keeps the row of each key that the `Sort` above puts first."""
+    """Removes duplicate rows or, given keys, keeps the row of each key that the `SortBy` above puts first."""
 
     keys: Sequence[Expr] = ()
 
@@ -415,7 +415,7 @@ class Distinct(Unary, frozen=True):
         return self.keys
 
 
-class Sort(Unary, frozen=True):
+class SortBy(Unary, frozen=True):
     """Orders the rows."""
 
     keys: Sequence[Ordering]
@@ -460,13 +460,13 @@ def operators(root: Operator) -> list[Operator]:
 _ROLES: Sequence[tuple[str, type[Unary], type[Operator]]] = (
     ("with_", With, Operator),
     ("limit", Limit, Operator),
-    ("sort", Sort, Operator),
+    ("sort", SortBy, Operator),
     ("distinct", Distinct, Operator),
     ("project", Project, Operator),
     ("window_filter", Filter, Window),
     ("window", Window, Operator),
-    ("group_filter", Filter, Aggregate),
-    ("aggregate", Aggregate, Operator),
+    ("group_filter", Filter, GroupBy),
+    ("aggregate", GroupBy, Operator),
     ("row_filter", Filter, Operator),
 )
 """The attributes of a `Pipeline` from the top, with the kinds of each operator and its input."""
@@ -481,13 +481,13 @@ class Pipeline:
 
     with_: With | None = None
     limit: Limit | None = None
-    sort: Sort | None = None
+    sort: SortBy | None = None
     distinct: Distinct | None = None
     project: Project | None = None
     window_filter: Filter | None = None
     window: Window | None = None
     group_filter: Filter | None = None
-    aggregate: Aggregate | None = None
+    aggregate: GroupBy | None = None
     row_filter: Filter | None = None
 
     def __init__(self, root: Operator) -> None:

@@ -54,7 +54,7 @@ def is_regular(query: plan.Query) -> bool:
     return groups is None or is_grouped_properly(query, groups)
 
 
-def is_grouped_properly(query: plan.Query, groups: plan.Aggregate) -> bool:
+def is_grouped_properly(query: plan.Query, groups: plan.GroupBy) -> bool:
     """Return whether each expression above the groups has one value per group."""
     keys = {identity_of(walk.without_aliases(each)) for each in groups.terms()}
     operators, outer = plan.operators(query.root), walk.fields(query.outer)

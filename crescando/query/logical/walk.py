@@ -279,9 +279,9 @@ def with_terms(operator: plan.Operator, convert: Convert) -> plan.Operator:
             changes["on"] = optional(convert, operator.on)
         case plan.Filter():
             changes["condition"] = convert(operator.condition)
-        case plan.Aggregate() | plan.Distinct():
+        case plan.GroupBy() | plan.Distinct():
             changes["keys"] = with_group_keys(operator.keys, convert)
-        case plan.Sort():
+        case plan.SortBy():
             changes["keys"] = with_keys(operator.keys, convert)
         case plan.Limit():
             changes["count"] = optional(convert, operator.count)
@@ -323,19 +323,19 @@ def with_results(query: plan.Query, source: plan.Operator, convert: Convert) -> 
 
 
 def with_groups(query: plan.Query, source: plan.Operator, convert: Convert) -> plan.Operator:
-    """Like `with_results`, for the `Aggregate` of a query and the filter of its groups, if it has them."""
+    """Like `with_results`, for the `GroupBy` of a query and the filter of its groups, if it has them."""
     for operator in filter(None, (query.pipeline.aggregate, query.pipeline.group_filter)):
         source = with_terms(replace(operator, input=source), lambda each: convert(without_aliases(each)))
     return source
 
 
 def with_calls(root: plan.Operator) -> plan.Operator:
-    """Make the `Aggregate` and the `Window` of a rewritten query compute the calls that it now uses."""
+    """Make the `GroupBy` and the `Window` of a rewritten query compute the calls that it now uses."""
     used = plan.operands(term for each in plan.operators(root) for term in each.terms())
     calls = [each for each in used if isinstance(each, plan.Aggregation)]
 
     def updated(operator: plan.Operator) -> plan.Operator:
-        if isinstance(operator, plan.Aggregate):
+        if isinstance(operator, plan.GroupBy):
             return replace(operator, calls=[each for each in calls if not each.window])
         if isinstance(operator, plan.Window):
             return replace(operator, calls=[each for each in calls if each.window])

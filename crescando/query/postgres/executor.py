@@ -45,7 +45,7 @@ from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.search_path import TEMPORARY
 from crescando.transactions.dispatcher import TransactionDispatcher
 
@@ -84,7 +84,7 @@ class _Dialect:
     """The caches that a session shares with its subsessions and transactions."""
 
     def __init__(self) -> None:
-        self._translator, self._visible = Translator(), VisibleSchemas()
+        self._translator, self._visible = PostgresTranslator(), VisibleSchemas()
         self.clocks = Clocks()
 
     def translate(self, text: str, oids: Sequence[int], catalog: Catalog) -> Translated:

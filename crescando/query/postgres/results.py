@@ -14,10 +14,10 @@ from crescando.engine.statement.shape import Column
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.fields import ResultField
 
 
-def presented(result: Any, fields: Sequence[Field]) -> Any:
+def presented(result: Any, fields: Sequence[ResultField]) -> Any:
     """Return the result of a translated statement with the columns that `fields` describe."""
     if isinstance(result, WriteResult) and result.returned is not None:
         return replace(result, returned=presented(result.returned, fields))
@@ -30,7 +30,7 @@ def presented(result: Any, fields: Sequence[Field]) -> Any:
     return replace(result, _page=ResultPage.of((), names, columns))
 
 
-def _width(field: Field) -> int:
+def _width(field: ResultField) -> int:
     """Return the length of a ``char(n)``, which is stored without trailing spaces; otherwise 0."""
     return max(0, field.typmod - oids.HEADER) if field.oid == oids.BPCHAR else 0
 

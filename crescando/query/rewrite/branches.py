@@ -124,6 +124,6 @@ def _count_of(branch: plan.Query) -> Expr | None:
     total = plan.Aggregation("count", [], False, None, [], [], None, False)
     rows = plan.SubqueryScan.of(branch)
     counted = selecting(
-        plan.Aggregate(rows, [], [total], location), [plan.Reference(total, location)], location
+        plan.GroupBy(rows, [], [total], location), [plan.Reference(total, location)], location
     )
     return plan.Reference(plan.Subquery("VALUE", replace(counted, outer=branch.outer)), location)

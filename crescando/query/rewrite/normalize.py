@@ -180,7 +180,7 @@ def _is_cast_literal(term: Expr) -> bool:
     return isinstance(term, Call) and term.op == "cast" and isinstance(term.args[0], Literal)
 
 
-def drop_order_below_groups(groups: plan.Aggregate) -> plan.Operator:
+def drop_order_below_groups(groups: plan.GroupBy) -> plan.Operator:
     """The order of a subquery's rows has no effect on counts, sums and extremes.
 
     Before: SELECT max(total)
@@ -197,7 +197,7 @@ def drop_order_below_groups(groups: plan.Aggregate) -> plan.Operator:
 
 
 def _unsorted(query: plan.Query) -> plan.Operator:
-    """Return the operators of a query without its `Sort`, unless that chooses or adds rows."""
+    """Return the operators of a query without its `SortBy`, unless that chooses or adds rows."""
     sort, distinct = query.pipeline.sort, query.pipeline.distinct
     if not sort or query.pipeline.limit or (distinct and distinct.keys):
         return query.root
@@ -269,5 +269,5 @@ RULES: dict[type, list[Callable[[Any], Any]]] = {
     plan.SubqueryScan: [skip_nested_scans],
     plan.Join: [flip_joins, drop_null_matches, spell_elements],
     plan.Filter: [spell_memberships, fold_subqueries_without_tables, spell_elements],
-    plan.Aggregate: [drop_order_below_groups],
+    plan.GroupBy: [drop_order_below_groups],
 }

@@ -23,14 +23,14 @@ from crescando.query.rewrite.uniqueness import identify_joined_rows, keeps_each_
 from crescando.query.typer import Typing
 
 
-class Page(NamedTuple):
+class PageQueries(NamedTuple):
     """The query that chooses the rows, and the one that completes them."""
 
     lower: plan.Query
     upper: plan.Query
 
 
-def page_below(query: plan.Query, typing: Typing) -> Page:
+def page_below(query: plan.Query, typing: Typing) -> PageQueries:
     """Split a regular SELECT without volatile calls, or raise `UnsplittableError`.
 
     Before: SELECT id, (SELECT price FROM sales WHERE shop = s.id ORDER BY id DESC LIMIT 1)
@@ -90,7 +90,7 @@ def limit_branches(query: plan.Query, typing: Typing) -> None:
                 Ordering(x, y.is_descending, y.are_nulls_first) for x, y in zip(outputs, order, strict=True)
             ]
             operand.rewrite(
-                plan.Limit(plan.Sort(operand.root, keys, location), n_rows, None, location, location)
+                plan.Limit(plan.SortBy(operand.root, keys, location), n_rows, None, location, location)
             )
 
 
@@ -168,7 +168,7 @@ class _Pager:
         self._exported: dict[str, plan.Field] = {}
         typing.source(self._source)
 
-    def page(self) -> Page:
+    def page(self) -> PageQueries:
         query, location = self._query, self._query.location
         pipeline, limit = query.pipeline, query.pipeline.limit
         assert limit is not None
@@ -194,7 +194,7 @@ class _Pager:
             lower = self._ranked(rows, [*order, *(Ordering(x, False, True) for x in tie_breakers)], limit)
         scan = plan.SubqueryScan.of(lower, list(self._exported.values()))
         upper.rewrite(walk.replaced(upper.root, walk.leaves(upper.root)[0], scan))
-        return Page(lower, refresh(upper))
+        return PageQueries(lower, refresh(upper))
 
     def _tie_breakers(self, order: Sequence[Ordering]) -> tuple[list[Expr], bool]:
         """Return the first outputs, as far as the page can compute them, and whether they break all ties."""
@@ -238,7 +238,7 @@ class _Pager:
             order, lambda x: plan.Reference(positions[signature_of(x)], self._query.location)
         )
         return self._as_query(
-            replace(limit, input=plan.Sort(rows, keys, self._query.location) if keys else rows)
+            replace(limit, input=plan.SortBy(rows, keys, self._query.location) if keys else rows)
         )
 
     def _ranked(self, rows: plan.Operator, order: Sequence[Ordering], limit: plan.Limit) -> plan.Query:

@@ -42,7 +42,7 @@ class EffectCall(NamedTuple):
     label: str
 
 
-class Calls(NamedTuple):
+class RowCalls(NamedTuple):
     """Calls that are made row by row. None of them uses the result of another."""
 
     calls: list[EffectCall]
@@ -76,7 +76,7 @@ class Page(NamedTuple):
     limit: Expr
 
 
-Step = Calls | Fetch | Compute | Test | Page
+Step = RowCalls | Fetch | Compute | Test | Page
 
 
 class Postponed(NamedTuple):
@@ -105,7 +105,7 @@ class Postponed(NamedTuple):
             return False
         if any(each.pipeline.sort or each.pipeline.limit for each in self.levels):
             return True
-        n_calls = sum(len(each.calls) for each in self.steps if isinstance(each, Calls))
+        n_calls = sum(len(each.calls) for each in self.steps if isinstance(each, RowCalls))
         return n_calls > 1 or any(isinstance(each, Test) for each in self.steps)
 
 
@@ -438,7 +438,7 @@ class _Builder:
             self._columns.update(zip(lateral.fields, columns, strict=True))
         self._add_tests(late_tests)
         self._add_outputs(late_outputs)
-        if not any(isinstance(each, Calls | Fetch) for each in self._steps):
+        if not any(isinstance(each, RowCalls | Fetch) for each in self._steps):
             raise _DeclinedError
 
         rows = pipeline.source.left if lateral and isinstance(pipeline.source, plan.Join) else pipeline.source
@@ -546,7 +546,7 @@ class _Builder:
             return earlier[1]
         arguments = [self._lowered(each, guards) for each in invocation.arguments]
         guard = guards.combined
-        label = f"\0call {sum(len(each.calls) for each in self._steps if isinstance(each, Calls))}"
+        label = f"\0call {sum(len(each.calls) for each in self._steps if isinstance(each, RowCalls))}"
         own_guard = guard
         result: Expr = ColumnName(label)
         if earlier:
@@ -562,7 +562,7 @@ class _Builder:
         terms = [*new.arguments, *walk.conditions(new.guard)]
         used = {column.name for term in terms for column in references(term)}
         last = self._steps[-1] if self._steps else None
-        if isinstance(last, Calls) and used.isdisjoint(each.label for each in last.calls):
+        if isinstance(last, RowCalls) and used.isdisjoint(each.label for each in last.calls):
             last.calls.append(new)
         else:
-            self._steps.append(Calls([new]))
+            self._steps.append(RowCalls([new]))

@@ -68,7 +68,7 @@ def _add_determined_keys(query: plan.Query) -> None:
     query.rewrite(walk.replaced(query.root, groups, replace(groups, keys=[*groups.keys, *added])))
 
 
-def _above_groups(query: plan.Query, groups: plan.Aggregate) -> plan.Operator:
+def _above_groups(query: plan.Query, groups: plan.GroupBy) -> plan.Operator:
     """Return the operators of a query without those of its rows, and without its aggregates."""
 
     def without_aggregates(term: Expr) -> Expr:

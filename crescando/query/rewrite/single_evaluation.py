@@ -92,7 +92,7 @@ def _occurrences(query: plan.Query) -> Iterator[tuple[plan.Reference, _Place]]:
             continue
         for term in operator.terms():
             is_position = isinstance(term, plan.Reference) and isinstance(term.target, plan.Output)
-            if not (is_position and isinstance(operator, plan.Sort | plan.Distinct)):
+            if not (is_position and isinstance(operator, plan.SortBy | plan.Distinct)):
                 yield from _references(term, _Place(level, term))
 
 

@@ -237,7 +237,7 @@ class PartialGroupsBelow(RowsBelow):
         keys = [each.term for each in self._outputs if walk.is_scalar(each.term)]
         if self._has_small_groups(keys) or self._needs_spellings(upper, keys):
             raise UnsplittableError
-        groups = plan.Aggregate(rows, keys, (), self._query.location)
+        groups = plan.GroupBy(rows, keys, (), self._query.location)
         if keys:
             return groups, upper
         return plan.Filter(groups, self._call("count") > 0, groups.location), upper  # No rows give no group.
@@ -247,7 +247,7 @@ class PartialGroupsBelow(RowsBelow):
 
         Return whether the upper query computes with such a key before it groups the rows.
         """
-        groups = next(each for each in plan.operators(upper) if isinstance(each, plan.Aggregate))
+        groups = next(each for each in plan.operators(upper) if isinstance(each, plan.GroupBy))
         terms = [each for each in groups.terms() if walk.as_field(each) is None]
         terms += (term for each in plan.operators(groups.input) for term in each.terms())
         for each in _aggregates(upper):

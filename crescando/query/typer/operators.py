@@ -96,7 +96,7 @@ class Typing:
             match operator:
                 case plan.Filter():
                     self.conditions(operator.condition)
-                case plan.Aggregate() | plan.Distinct() | plan.Sort():
+                case plan.GroupBy() | plan.Distinct() | plan.SortBy():
                     for term in operator.terms():
                         self.column(term)
                 case plan.Limit():

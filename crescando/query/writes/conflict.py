@@ -30,7 +30,7 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.functions import all_of, any_of
 from crescando.protocol.requests import Request
-from crescando.query.execute.plans import Binding, ParamValues
+from crescando.query.execute.plans import ParamValues, RequestBuilder
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import Constant, normalise
 
@@ -127,7 +127,7 @@ class ConflictUpdate:
             x == y if key.unique.are_nulls_distinct else x.is_not_distinct_from(y) for x, y in pairs
         )
 
-    def _binding(self, width: int) -> Binding:
+    def _binding(self, width: int) -> RequestBuilder:
         key, template = self._key, self._template
         cells = {name: [Placeholder(_key(name, index)) for index in range(width)] for name in key}
         matches = [self._matches({name: cells[name][index] for name in key}) for index in range(width)]
@@ -149,7 +149,7 @@ class ConflictUpdate:
         if template.where is not None:
             conditions.append(with_columns(template.where, proposed))
         assignments = tuple((name, with_columns(term, proposed)) for name, term in template.assignments)
-        return Binding(
+        return RequestBuilder(
             self._dispatcher,
             replace(template, where=all_of(conditions), assignments=assignments),
             self._schema,

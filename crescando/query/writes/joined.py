@@ -41,7 +41,7 @@ from crescando.expressions.expression import ColumnName, Expr
 from crescando.expressions.values.columns import null_column, take
 from crescando.protocol.requests import Request
 from crescando.query.execute.effects import EffectSteps
-from crescando.query.execute.plans import Binding, ParamValues, PlanContext, indented
+from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingClauses
 from crescando.query.locks.rows import rows_to_write
@@ -119,7 +119,7 @@ class JoinedWrite(WritePlan):
         template = Template(
             self._kind, None, assignments=unchanged + self.coercing(constants), returning=self.returning
         )
-        self._binding = Binding(context.dispatcher, template, self.schema)
+        self._binding = RequestBuilder(context.dispatcher, template, self.schema)
 
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run the query and the write in the caller's transaction, or else in their own."""

@@ -14,11 +14,11 @@ _FRAME_UNITS = ("rows", "range", "groups")
 _NULL_TREATMENTS = ("ignore nulls", "respect nulls")
 
 
-class Calls(SqlJson, ABC):
+class CallParser(SqlJson, ABC):
     """The part of the parser that reads calls. Each clause is an argument of the ``function`` node."""
 
     def call(self) -> Node:
-        """See `Expressions.call`."""
+        """See `ExpressionParser.call`."""
         is_system = self.is_postgres and self.accept_schema(*SYSTEM_SCHEMAS)
         name = self.identifier(is_label=self.key() in ("left", "right"))
         node = Node("function", name.start, this=name.this if self.is_postgres else name.this.lower())

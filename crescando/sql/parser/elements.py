@@ -9,7 +9,7 @@ from crescando.catalog.constraints import ACTIONS, Identity
 from crescando.errors import StatementError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import Level
-from crescando.sql.parser.stored import Stored
+from crescando.sql.parser.stored import StoredParser
 from crescando.sql.tree import Node, identifier
 from crescando.sql.type_names import read_array_suffix, read_declared_type, type_name
 
@@ -53,7 +53,7 @@ _OTHER_ATTRIBUTES = {
 }
 
 
-class Elements(Stored):
+class Elements(StoredParser):
     """The part of the parser that reads the elements of a table.
 
     A constraint has a ``name``, its ``columns`` and, as its value, the other fields of its `Constraint`.

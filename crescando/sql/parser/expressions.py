@@ -7,7 +7,7 @@ from typing import Any
 
 from crescando.errors import PredicateError
 from crescando.sql.dialects import INTERVAL_UNITS, Level
-from crescando.sql.lexer import Parameter, number
+from crescando.sql.lexer import ParameterMarker, number
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.tree import OPERATOR_KEYS, Node
 from crescando.sql.type_names import read_type
@@ -25,7 +25,7 @@ _OF_EXTENSIONS = ("uuid_generate_v4", "gen_random_uuid")
 _SESSION_WORDS = ("current_user", "current_role", "session_user", "user", "current_catalog")
 
 
-class Expressions(Cursor, ABC):
+class ExpressionParser(Cursor, ABC):
     """The part of the parser that reads expressions."""
 
     @abstractmethod
@@ -316,7 +316,7 @@ class Expressions(Cursor, ABC):
             raise self.error("an operand is missing" if kind == "end" else "")
         self.at += 1
         if kind == "parameter":
-            parameter: Parameter = self.values[start]
+            parameter: ParameterMarker = self.values[start]
             return Node("placeholder", start, parameter.key)
         if self.is_postgres:  # The type of a literal depends on its use.
             node = Node(kind, start, token.value)

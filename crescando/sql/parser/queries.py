@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crescando.sql.parser.calls import Calls
+from crescando.sql.parser.calls import CallParser
 from crescando.sql.tree import WRITES, LockStrength, Node, RowLock, identifier
 
 _SIDES = ("left", "right", "full")
@@ -14,7 +14,7 @@ _LOCKS = ("for key share", "for share", "for no key update", "for update")
 TEMPORARY = tuple(scope + word for scope in ("", "local ", "global ") for word in ("temp", "temporary"))
 
 
-class Queries(Calls):
+class QueryParser(CallParser):
     """The part of the parser that reads queries."""
 
     locks = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 
-from crescando.sql.parser.expressions import Expressions
+from crescando.sql.parser.expressions import ExpressionParser
 from crescando.sql.tree import Node, column, identifier, table_alias
 
 CONSTRUCTORS = ("json_object", "json_objectagg", "json_array", "json_arrayagg")
@@ -16,7 +16,7 @@ CONSTRUCTORS = ("json_object", "json_objectagg", "json_array", "json_arrayagg")
 _OF_PATHS = ("json_exists", "json_query", "json_value", "json_table")
 
 
-class SqlJson(Expressions, ABC):
+class SqlJson(ExpressionParser, ABC):
     """The part of the parser for the calls of SQL/JSON."""
 
     @abstractmethod

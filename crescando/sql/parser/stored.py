@@ -18,7 +18,7 @@ from crescando.sql.tree import Node
 _LIKES = {"!~~*": "NOT ILIKE", "~~*": "ILIKE", "!~~": "NOT LIKE", "~~": "LIKE"}
 
 
-class Stored(Writes):
+class StoredParser(Writes):
     """The part of the parser that produces ``stored`` nodes, whose value is the string for the catalog.
 
     In PostgreSQL's dialect it produces ordinary expressions, from which the binder derives those nodes.

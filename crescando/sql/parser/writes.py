@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from crescando.sql.parser.queries import Queries
+from crescando.sql.parser.queries import QueryParser
 from crescando.sql.tree import WRITES, Node
 
 _AFTER_VALUES = ("", ";", "on", "returning")
 
 
-class Writes(Queries):
+class Writes(QueryParser):
     """The part of the parser that reads writes."""
 
     def data_statement(self) -> Node:

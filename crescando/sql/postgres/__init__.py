@@ -3,7 +3,7 @@
 `reader` sets up the common parser. The binder resolves the names in its tree, gives every
 expression its PostgreSQL type and builds the store's tree; what it does not know is never passed on.
 
-Entry point: `translator.Translator`, which caches the results.
+Entry point: `translator.PostgresTranslator`, which caches the results.
 Reading order: types, literals, values, operators, functions; the binder's layers expressions, calls, sources,
 queries and writes; the DDL in elements, alter and ddl; templates and statements.
 """

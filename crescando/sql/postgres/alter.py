@@ -22,11 +22,11 @@ from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.type_ddl import require_no_type
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import Value, assigned, cast, converted, resolved
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.tree import BINARY, Node, identifier
 
 
-def bind_alteration(node: Node, binder: Binder) -> None:
+def bind_alteration(node: Node, binder: StatementBinder) -> None:
     """Bind the actions in place."""
     if node.args["may_be_missing"] and node.name not in binder.schemas:
         binder.used[node.name], node.args["expressions"] = None, []
@@ -66,7 +66,7 @@ class _Table:
         The stored checks that were not dropped.
     """
 
-    def __init__(self, binder: Binder, schema: TableSchema) -> None:
+    def __init__(self, binder: StatementBinder, schema: TableSchema) -> None:
         schema = schema.without_domain_rules()
         self.binder, self.schema, self.actions = binder, schema, list[Node]()
         self.types = {each.name: type_of(each) for each in schema.columns}
@@ -126,7 +126,7 @@ class _Table:
             case key if name and not is_rename(action) and not key.endswith(" constraint"):
                 self._alter(self._see(self.types).scope.column("", name, position_of(action.this)), action)
 
-    def _see(self, types: Mapping[str, Type]) -> Binder:
+    def _see(self, types: Mapping[str, Type]) -> StatementBinder:
         """Return the binder, with these as the columns that expressions can name."""
         self.binder.scope = Scope()
         self.binder.scope.add(self.schema.name, [Value.of(kind, name) for name, kind in types.items()])

@@ -7,7 +7,7 @@ from functools import lru_cache, partial
 from typing import TypeVar
 
 from crescando.datatypes.array_literals import split_array
-from crescando.sql.postgres.bound_values import Literal, Render
+from crescando.sql.postgres.bound_values import LiteralSlot, Render
 from crescando.sql.tree import Node
 
 T = TypeVar("T")
@@ -16,10 +16,10 @@ _LIFTED_ITEMS_MAX = 64
 """Longer arrays rarely recur with the same length."""
 
 
-class _Item(Literal, frozen=True, eq=False, kw_only=True):
+class _Item(LiteralSlot, frozen=True, eq=False, kw_only=True):
     """An element, whose slots are those of its array."""
 
-    array: Literal
+    array: LiteralSlot
     index: int
 
     def slot(self, render: Render) -> Node:
@@ -29,12 +29,12 @@ class _Item(Literal, frozen=True, eq=False, kw_only=True):
         return self.array.inspected(partial(_of_item, self.index, inspect))
 
 
-def pinned_items(array: Literal) -> list[Literal | None]:
+def pinned_items(array: LiteralSlot) -> list[LiteralSlot | None]:
     """Return the elements as constants, and make the tree specific to them."""
-    return [None if each is None else Literal(array.inputs, each) for each in split_array(array.pinned())]
+    return [None if each is None else LiteralSlot(array.inputs, each) for each in split_array(array.pinned())]
 
 
-def liftable_items(array: Literal) -> list[Literal | None]:
+def liftable_items(array: LiteralSlot) -> list[LiteralSlot | None]:
     """Like `pinned_items`, but if possible, the tree depends only on which elements are NULL."""
     strings = split_array(array.text)
     if array.inputs.is_stored or len(strings) > _LIFTED_ITEMS_MAX or all(each is None for each in strings):

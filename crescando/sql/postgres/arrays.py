@@ -25,7 +25,7 @@ from crescando.sql.postgres import oids, rules, values, zones
 from crescando.sql.postgres.array_items import pinned_items
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.scope import Query, numbered, selected_from
+from crescando.sql.postgres.scope import BoundQuery, numbered, selected_from
 from crescando.sql.postgres.types import (
     BOOL,
     BPCHAR,
@@ -41,7 +41,7 @@ from crescando.sql.postgres.types import (
     VARDECIMAL,
     Type,
 )
-from crescando.sql.postgres.values import NULL, Literal, Value, cast, converted, invoked, padded, scalar
+from crescando.sql.postgres.values import NULL, LiteralSlot, Value, cast, converted, invoked, padded, scalar
 from crescando.sql.tree import BINARY, Node, function, literal
 
 _ELEMENT = Node("element")
@@ -122,7 +122,7 @@ def _listed(items: Sequence[Value], kind: Type) -> Value:
     return Value.of(kind, "array", list(map(item, items)))
 
 
-def of_rows(query: Query) -> Value:
+def of_rows(query: BoundQuery) -> Value:
     """Bind ``ARRAY(query)``."""
     if len(query.outputs) != 1:
         raise PostgresError("42601", "subquery must return only one column")
@@ -132,14 +132,16 @@ def of_rows(query: Query) -> Value:
     return Value(function(ARRAY_OF_ROWS, Node("subquery", this=tree)), outputs[0].type.array, "array")
 
 
-def with_items(array: Value, split: Callable[[Literal], list[Literal | None]] = pinned_items) -> Value:
+def with_items(
+    array: Value, split: Callable[[LiteralSlot], list[LiteralSlot | None]] = pinned_items
+) -> Value:
     """Return an array literal as a list of items, and any other array as it is."""
     if array.bare and array.bare.key == "slot":
         return _listed(_strings(split(array.bare.value[0])), array.type)
     return array
 
 
-def _strings(items: Sequence[Literal | None]) -> list[Value]:
+def _strings(items: Sequence[LiteralSlot | None]) -> list[Value]:
     return [NULL if each is None else values.string(each) for each in items]
 
 
@@ -295,7 +297,7 @@ def _converted(array: Value, kind: Type) -> Value:
     return _transformed(array, convert, kind)
 
 
-def _of_literal(written: Literal, kind: Type) -> Value:
+def _of_literal(written: LiteralSlot, kind: Type) -> Value:
     own = kind.element
     if own.category in _FREE_OF_SESSION and not (own.length or own.is_alias):
         slot = written.slot(partial(_read, kind))  # Statements that differ only in it share their plan.

@@ -61,7 +61,7 @@ class Inputs:
         return self.n_parameters + len(self.derived) - 1
 
 
-class Literal(Struct, frozen=True, eq=False):
+class LiteralSlot(Struct, frozen=True, eq=False):
     """A number or string at an offset of the statement; -1 if the binder made it."""
 
     inputs: Inputs
@@ -189,7 +189,7 @@ class Value(Struct, eq=False):
     """A literal without its cast, for places where the store infers the type and shares the plan."""
     shown: Node | None = None
     """For a character string whose rows differ in padding, the expression that keeps the padding."""
-    literal: Literal | None = None
+    literal: LiteralSlot | None = None
     parameter: tuple[Inputs, int] | None = None
     items: Sequence[Value] = ()
     """The elements of a row or array."""

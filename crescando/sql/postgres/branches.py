@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import rules
-from crescando.sql.postgres.bound_values import Derivation, Inputs, Literal, Value, is_same, rendered
+from crescando.sql.postgres.bound_values import Derivation, Inputs, LiteralSlot, Value, is_same, rendered
 from crescando.sql.postgres.known_values import Inexact, known_value
 from crescando.sql.postgres.stages import mapped
 from crescando.sql.postgres.types import BOOL, FLOAT4, FLOAT8, RECORD, TIMESTAMPTZ, UNKNOWN, Type
@@ -36,7 +36,7 @@ _RANKINGS = ("ts_rank", "ts_rank_cd", "similarity", "word_similarity")
 
 
 @dataclass
-class Branch:
+class ConditionalOperand:
     """An operand that has been bound, or whose `error` awaits the conditions that could skip it.
 
     The last three fields are what binding it has added to those lists of the `Inputs`.
@@ -68,7 +68,7 @@ def combines_rows(expression: Node) -> bool:
     return any(each in SIGNATURES or each in rules.AGGREGATES or each in rules.SETS for each in names)
 
 
-def connected_tests(word: str, branches: Sequence[Branch], inputs: Inputs) -> list[Node]:
+def connected_tests(word: str, branches: Sequence[ConditionalOperand], inputs: Inputs) -> list[Node]:
     """Return the operands of AND or OR. Each can be skipped by any other, as in PostgreSQL."""
     if any(each.can_fail for each in branches):
         skips = [_skips(each, word == "or") for each in branches]
@@ -80,7 +80,7 @@ def connected_tests(word: str, branches: Sequence[Branch], inputs: Inputs) -> li
 
 
 def case_parts(
-    tests: Sequence[Branch], results: Sequence[Branch], inputs: Inputs
+    tests: Sequence[ConditionalOperand], results: Sequence[ConditionalOperand], inputs: Inputs
 ) -> tuple[list[Node], list[Value]]:
     """Return the conditions and the results of CASE. The last result is that of ELSE."""
     if any(each.can_fail for each in (*tests, *results)):
@@ -97,7 +97,7 @@ def case_parts(
 
 def taken_branch(tests: Sequence[Node]) -> int | None:
     """Return the branch of CASE that words select, and pin them. Numbers and dates vary too often."""
-    literals, taken = list[Literal](), len(tests)
+    literals, taken = list[LiteralSlot](), len(tests)
     for index, test in enumerate(tests):
         known = known_value(test)
         literals += known.literals
@@ -113,7 +113,7 @@ def taken_branch(tests: Sequence[Node]) -> int | None:
     return taken
 
 
-def coalesced(branches: Sequence[Branch], inputs: Inputs) -> list[Value]:
+def coalesced(branches: Sequence[ConditionalOperand], inputs: Inputs) -> list[Value]:
     """Return the arguments of COALESCE."""
     if any(each.can_fail for each in branches):
         earlier: list[Node] = []
@@ -125,7 +125,7 @@ def coalesced(branches: Sequence[Branch], inputs: Inputs) -> list[Value]:
     return [each.value for each in branches]
 
 
-def _skips(branch: Branch, value: bool | None, *, is_negated: bool = False) -> list[Node]:
+def _skips(branch: ConditionalOperand, value: bool | None, *, is_negated: bool = False) -> list[Node]:
     """Return the test that a branch has a value, if constants or parameters alone can make it true."""
     test = Node("is", this=branch.value.node, expression=literal(value))
     test = Node("not", this=test) if is_negated else test
@@ -147,7 +147,9 @@ def _holds_with(test: Node, start: int, spelling: str) -> bool:
     return known_value(respelled).value is True
 
 
-def _settle(branch: Branch, skips: Sequence[Node], inputs: Inputs, kind: Type | None = None) -> None:
+def _settle(
+    branch: ConditionalOperand, skips: Sequence[Node], inputs: Inputs, kind: Type | None = None
+) -> None:
     """Adapt a branch to the conditions that each make it unreachable, or raise its error."""
     if not branch.can_fail:
         return
@@ -227,7 +229,7 @@ def _declared_type(node: Node) -> Type:
     return FLOAT4 if node.key == "function" and node.this in _RANKINGS else UNKNOWN
 
 
-def _require_known_type(results: Sequence[Branch]) -> None:
+def _require_known_type(results: Sequence[ConditionalOperand]) -> None:
     """Raise the error of a result whose unknown type could have changed that of the others."""
     for each in results:
         if each.error and each.value.type == UNKNOWN:

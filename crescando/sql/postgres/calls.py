@@ -31,7 +31,7 @@ from crescando.sql.postgres.json_groups import equality_key
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.sets import as_value, unnested
 from crescando.sql.postgres.source_calls import SourceCalls
-from crescando.sql.postgres.system import Function, needs_server
+from crescando.sql.postgres.system import ClientFunction, needs_server
 from crescando.sql.postgres.types import (
     BOOL,
     FLOAT8,
@@ -50,14 +50,14 @@ _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config"
 """The usual functions of a `SystemCatalog`, for the error if there is none."""
 
 
-class Calls(SourceCalls, ABC):
+class CallBinder(SourceCalls, ABC):
     """The part of the binder for calls."""
 
     has_effects = False
     """Whether a volatile function has been called, which can change the results of later calls."""
 
     def call(self, node: Node) -> Value:
-        """See `Expressions.call`."""
+        """See `ScalarBinder.call`."""
         name = node.this
         if found := self.source_call(node):
             return self.source_value(found)
@@ -114,7 +114,7 @@ class Calls(SourceCalls, ABC):
             if key.startswith(f"{name}.")
         ]
 
-    def _of_system(self, name: str, entry: Function, node: Node) -> Value:
+    def _of_system(self, name: str, entry: ClientFunction, node: Node) -> Value:
         """Bind a function of the server. With constant arguments, it is evaluated in advance."""
         _check_plain(node)
         nodes = list(map(without_text_cast, node.expressions))

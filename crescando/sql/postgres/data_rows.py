@@ -15,7 +15,7 @@ from crescando.engine.kernels.data_rows import Layout
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 from crescando.sql.postgres import oids, zones
-from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.fields import ResultField
 
 _LAYOUTS = {
     (DataType.BOOL, oids.BOOL): (forms.BOOLEAN, 0),
@@ -36,7 +36,7 @@ class _Plan(NamedTuple):
 
 
 def compiled_rows(
-    columns: Sequence[Column], fields: Sequence[Field], formats: Sequence[int], zone: str
+    columns: Sequence[Column], fields: Sequence[ResultField], formats: Sequence[int], zone: str
 ) -> bytes | None:
     """Return the messages, or None if the kernel is not in use, or declines a type or a value.
 
@@ -76,7 +76,7 @@ def compiled_rows(
 
 @lru_cache(maxsize=1_024)
 def _plan(
-    kinds: tuple[DataType, ...], fields: tuple[Field, ...], formats: tuple[int, ...], zone: str
+    kinds: tuple[DataType, ...], fields: tuple[ResultField, ...], formats: tuple[int, ...], zone: str
 ) -> _Plan | None:
     are_binary = list(map(bool, formats)) if len(formats) > 1 else [any(formats)] * len(fields)
     layouts = list(filter(None, map(_layout, kinds, fields, are_binary)))
@@ -87,7 +87,7 @@ def _plan(
     return _Plan(layouts, np.array(layouts, np.int64), changes, offsets)
 
 
-def _layout(kind: DataType, field: Field, is_binary: bool) -> Layout | None:
+def _layout(kind: DataType, field: ResultField, is_binary: bool) -> Layout | None:
     oid = oids.built_in(field.oid)
     if oid in (oids.INT2, oids.INT4, oids.INT8) and kind.is_integer:
         return Layout(forms.INTEGER, is_binary, oids.TYPES[oid].size)

@@ -34,12 +34,12 @@ from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_typ
 from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_of
 from crescando.sql.postgres.user_types import column_of
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, binary, identifier, literal
 
 
-def bind_definition(node: Node, binder: Binder) -> None:
+def bind_definition(node: Node, binder: StatementBinder) -> None:
     """Replace the expressions and the query of a statement by their bound forms, in place."""
     binder.inputs.is_stored = True
     if node.key == "create view" and _reads_temporary(node.expression, binder):
@@ -83,7 +83,7 @@ def bind_definition(node: Node, binder: Binder) -> None:
     node.args["originals"] = tuple(binder.inputs.originals)
 
 
-def _bind_index(node: Node, binder: Binder) -> None:
+def _bind_index(node: Node, binder: StatementBinder) -> None:
     binder.scope.add(node.name, columns_of(binder.schema_of(node.name, position_of(node.this))))
     for key in node.expressions:
         value = scalar(binder.expression(key.this))
@@ -97,7 +97,7 @@ def _bind_index(node: Node, binder: Binder) -> None:
         node.args["where"] = recorded(binder, where, stored(binder.condition(where, "WHERE")))
 
 
-def _require_analyzed(table: Node, binder: Binder) -> None:
+def _require_analyzed(table: Node, binder: StatementBinder) -> None:
     names, written = binder.names, Name.of(table)
     if table.db in SYSTEM_SCHEMAS or (table.name.startswith("pg_") and not names.relation(written)):
         return
@@ -108,7 +108,7 @@ def _require_analyzed(table: Node, binder: Binder) -> None:
 
 
 def _stored_query(
-    node: Node, binder: Binder, replaced: Sequence[ColumnDef] = (), *, has_users: bool = False
+    node: Node, binder: StatementBinder, replaced: Sequence[ColumnDef] = (), *, has_users: bool = False
 ) -> tuple[Node, list[Value]]:
     """Bind a query whose outputs become columns. The store would make a bigint of a computed integer."""
 
@@ -170,7 +170,7 @@ def _in_narrow_column(value: Value, column: ColumnDef) -> Value | None:
     return cast(Node("case", ifs=[Node("if", this=is_rounded, true=too_large)], default=wide), kind)
 
 
-def _bind_copy(node: Node, binder: Binder) -> None:
+def _bind_copy(node: Node, binder: StatementBinder) -> None:
     query, outputs = _stored_query(node.expression, binder)
     if node.args["is_empty"]:
         query = selected_from(query, numbered(outputs), numbered(outputs))
@@ -201,17 +201,17 @@ def _bind_copy(node: Node, binder: Binder) -> None:
     node.args.update(expression=query, expressions=columns)
 
 
-def _reads_temporary(query: Node, binder: Binder) -> bool:
+def _reads_temporary(query: Node, binder: StatementBinder) -> bool:
     """Return whether a query uses a temporary object, which makes its view temporary too."""
     if not binder.names.path.temporary:
         return False
-    trial = Binder(binder.text, binder.schemas, (), binder.inputs.n_parameters, binder.system)
+    trial = StatementBinder(binder.text, binder.schemas, (), binder.inputs.n_parameters, binder.system)
     trial.body = binder.body
     trial.query(query.copy())
     return any(each and each.namespace.is_temporary for each in trial.used.values())
 
 
-def _bind_view(node: Node, binder: Binder) -> None:
+def _bind_view(node: Node, binder: StatementBinder) -> None:
     # The query must not rely on NOT NULL, which can be dropped while the view exists.
     schemas = binder.schemas
     binder.schemas = {

@@ -1,6 +1,6 @@
 """Replaces the names in DDL by stored names, before the rest of the binder sees them.
 
-`Reader.relation` gives each such name a ``role``: "relation", "type" or "index".
+`PostgresParser.relation` gives each such name a ``role``: "relation", "type" or "index".
 """
 
 from __future__ import annotations

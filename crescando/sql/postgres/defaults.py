@@ -32,7 +32,7 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.postgres.values import (
     Inputs,
-    Literal,
+    LiteralSlot,
     Value,
     assigned,
     cast,
@@ -87,7 +87,7 @@ def written_default(column: ColumnDef, inputs: Inputs) -> Value:
                 return value
     if default.key == "literal" and isinstance(default.value, str):
         return converted(
-            string(Literal(inputs, default.value)), kind.base if kind.category == "string" else kind
+            string(LiteralSlot(inputs, default.value)), kind.base if kind.category == "string" else kind
         )
     return cast(Node("stored", -1, column.default), kind)
 
@@ -104,11 +104,11 @@ def parse_stored(sql: str) -> Node:
 def _constant(node: Node, inputs: Inputs) -> Value | None:
     """Return the value of a part of a default, if it can be what the user wrote."""
     if digits := _digits(node):
-        return number(Literal(inputs, digits.lstrip("-"), sign="-" * digits.startswith("-")))
+        return number(LiteralSlot(inputs, digits.lstrip("-"), sign="-" * digits.startswith("-")))
     match node.key:
         case "cast" if node.args["to"].value is VARDECIMAL.data_type and node.this.key == "literal":
             digits = str(node.this.value)  # A number that is too long for a literal.
-            return number(Literal(inputs, digits.lstrip("-"), sign="-" * digits.startswith("-")))
+            return number(LiteralSlot(inputs, digits.lstrip("-"), sign="-" * digits.startswith("-")))
         case "cast" if kind := _TYPED.get(node.args["to"].value):
             if digits := _digits(node.this):
                 return cast(literal(lexer.number(digits)), kind)

@@ -14,11 +14,11 @@ from crescando.engine.functions.registry import NAMES
 from crescando.errors import PostgresError, ReadFailedError, RowsRejectedError, TypeMismatchError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.oids import type_name
-from crescando.sql.postgres.reader import Reader
+from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import Value, rendered
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.tree import BINARY, WRITES, Node
 
 LISTED_MAX = 5
@@ -45,7 +45,7 @@ def concerns_value(sqlstate: str) -> bool:
     return sqlstate.startswith("22") or sqlstate == "0A000"
 
 
-class Diagnosis(Binder):
+class Diagnosis(StatementBinder):
     """The assignments and fallible operations of a query or write. Other statements have none."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Diagnosis(Binder):
         self._seen: set[Node] = set()
         self._table = ""
         with suppress(PostgresError, RecursionError):
-            reader = Reader(text)
+            reader = PostgresParser(text)
             body = reader.data_statement()
             super().__init__(text, schemas, oids, reader.n_parameters, system)
             self.write(body) if body.key in WRITES else self.query(body)

@@ -9,12 +9,12 @@ from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import assigned, resolved, scalar
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.printer import printed
 from crescando.sql.tree import QUERIES, Node
 
 
-def bind_element(node: Node, table: str, binder: Binder) -> None:
+def bind_element(node: Node, table: str, binder: StatementBinder) -> None:
     """Bind a column or a constraint in place. The binder's scope has the columns of `table`."""
     args = node.args
     if node.key == "add column":
@@ -34,7 +34,7 @@ def bind_element(node: Node, table: str, binder: Binder) -> None:
         binder.schema_of(node.table, position_of(args["table"]))
 
 
-def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> Node:
+def bound_default(node: Node, kind: Type, column: str, binder: StatementBinder) -> Node:
     """Bind the default of a column, which can name no column."""
     if clock := clock_default(node, kind):
         return recorded(binder, node, stored(clock), kind, column)

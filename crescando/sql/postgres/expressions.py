@@ -29,14 +29,14 @@ from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver
-from crescando.sql.postgres.scope import FIELD, Query, Scope, position_of, selected_from
+from crescando.sql.postgres.scope import FIELD, BoundQuery, Scope, position_of, selected_from
 from crescando.sql.postgres.shared_draws import changes_sequence, is_volatile
-from crescando.sql.postgres.source_bodies import Frame
+from crescando.sql.postgres.source_bodies import InlinedCall
 from crescando.sql.postgres.stages import reads_rows
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
-from crescando.sql.postgres.values import NULL, Inputs, Literal, Value, converted, required, scalar
+from crescando.sql.postgres.values import NULL, Inputs, LiteralSlot, Value, converted, required, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, connected, identifier, literal
 
@@ -45,7 +45,7 @@ _ESCAPED = ("like_escape", 2)
 """The call as which pg_dump writes a pattern with ESCAPE."""
 
 
-class Expressions(ABC):
+class ScalarBinder(ABC):
     """The part of the binder for expressions.
 
     Attributes
@@ -78,7 +78,7 @@ class Expressions(ABC):
         self.body: Node | None = None
         """The whole statement."""
         self.collated: Mapping[Node, str] = {}
-        self.frame: Frame | None = None
+        self.frame: InlinedCall | None = None
         """The call of a source's function whose body is being bound."""
         self.source_calls: set[Node] = set()
         self._operands: list[Value] = []
@@ -93,7 +93,7 @@ class Expressions(ABC):
         """The nodes and columns that have been bound, which limit the size of the result."""
 
     @abstractmethod
-    def query(self, node: Node) -> Query:
+    def query(self, node: Node) -> BoundQuery:
         """Bind a query."""
 
     @abstractmethod
@@ -166,7 +166,9 @@ class Expressions(ABC):
         """Bind several expressions."""
         return [self.expression(each) for each in nodes]
 
-    def branch(self, node: Node, convert: Callable[[Value], Value] | None = None) -> branches.Branch:
+    def branch(
+        self, node: Node, convert: Callable[[Value], Value] | None = None
+    ) -> branches.ConditionalOperand:
         """Bind an operand that other operands can make unreachable."""
         inputs, scope, n_cases = self.inputs, self.scope, self.n_cases
         n_derived, n_checks, n_conversions = len(inputs.derived), len(inputs.checks), len(inputs.conversions)
@@ -179,7 +181,9 @@ class Expressions(ABC):
                 raise
             self.scope, self.n_cases, failure = scope, n_cases, error.with_traceback(None)
         derived, checks = range(n_derived, len(inputs.derived)), range(n_checks, len(inputs.checks))
-        return branches.Branch(node, value, failure, derived, checks, inputs.conversions[n_conversions:])
+        return branches.ConditionalOperand(
+            node, value, failure, derived, checks, inputs.conversions[n_conversions:]
+        )
 
     def _bound(self, node: Node) -> Value:
         match key := node.key:
@@ -194,10 +198,10 @@ class Expressions(ABC):
                 start = min([each.start for each in node.args.values() if each])
                 return self.scope.column(alias, node.name, start + 1 or position_of(node))
             case "number":
-                return values.number(Literal(self.inputs, node.value, node.start))
+                return values.number(LiteralSlot(self.inputs, node.value, node.start))
             case "string":
                 self.size += node.value.count(",")  # An array literal can become a list of its elements.
-                return values.string(Literal(self.inputs, node.value, node.start))
+                return values.string(LiteralSlot(self.inputs, node.value, node.start))
             case "placeholder":
                 return self._parameter(node.value)
             case "null":

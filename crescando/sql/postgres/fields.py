@@ -16,7 +16,7 @@ _DATA_TYPES = {
 }
 
 
-class Field(NamedTuple):
+class ResultField(NamedTuple):
     """A result column, as a RowDescription message describes it."""
 
     name: str
@@ -27,9 +27,9 @@ class Field(NamedTuple):
     """The OID of the table that the values come from, and the number of the column."""
 
     @staticmethod
-    def of(name: str, oid: int, typmod: int = -1) -> Field:
+    def of(name: str, oid: int, typmod: int = -1) -> ResultField:
         """Return a field with the size of its type."""
-        return Field(name, oid, typmod, oids.TYPES[oid].size if oid in oids.TYPES else -1)
+        return ResultField(name, oid, typmod, oids.TYPES[oid].size if oid in oids.TYPES else -1)
 
 
 def table_oid(schema: TableSchema) -> int:

@@ -13,7 +13,7 @@ from crescando.engine.functions.registry import NAMES
 from crescando.errors import PostgresError
 from crescando.schema import DataType
 from crescando.sql.constant import Numeral
-from crescando.sql.postgres.bound_values import Literal, rendered
+from crescando.sql.postgres.bound_values import LiteralSlot, rendered
 from crescando.sql.tree import Node, binary, connected
 
 _ORDERINGS = {"lt": operator.lt, "lte": operator.le, "gt": operator.gt, "gte": operator.ge}
@@ -32,7 +32,7 @@ class Known(NamedTuple):
     """A value or an `Inexact`, and the literals that have determined it."""
 
     value: Any
-    literals: tuple[Literal, ...] = ()
+    literals: tuple[LiteralSlot, ...] = ()
 
 
 _UNKNOWN, _PENDING = Known(Inexact.UNKNOWN), Known(Inexact.PENDING)

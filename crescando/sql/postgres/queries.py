@@ -20,7 +20,7 @@ from crescando.sql.postgres.recursion import in_dependency_order, recursive_unio
 from crescando.sql.postgres.scope import (
     FIELD,
     PRESENT,
-    Query,
+    BoundQuery,
     Scope,
     Stars,
     are_unchanged,
@@ -63,7 +63,7 @@ from crescando.sql.tree import (
 UNNAMED = "?column?"
 
 
-class _Select(Query):
+class _Select(BoundQuery):
     documents: list[Value] = field(default_factory=list)
     """The keys of GROUP BY that are grouped by their `equality_key`."""
     others: list[Node] = field(default_factory=list)
@@ -82,13 +82,13 @@ class _Recursion(NamedTuple):
     scope: Scope
 
 
-class Queries(Sources):
+class SelectBinder(Sources):
     """The part of the binder for queries."""
 
     _recursion: _Recursion | None = None
 
-    def query(self, node: Node) -> Query:
-        """See `Expressions.query`."""
+    def query(self, node: Node) -> BoundQuery:
+        """See `ScalarBinder.query`."""
         node, outer = _without_parentheses(node), self.scope
         level = self.scope = Scope(outer)
         clauses = {"with_": self.with_clause(node)}
@@ -142,7 +142,7 @@ class Queries(Sources):
             parts.append(Node("cte", this=tree, alias=cte.args["alias"], materialized=hint))
         return Node("with", clause.start, expressions=parts, recursive=is_recursive)
 
-    def _body(self, node: Node) -> Query:
+    def _body(self, node: Node) -> BoundQuery:
         """Bind a query without its WITH, ORDER BY and LIMIT."""
         operations = []
         while node.key in SET_OPERATIONS:  # A long chain must not exhaust the stack.
@@ -162,7 +162,7 @@ class Queries(Sources):
                 body = _combined(body, each, self._set_operand(each.expression), is_plain=is_plain)
         return body
 
-    def _recursive(self, start: Query, recursion: _Recursion) -> Query:
+    def _recursive(self, start: BoundQuery, recursion: _Recursion) -> BoundQuery:
         """Bind the recursive term of a WITH query, and combine it with the other."""
         cte, union, scope = recursion
         traversal, cycle = None, cte.args.get("cycle")
@@ -175,10 +175,10 @@ class Queries(Sources):
         step = self._set_operand(union.expression)
         return _combined(start, union, traversal.step(step) if traversal else step, is_plain=True)
 
-    def _set_operand(self, node: Node) -> Query:
+    def _set_operand(self, node: Node) -> BoundQuery:
         return self.query(node) if node.key == "select" else self._operand(node)
 
-    def _operand(self, node: Node) -> Query:
+    def _operand(self, node: Node) -> BoundQuery:
         if node.key == "subquery":
             inner = self.query(node.this)
             return replace(inner, build=lambda outputs: Node("subquery", this=inner.build(outputs)))
@@ -188,7 +188,7 @@ class Queries(Sources):
         self.scope = outer
         return query
 
-    def _values(self, node: Node) -> Query:
+    def _values(self, node: Node) -> BoundQuery:
         rows = [self.listed(row.expressions) for row in node.expressions]
         if len(set(map(len, rows))) > 1:
             raise PostgresError("42601", "VALUES lists must all be the same length")
@@ -201,7 +201,7 @@ class Queries(Sources):
         outputs = [_output(kind, f"column{n + 1}", common[n]) for n, (_, kind) in enumerate(columns)]
         return _opaque(Node("values", expressions=tuples), outputs)
 
-    def _select(self, node: Node) -> Query:
+    def _select(self, node: Node) -> BoundQuery:
         args, bound = node.args, dict[str, Any]()
         self.scope.is_select = True
         if "from_" in args:
@@ -407,7 +407,7 @@ class Queries(Sources):
         query.documents.append(value)
         return key
 
-    def _output_position(self, node: Node, query: Query, clause: str) -> int:
+    def _output_position(self, node: Node, query: BoundQuery, clause: str) -> int:
         """Return the position of the output that a number or a bare name stands for, or else 0."""
         node, outputs = node.unnest(), query.outputs
         is_negative = node.key == "neg" and node.this.key == "number"
@@ -430,7 +430,7 @@ class Queries(Sources):
             query.keys.add(found - 1)
         return found
 
-    def _sort_value(self, node: Node, query: Query) -> Value:
+    def _sort_value(self, node: Node, query: BoundQuery) -> Value:
         outputs = query.outputs
         if index := self._output_position(node, query, "ORDER BY"):
             output = self.as_collated(outputs[index - 1], node)
@@ -443,7 +443,7 @@ class Queries(Sources):
             return scalar(output)  # It sorts by a key that is computed from it.
         return replace(output, node=literal(index))
 
-    def _sort_clause(self, node: Node | None, query: Query) -> Node | None:
+    def _sort_clause(self, node: Node | None, query: BoundQuery) -> Node | None:
         if node is None:
             return None
         keys = []
@@ -523,7 +523,7 @@ def _node_of(value: Value) -> Node:
     return scalar(value).node if value.is_listed else value.node
 
 
-def _position_of_equal(key: Value, query: Query) -> int:
+def _position_of_equal(key: Value, query: BoundQuery) -> int:
     """Return the position of the output that a computed key repeats, or else 0."""
     if (node := _node_of(key)).key == "column":
         return 0
@@ -540,10 +540,10 @@ def _key(value: Value) -> Value:
     return cast(value.node, value.type) if value.type.is_integer and is_constant else value
 
 
-def _opaque(tree: Node, outputs: list[Value]) -> Query:
+def _opaque(tree: Node, outputs: list[Value]) -> BoundQuery:
     """Return a query whose outputs are converted by selecting from it."""
     columns = numbered(outputs)
-    return Query(
+    return BoundQuery(
         columns, lambda final: tree if are_unchanged(final, columns) else selected_from(tree, columns, final)
     )
 
@@ -558,12 +558,12 @@ def _has_key(value: Value) -> bool:
     return bool(value.type.enum) or value.type.category in rules.KEYS
 
 
-def _enclosed(query: Query, outer: Scope) -> Query:
+def _enclosed(query: BoundQuery, outer: Scope) -> BoundQuery:
     """Select from a query, so that sort keys can be computed from its outputs."""
     tree, outputs = query.finished()
     columns = numbered(outputs)
     scope = Scope(outer, columns=columns, is_query=True)
-    return Query(columns, lambda final: selected_from(tree, columns, final), scope=scope)
+    return BoundQuery(columns, lambda final: selected_from(tree, columns, final), scope=scope)
 
 
 def _columns_of_subqueries(nodes: Iterable[Node]) -> list[Node]:
@@ -571,7 +571,7 @@ def _columns_of_subqueries(nodes: Iterable[Node]) -> list[Node]:
     return [part for query in queries for part in query.walk() if part.key == "column"]
 
 
-def _combined(left: Query, operation: Node, right: Query, *, is_plain: bool) -> Query:
+def _combined(left: BoundQuery, operation: Node, right: BoundQuery, *, is_plain: bool) -> BoundQuery:
     word = operation.key.upper()
     if len(left.outputs) != len(right.outputs):
         raise PostgresError("42601", f"each {word} query must have the same number of columns")

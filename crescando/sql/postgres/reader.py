@@ -37,7 +37,7 @@ _UNSUPPORTED = frozenset(
 """Built-in types of PostgreSQL, which are refused instead of reported as unknown."""
 
 
-class Reader(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser):
+class PostgresParser(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser):
     """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`, if it is built in.
 
     In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.

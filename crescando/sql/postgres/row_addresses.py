@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres.bound_values import Inputs, Literal
+from crescando.sql.postgres.bound_values import Inputs, LiteralSlot
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.tree import Node
 
@@ -41,7 +41,7 @@ def _page(bound: Node, inputs: Inputs) -> int:
     if bound.key == "cast" and bound.args["to"].this == "tid":
         bound = bound.this
     if bound.key == "string":
-        found = _PAGE_START.fullmatch(Literal(inputs, bound.value, bound.start).pinned())
+        found = _PAGE_START.fullmatch(LiteralSlot(inputs, bound.value, bound.start).pinned())
         if found and int(found[1]) <= _PAGE_MAX:
             return int(found[1])
     raise refusal(bound.start + 1)

@@ -238,7 +238,7 @@ class Scope:
         return None
 
 
-class Query(Struct):
+class BoundQuery(Struct):
     """A bound query. `build` returns its tree for the outputs."""
 
     outputs: list[Value]

@@ -7,7 +7,7 @@ from crescando.catalog.sequences import FUNCTIONS, find_sequence, owned_by
 from crescando.engine.functions.formatting import quote_ident
 from crescando.errors import PostgresError
 from crescando.sql.postgres import functions
-from crescando.sql.postgres.expressions import Expressions
+from crescando.sql.postgres.expressions import ScalarBinder
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.types import BOOL, INT8, TEXT, UNKNOWN, Type
@@ -38,7 +38,7 @@ def serial_sequence(names: Resolver, table: str, column: str) -> str | None:
     return None
 
 
-def bind_call(binder: Expressions, node: Node) -> Value:
+def bind_call(binder: ScalarBinder, node: Node) -> Value:
     """Bind a call of one of `NAMES`, or of `SERIAL_SEQUENCE`."""
     name, nodes = node.this, node.expressions
     if len(nodes) not in FUNCTIONS.get(name, (2,)):
@@ -54,7 +54,7 @@ def bind_call(binder: Expressions, node: Node) -> Value:
     return Value(Node("function", node.start, this=name, expressions=arguments), INT8, name)
 
 
-def _sequence(binder: Expressions, node: Node, caller: str) -> Node:
+def _sequence(binder: ScalarBinder, node: Node, caller: str) -> Node:
     """Return the expression for a stored name. A constant is resolved now, so stored SQL follows a rename."""
     while (node := node.unnest()).key == "cast" and node.args["to"].value in (TEXT, _REGCLASS):
         node = node.this

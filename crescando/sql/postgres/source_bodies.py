@@ -8,7 +8,7 @@ from typing import NamedTuple
 from crescando.catalog.source_functions import SourceFunction
 from crescando.errors import PostgresError
 from crescando.sql.postgres.bound_values import Value
-from crescando.sql.postgres.reader import Reader
+from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import FIELD, Scope
 from crescando.sql.postgres.stages import reads_rows
 from crescando.sql.postgres.types import RECORD
@@ -27,7 +27,7 @@ class OmittedFunctionError(PostgresError):
         self.function, self.reason = function, reason
 
 
-class Body(NamedTuple):
+class ParsedBody(NamedTuple):
     """A parsed query or default. `collated` is that of its reader."""
 
     tree: Node
@@ -52,12 +52,12 @@ class Body(NamedTuple):
         return sum(each.key == "column" and each.name in names for each in self.tree.walk())
 
 
-def parse_body(function: SourceFunction, call_start: int = -1) -> Body:
+def parse_body(function: SourceFunction, call_start: int = -1) -> ParsedBody:
     """Parse the query of a function for a call at an offset, or raise `OmittedFunctionError`."""
     if function.problem:
         raise OmittedFunctionError(function, function.problem)
     try:
-        reader = Reader(function.query)
+        reader = PostgresParser(function.query)
         tree = _only_query(reader)
     except PostgresError as error:
         raise cannot_run(function, error) from None
@@ -75,7 +75,7 @@ def parse_body(function: SourceFunction, call_start: int = -1) -> Body:
     return _relocated(tree, reader, call_start)
 
 
-def _only_query(reader: Reader) -> Node | None:
+def _only_query(reader: PostgresParser) -> Node | None:
     if reader.key() not in ("select", "with", "values", "table", "("):
         return None
     tree = reader.data_statement()
@@ -85,9 +85,9 @@ def _only_query(reader: Reader) -> Node | None:
     return tree if tree.key in QUERIES and not reader.creation else None
 
 
-def parse_default(expression: str, call_start: int = -1) -> Body:
+def parse_default(expression: str, call_start: int = -1) -> ParsedBody:
     """Parse the default of a parameter."""
-    reader = Reader(expression)
+    reader = PostgresParser(expression)
     return _relocated(reader.expression(), reader, call_start)
 
 
@@ -96,7 +96,7 @@ def cannot_run(function: SourceFunction, error: PostgresError) -> OmittedFunctio
     return OmittedFunctionError(function, f"the store cannot run its query: {error}")
 
 
-def _relocated(tree: Node, reader: Reader, call_start: int) -> Body:
+def _relocated(tree: Node, reader: PostgresParser, call_start: int) -> ParsedBody:
     """Move the nodes to the offset of the call. Literals get none, so that the cache does not lift them."""
     for node in list(tree.walk()):
         if node.key == "placeholder":
@@ -105,7 +105,7 @@ def _relocated(tree: Node, reader: Reader, call_start: int) -> Body:
             node.start = -1
         elif node.start >= 0:
             node.start = max(call_start, 0)
-    return Body(tree, reader.collated, len(reader.tokens))
+    return ParsedBody(tree, reader.collated, len(reader.tokens))
 
 
 def parameter_names(function: SourceFunction, index: int) -> list[str]:
@@ -113,7 +113,7 @@ def parameter_names(function: SourceFunction, index: int) -> list[str]:
     return list(filter(None, (f"${index + 1}", function.parameters[index].name)))
 
 
-class Frame(NamedTuple):
+class InlinedCall(NamedTuple):
     """A call whose body is being bound, in `scope`."""
 
     function: SourceFunction

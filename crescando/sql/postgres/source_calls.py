@@ -23,16 +23,16 @@ from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import arrays, functions, meanings, rules, sequences
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.branches import combines_rows
-from crescando.sql.postgres.expressions import Expressions
+from crescando.sql.postgres.expressions import ScalarBinder
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import Query, Scope, columns_of, numbered, select_list, selected_from
+from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.scope import BoundQuery, Scope, columns_of, numbered, select_list, selected_from
 from crescando.sql.postgres.sets import unnested
 from crescando.sql.postgres.shared_draws import drawn_once, is_volatile, new_number, shared_draws
 from crescando.sql.postgres.source_bodies import (
-    Body,
-    Frame,
+    InlinedCall,
     OmittedFunctionError,
+    ParsedBody,
     cannot_run,
     is_variable,
     parameter_names,
@@ -40,7 +40,7 @@ from crescando.sql.postgres.source_bodies import (
     parse_default,
 )
 from crescando.sql.postgres.source_overloads import POLYMORPHIC, AmbiguousCallError, Match, chosen_overload
-from crescando.sql.postgres.stages import Stage, children_of, is_lost, reads_rows, volatile_argument
+from crescando.sql.postgres.stages import SubqueryStage, children_of, is_lost, reads_rows, volatile_argument
 from crescando.sql.postgres.types import BOOL, BPCHAR, INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, converted, range_checked, scalar
 from crescando.sql.search_path import Name
@@ -65,7 +65,7 @@ class SourceCall(NamedTuple):
     start: int
 
 
-class SourceCalls(Expressions, ABC):
+class SourceCalls(ScalarBinder, ABC):
     """The part of the binder for the functions of a source."""
 
     mirrors: Sequence[TableSchema] | None = None
@@ -196,7 +196,9 @@ class SourceCalls(Expressions, ABC):
             raise PostgresError("54001", message, hint="Call fewer functions, or nest them less deeply.")
 
     @contextmanager
-    def _entered(self, called: SourceFunction, arguments: Sequence[Value], body: Body) -> Iterator[None]:
+    def _entered(
+        self, called: SourceFunction, arguments: Sequence[Value], body: ParsedBody
+    ) -> Iterator[None]:
         """Let names mean what they do within the body, or a default, of a function."""
         if called in self._callers:
             raise OmittedFunctionError(called, "it is recursive")
@@ -210,7 +212,7 @@ class SourceCalls(Expressions, ABC):
         caller, clock = self.scope, CLOCK.get()
         saved = self.frame, self.body, self.collated, self._operands, self._callers
         root = self.scope = Scope(caller.without_names(), caller=caller)
-        self.frame, self._operands = Frame(called, arguments, root), []
+        self.frame, self._operands = InlinedCall(called, arguments, root), []
         self.body, self.collated = body.tree, body.collated
         self._callers += (called,)
         if called.search_path is not None:
@@ -240,7 +242,7 @@ class SourceCalls(Expressions, ABC):
             value = self._converted(value, output.type_name, call.polymorphic)
         return _computed(value, output.name)
 
-    def _query(self, call: SourceCall, body: Body) -> tuple[Node, list[Value]]:
+    def _query(self, call: SourceCall, body: ParsedBody) -> tuple[Node, list[Value]]:
         """Bind a body as a query with the declared columns. Only that of a set has several rows."""
         called, tree = call.function, body.tree
         needs_limit = not called.returns_set
@@ -296,7 +298,7 @@ class SourceCalls(Expressions, ABC):
         ]
         if has_subquery or any(staged):
             arguments = [self._marked(each, called) for each in arguments]
-        stage = Stage(f"arguments {len(self.scope.levels())}")
+        stage = SubqueryStage(f"arguments {len(self.scope.levels())}")
         inner = [_from_stage(x, stage) if y else x for x, y in zip(arguments, staged, strict=True)]
 
         def completed(value: Value) -> Value:
@@ -317,7 +319,7 @@ class SourceCalls(Expressions, ABC):
         value = unnested(values[0]) if called.returns_set else values[0]
         return replace(value, name=called.name, is_name_weak=False, meaning=meaning)
 
-    def _body_values(self, call: SourceCall, body: Body, expression: Node | None) -> list[Value]:
+    def _body_values(self, call: SourceCall, body: ParsedBody, expression: Node | None) -> list[Value]:
         """Bind a body as one value, a set as an array, or a row as its fields and a flag for having one."""
         called, n_draws = call.function, self.n_draws
         if expression:
@@ -330,7 +332,7 @@ class SourceCalls(Expressions, ABC):
             rows = partial(selected_from, tree, columns)
             if called.returns_set:
                 element = Value.of(RECORD, called.name, columns) if called.returns_row else columns[0]
-                values = [arrays.of_rows(Query([element], rows))]
+                values = [arrays.of_rows(BoundQuery([element], rows))]
             elif called.returns_row:
                 fields = (*columns, Value(literal(True), BOOL, "found"))
                 values = [x.reference(x.name, Node("subquery", this=rows([x]))) for x in fields]
@@ -363,7 +365,7 @@ class SourceCalls(Expressions, ABC):
     def source_rows(self, call: SourceCall, alias: str, *, has_ordinality: bool) -> tuple[Node, list[Value]]:
         """Bind a call as an item of FROM, and return that and its columns."""
         called, level = call.function, len(self.scope.levels())
-        stage = Stage(f"arguments {level}")
+        stage = SubqueryStage(f"arguments {level}")
         staged = [_can_be_captured(each.node) or is_volatile(each.node) for each in call.arguments]
         inner = [_from_stage(x, stage) if y else x for x, y in zip(call.arguments, staged, strict=True)]
         tree, outputs = self._query(call._replace(arguments=inner), parse_body(called, call.start))
@@ -407,7 +409,7 @@ class SourceCalls(Expressions, ABC):
 
 @lru_cache(maxsize=1024)
 def _parsed_type(name: str) -> Node:
-    return Reader(name).type_name()
+    return PostgresParser(name).type_name()
 
 
 def _computed(value: Value, name: str) -> Value:
@@ -442,7 +444,7 @@ def _size(tree: Node) -> int:
     return size(tree)
 
 
-def _from_stage(argument: Value, stage: Stage) -> Value:
+def _from_stage(argument: Value, stage: SubqueryStage) -> Value:
     return argument.reference(argument.name, stage.add(range_checked(argument).node))
 
 

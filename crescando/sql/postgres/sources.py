@@ -16,7 +16,7 @@ from crescando.sql import information_schema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import functions, json_records, locales, meanings, operators, rows, rules
-from crescando.sql.postgres.calls import Calls
+from crescando.sql.postgres.calls import CallBinder
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import missing_relation
@@ -38,7 +38,7 @@ from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, binary, column, connected, function, identifier, literal, table_alias
 
 
-class Sources(Calls, ABC):
+class Sources(CallBinder, ABC):
     """The part of the binder for FROM."""
 
     def sources(self, first: Node, joins: Sequence[Node] = ()) -> tuple[Node, list[Node]]:

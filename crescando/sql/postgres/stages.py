@@ -44,7 +44,7 @@ _CLAUSES = ("distinct", "where", "window", "order", "ordered")
 _GROUPING = ("from_", "joins", "where", "group")
 
 
-class Stage:
+class SubqueryStage:
     """The select list of a subquery that computes expressions for the enclosing query."""
 
     def __init__(self, label: str = _LABEL) -> None:
@@ -96,7 +96,7 @@ def with_late_sets(select: Node) -> Node:
         return select
 
     # Calls of one depth advance together. The keys keep their positions in every stage.
-    stage = Stage()
+    stage = SubqueryStage()
     kept = [stage.add(each if n in positions else literal(True)) for n, each in enumerate(outputs)]
 
     @cache
@@ -151,7 +151,7 @@ def with_early_values(
     spellings = {key: each for key, each in spellings.items() if key[0] not in determined}
     if not (early or spellings):
         return select
-    stage, labels = Stage(f"{_LABEL} {len(scope.levels())}"), set(scope.labels.values())
+    stage, labels = SubqueryStage(f"{_LABEL} {len(scope.levels())}"), set(scope.labels.values())
 
     @cache
     def lowered(node: Node, is_per_group: bool) -> Node:
@@ -357,7 +357,7 @@ def _in_two_stages(
     `finish` converts that subquery. It computes the `early` nodes even if they are constant or late.
     """
     inner, outer = _divided(select, early_clauses)
-    ctes, stage = outer.pop("with_", None), Stage(f"{label} {len(scope.levels())}")
+    ctes, stage = outer.pop("with_", None), SubqueryStage(f"{label} {len(scope.levels())}")
     if having := outer.pop("having", None):
         outer["where"] = Node("where", this=having.this)
     labels = set(scope.labels.values())

@@ -19,16 +19,16 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres import locales
 from crescando.sql.postgres.ddl import bind_definition
-from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import FIELD, Query
+from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.scope import FIELD, BoundQuery
 from crescando.sql.postgres.system import SESSION_KEY, SystemCatalog, needs_server
-from crescando.sql.postgres.templates import Template
+from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.postgres.types import TEXT
 from crescando.sql.postgres.user_types import names_unread_type
 from crescando.sql.postgres.values import Derivation, Value, named, scalar
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import SET_OPERATIONS, Node
 from crescando.sql.view_locks import has_locking_view
@@ -64,7 +64,7 @@ class Translated:
     tag: str
     source: Source = ""
     parameter_oids: tuple[int, ...] = ()
-    outputs: tuple[Field, ...] = ()
+    outputs: tuple[ResultField, ...] = ()
     checks: Sequence[Callable[[list[Any]], None]] = ()
     specialized: Callable[[Sequence[Any]], Bound] | None = None
     """Returns a faster statement than `source` for some parameter values."""
@@ -175,7 +175,7 @@ class Statement:
         self.kind, self.tag = ("other", verb.upper()) if verb else ("empty", "")
         if not verb or verb in _OTHERS:
             return
-        reader = self.reader = Reader(text)
+        reader = self.reader = PostgresParser(text)
         while reader.accept(";"):
             pass
         if verb in ("create", "alter", "drop") and reader.key(1) in _OF_SERVER:
@@ -222,13 +222,13 @@ class Statement:
 
     def bound(
         self, schemas: Mapping[str, TableSchema], oids: Sequence[int], system: SystemCatalog | None = None
-    ) -> tuple[Translated, Template | None]:
+    ) -> tuple[Translated, TreeTemplate | None]:
         """Return the translation, and the template of a query or write."""
         if self.kind in ("empty", "other"):
             if self.tag.partition(" ")[2] and not system:
                 raise unsupported(f"{self.tag} outside the PostgreSQL server")
             return Translated(self.kind, self.tag), None
-        binder = Binder(self.text, schemas, oids, self.reader.n_parameters, system)
+        binder = StatementBinder(self.text, schemas, oids, self.reader.n_parameters, system)
         body, inputs, binder.collated = self._body, binder.inputs, self.reader.collated
         binder.body = body
         binder.collation = locales.default_collation(body, schemas, is_query=self.kind == "query")
@@ -245,7 +245,7 @@ class Statement:
             is_locking = is_locking or has_locking_view(schemas, views)
         if tree.key != "create table" and self.kind == "ddl":
             is_locking = False
-        template = Template(
+        template = TreeTemplate(
             self.text,
             tree,
             binder,
@@ -289,7 +289,7 @@ class Statement:
         )
         return translated, None if self.kind == "ddl" else template
 
-    def _definition(self, binder: Binder) -> tuple[Node, list[Value]]:
+    def _definition(self, binder: StatementBinder) -> tuple[Node, list[Value]]:
         bind_definition(self._body, binder)
         if (action := self._body.text("on_commit")) in ("drop", "delete rows") and not binder.system:
             raise unsupported(f"ON COMMIT {action.upper()} outside the PostgreSQL server")
@@ -320,7 +320,7 @@ def _first_word(text: str) -> str:
     return "" if first is None else first.value if first.kind == "word" else first.text
 
 
-def _returned(query: Query) -> tuple[Node, list[Value]]:
+def _returned(query: BoundQuery) -> tuple[Node, list[Value]]:
     """Finish a query whose outputs go to the client."""
     is_plain = not (query.is_distinct or query.is_grouped)
     if any(FIELD in each.name for each in query.outputs):
@@ -331,7 +331,7 @@ def _returned(query: Query) -> tuple[Node, list[Value]]:
     return query.build(outputs), outputs
 
 
-def _oids(binder: Binder) -> tuple[int, ...]:
+def _oids(binder: StatementBinder) -> tuple[int, ...]:
     declared, inferred = binder.parameter_oids, binder.inputs.parameters
     oids = []
     for index in range(binder.inputs.n_parameters):

@@ -40,7 +40,7 @@ def type_named(name: str) -> Type:
 
 
 @dataclass(frozen=True, eq=False)
-class Function:
+class ClientFunction:
     """A function that the client evaluates; see `Routine`.
 
     Attributes
@@ -94,7 +94,7 @@ class Function:
         return node if passed == result else cast_node(node, result.data_type)
 
 
-class Functions(dict[str, Function]):
+class Functions(dict[str, ClientFunction]):
     """Functions by name. A name with a space is for the binder; a statement cannot call it."""
 
     def __init__(self, *, take_session: bool = False) -> None:
@@ -113,20 +113,20 @@ class Functions(dict[str, Function]):
         """Add a function under comma-separated names, with a signature such as ``oid bool? -> _text``."""
         *arguments, _, result = signature.split()
         kinds = tuple(type_named(each.rstrip("?")) for each in arguments)
-        function = Function(
+        function = ClientFunction(
             body, kinds, sum(x[-1] != "?" for x in arguments), type_named(result), **self._flags | flags
         )
         self.update(dict.fromkeys(map(str.strip, names.split(",")), function))
 
 
-class Relation(NamedTuple):
+class SystemRelation(NamedTuple):
     """A system relation: the types of its columns, and the table that represents it in a query."""
 
     types: Mapping[str, Type]
     schema: TableSchema
 
     @classmethod
-    def of(cls, name: str, oid: int, types: Mapping[str, Type]) -> Relation:
+    def of(cls, name: str, oid: int, types: Mapping[str, Type]) -> SystemRelation:
         """Return the relation with a qualified name."""
         columns = tuple(ColumnDef(x, kind.data_type, True, n) for n, (x, kind) in enumerate(types.items()))
         return cls(types, TableSchema(name, columns, "", id=-oid))
@@ -142,5 +142,5 @@ class SystemCatalog(NamedTuple):
     A function that returns a set has one entry per column, named ``function.column``, which returns an array.
     """
 
-    relations: Mapping[str, Relation]
-    functions: Mapping[str, Function]
+    relations: Mapping[str, SystemRelation]
+    functions: Mapping[str, ClientFunction]

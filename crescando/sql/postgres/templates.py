@@ -8,7 +8,7 @@ from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.sql.bound import Bound
-from crescando.sql.postgres.expressions import Expressions
+from crescando.sql.postgres.expressions import ScalarBinder
 from crescando.sql.postgres.lifting import Places
 from crescando.sql.postgres.switches import Forms, switches_of
 from crescando.sql.postgres.values import rendered
@@ -27,7 +27,7 @@ def _join_lists(tree: Node, keys: Set[int]) -> None:
                 node.args, first.arg_key = {"this": node.this, "field": first}, "field"
 
 
-class Template:
+class TreeTemplate:
     """A bound tree, whose literals are slots and whose nodes can occur in several places.
 
     Attributes
@@ -44,7 +44,7 @@ class Template:
         self,
         text: str,
         tree: Node,
-        binder: Expressions,
+        binder: ScalarBinder,
         *,
         is_explain: bool,
         is_locking: bool,

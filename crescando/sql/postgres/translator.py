@@ -15,7 +15,7 @@ from crescando.sql.lexer import TEMPLATE_LENGTH_MAX
 from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
 from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.system import SystemCatalog
-from crescando.sql.postgres.variants import Split, Variant
+from crescando.sql.postgres.variants import SplitStatement, Variant
 from crescando.sql.recent import RecentCache
 from crescando.sql.tree import Parsed
 
@@ -28,7 +28,7 @@ VARIANTS_MAX = 32
 _INSERT = re.compile(r"\binsert\s+into\b", re.IGNORECASE)
 
 
-class Translator:
+class PostgresTranslator:
     """Translates statements. One instance can serve all connections."""
 
     def __init__(self, system: SystemCatalog | None = None) -> None:
@@ -50,7 +50,7 @@ class Translator:
 
     def recall(
         self, text: str, schemas: Mapping[str, TableSchema], oids: tuple[int, ...]
-    ) -> Translated | list[Split]:
+    ) -> Translated | list[SplitStatement]:
         """Like `translate` for a statement of a known shape. For any other, return only its splits."""
         _, zone, _, path = CLOCK.get()
         context = oids, zone, path
@@ -69,7 +69,11 @@ class Translator:
         return splits
 
     def _translate(
-        self, text: str, schemas: Mapping[str, TableSchema], oids: tuple[int, ...], splits: list[Split]
+        self,
+        text: str,
+        schemas: Mapping[str, TableSchema],
+        oids: tuple[int, ...],
+        splits: list[SplitStatement],
     ) -> Translated:
         _, zone, _, path = CLOCK.get()
         context = oids, zone, path
@@ -110,13 +114,13 @@ def _sharing(
     return variant.translated.with_source(Bound(text, (shared, text), build, (shared, values)))
 
 
-def _splits(text: str) -> list[Split]:
+def _splits(text: str) -> list[SplitStatement]:
     """Return the ways to split a statement at its literals. The last one has no lists."""
     if len(text) > TEMPLATE_LENGTH_MAX and (len(text) > CACHED_LENGTH_MAX or _INSERT.search(text)):
         return []  # The rows of a long INSERT are read faster without a template.
-    if not (split := Split(text, joins_lists=True)).sources:
+    if not (split := SplitStatement(text, joins_lists=True)).sources:
         return []
-    return [split, Split(text, joins_lists=False)] if split.has_lists else [split]
+    return [split, SplitStatement(text, joins_lists=False)] if split.has_lists else [split]
 
 
 def _parsed(text: str, schemas: Mapping[str, TableSchema], oids: Sequence[int]) -> Parsed:

@@ -15,7 +15,7 @@ from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, meanings, operators, rows
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.scope import Query, numbered, position_of, selected_from
+from crescando.sql.postgres.scope import BoundQuery, numbered, position_of, selected_from
 from crescando.sql.postgres.types import INT8, TEXT, UNKNOWN
 from crescando.sql.postgres.values import Value, cast, invoked, scalar, unified, widened
 from crescando.sql.tree import Node, binary, function, literal
@@ -63,7 +63,7 @@ class Traversal:
             taken.add(each.name)
         return [each.name for each in nodes]
 
-    def start(self, term: Query) -> Query:
+    def start(self, term: BoundQuery) -> BoundQuery:
         """Return the non-recursive term with the added columns."""
         tree, outputs = term.finished()
         own, added = numbered(outputs), list[Value]()
@@ -77,7 +77,7 @@ class Traversal:
             added += self._marks[1], _path(None, _row([own[n] for n in self._tracked]))
         return self._selecting(tree, own, added)
 
-    def step(self, term: Query) -> Query:
+    def step(self, term: BoundQuery) -> BoundQuery:
         """Return the recursive term with the added columns. It does not continue from a row with a cycle."""
         if term.scope is None or not (carried := term.scope.carried):
             raise PostgresError(
@@ -110,7 +110,7 @@ class Traversal:
 
     def _selecting(
         self, tree: Node, columns: list[Value], added: Sequence[Value], where: Node | None = None
-    ) -> Query:
+    ) -> BoundQuery:
         def build(outputs: Sequence[Value]) -> Node:
             select = selected_from(tree, columns, outputs)
             if where:
@@ -118,7 +118,7 @@ class Traversal:
             return select
 
         named = [replace(each, name=name) for each, name in zip(added, self.names, strict=True)]
-        return Query([*columns[: len(self._columns)], *named], build)
+        return BoundQuery([*columns[: len(self._columns)], *named], build)
 
 
 def _require_equality(field: Value) -> None:

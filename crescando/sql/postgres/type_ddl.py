@@ -15,11 +15,11 @@ from crescando.sql.postgres.elements import bind_element, bound_default
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import SPELLINGS, type_of
 from crescando.sql.postgres.values import Value
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.tree import Node
 
 
-def bind_type_definition(node: Node, binder: Binder) -> None:
+def bind_type_definition(node: Node, binder: StatementBinder) -> None:
     """Set the value of a statement: the column of the type's new entry, or the entries to drop."""
     (verb, kind), name = node.key.split(), node.name
     if verb == "drop":
@@ -44,11 +44,11 @@ def bind_type_definition(node: Node, binder: Binder) -> None:
     binder.inputs.originals = [(own and VALUE, sql, x) for own, sql, x in binder.inputs.originals]
 
 
-def _find(name: str, binder: Binder) -> TableSchema | None:
+def _find(name: str, binder: StatementBinder) -> TableSchema | None:
     return binder.used.setdefault(TYPE_ENTRY + name, binder.schemas.get(TYPE_ENTRY + name))
 
 
-def _entry(name: str, kind: str, binder: Binder) -> TableSchema:
+def _entry(name: str, kind: str, binder: StatementBinder) -> TableSchema:
     entry = _find(name, binder)
     if entry is None and name not in binder.schemas:
         raise PostgresError("42704", f'type "{name}" does not exist')
@@ -57,13 +57,13 @@ def _entry(name: str, kind: str, binder: Binder) -> TableSchema:
     return entry
 
 
-def require_no_type(name: str, binder: Binder) -> None:
+def require_no_type(name: str, binder: StatementBinder) -> None:
     """Raise if a name is that of a type. As in PostgreSQL, tables and types share a namespace."""
     if _find(name, binder):
         raise PostgresError("42710", f'type "{name}" already exists')
 
 
-def _unused(name: str, binder: Binder) -> str:
+def _unused(name: str, binder: StatementBinder) -> str:
     require_no_type(name, binder)
     if binder.used.setdefault(name, binder.schemas.get(name)):
         raise PostgresError("42710", f'type "{name}" already exists', hint="A table or view has this name.")
@@ -72,7 +72,7 @@ def _unused(name: str, binder: Binder) -> str:
     return name
 
 
-def _changed_enum(enum: EnumType, action: Node, binder: Binder) -> EnumType:
+def _changed_enum(enum: EnumType, action: Node, binder: StatementBinder) -> EnumType:
     if action.key in ("rename", "ignored"):
         return enum if action.key == "ignored" else replace(enum, name=_unused(action.text("to"), binder))
     labels = action.value if action.key == "labels" else _changed_labels(enum, action)
@@ -101,7 +101,7 @@ def _changed_labels(enum: EnumType, action: Node) -> tuple[str, ...]:
     return (*labels[: at + (place == "after")], new, *labels[at + (place != "before") :])
 
 
-def _changed_domain(domain: Domain, column: ColumnDef, action: Node, binder: Binder) -> Domain:
+def _changed_domain(domain: Domain, column: ColumnDef, action: Node, binder: StatementBinder) -> Domain:
     match action.key:
         case "ignored":
             return domain

@@ -10,7 +10,7 @@ from crescando.datatypes.arrays import array_type
 from crescando.datatypes.registry import PRECISION_MAX, PostgresType
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.inputs import DESCRIBED
 
 _OTHERS = {x.name: x for x in oids.TYPES.values() if x.category and x.name not in POSTGRES}
@@ -126,14 +126,14 @@ class Type(NamedTuple):
         """Whether the store keeps these values as strings."""
         return self.data_type is DataType.STRING
 
-    def field(self, name: str, origin: tuple[int, int]) -> Field:
+    def field(self, name: str, origin: tuple[int, int]) -> ResultField:
         """Describe a result column of this type."""
         if self.fields is not None:  # The binary format of a record is not supported.
             return Type("text", is_array=self.is_array).field(name, origin)
         modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4
         modifier = self.length - 1 if self.name in WITH_PRECISION else modifier
         size = -1 if self.is_array else _FACTS[self.name].size
-        return Field(name, self.oid, modifier if self.length else -1, size, origin)
+        return ResultField(name, self.oid, modifier if self.length else -1, size, origin)
 
 
 BOOL, INT2, INT4, INT8 = Type("bool"), Type("int2"), Type("int4"), Type("int8")
@@ -182,6 +182,6 @@ def type_of(column: ColumnDef) -> Type:
     return Type(*column.string_type) if column.type is DataType.STRING else OF_STORED[column.type]
 
 
-def field_of(column: ColumnDef) -> Field:
+def field_of(column: ColumnDef) -> ResultField:
     """Return the field for a stored column."""
     return type_of(column).field(column.name, (0, 0))

@@ -16,7 +16,7 @@ from crescando.schema import DIGITS_MAX
 from crescando.sql.postgres import literals, meanings, rules
 from crescando.sql.postgres.bound_values import Derivation as Derivation
 from crescando.sql.postgres.bound_values import Inputs as Inputs
-from crescando.sql.postgres.bound_values import Literal as Literal
+from crescando.sql.postgres.bound_values import LiteralSlot as LiteralSlot
 from crescando.sql.postgres.bound_values import Value as Value
 from crescando.sql.postgres.bound_values import rendered as rendered
 from crescando.sql.postgres.bound_values import resolved as resolved
@@ -48,7 +48,7 @@ _ASSIGNABLE = {("timestamp", "time"), ("timestamptz", "time"), ("interval", "tim
 NULL = Value(constant(None), UNKNOWN)
 
 
-def number(literal: Literal) -> Value:
+def number(literal: LiteralSlot) -> Value:
     """Return the value of a number literal."""
     kind = Type(literals.number_type(literal.text))
     if kind.is_integer:
@@ -57,7 +57,7 @@ def number(literal: Literal) -> Value:
     return Value(literal.slot(literals.exact), kind, bare=bare, literal=literal)
 
 
-def string(literal: Literal) -> Value:
+def string(literal: LiteralSlot) -> Value:
     """Return the value of a string literal, whose type depends on its use."""
     return Value(literal.slot(constant), UNKNOWN, literal=literal)
 

@@ -17,7 +17,7 @@ from crescando.sql.postgres.lifting import constant_in
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.plain_literals import Reader, plain_reader
 from crescando.sql.postgres.statements import Translated
-from crescando.sql.postgres.templates import Template
+from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.tree import Node
 
 _ITEM = rf"(?:{STRING}|(?<![\w$]){NUMERAL})"
@@ -31,7 +31,7 @@ Spans = Set[tuple[int, int]]
 """The start and end of each literal token. The patterns here also match in comments and quoted names."""
 
 
-class Split:
+class SplitStatement:
     """A statement as its `shape` and the `sources` of its literals. An IN list can count as one literal."""
 
     __slots__ = ("_parts", "shape", "sources")
@@ -50,7 +50,7 @@ class Split:
         """Whether a source is a list."""
         return frozenset in map(type, self.shape)
 
-    def can_lift_lists(self, template: Template, spans: Spans) -> bool:
+    def can_lift_lists(self, template: TreeTemplate, spans: Spans) -> bool:
         """Return whether a parameter can replace each list."""
         for start, source in zip(self.starts(), self.sources, strict=True):
             if _is_list(source):
@@ -117,8 +117,8 @@ class Variant:
     def __init__(
         self,
         translated: Translated,
-        template: Template,
-        split: Split,
+        template: TreeTemplate,
+        split: SplitStatement,
         spans: Spans,
         earlier: Sequence[Variant],
     ) -> None:
@@ -137,7 +137,9 @@ class Variant:
 class Lifted:
     """A statement's `forms` with parameters for literals. `changed` has the indexes of those that varied."""
 
-    def __init__(self, template: Template, split: Split, spans: Spans, changed: Set[int]) -> None:
+    def __init__(
+        self, template: TreeTemplate, split: SplitStatement, spans: Spans, changed: Set[int]
+    ) -> None:
         self._template, self._sources = template, split.sources
         self._pinned: list[int] = []
         self._ties: list[tuple[int, int]] = []

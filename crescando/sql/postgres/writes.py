@@ -19,8 +19,8 @@ from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.presence import with_presence
-from crescando.sql.postgres.queries import Queries
-from crescando.sql.postgres.reader import Reader
+from crescando.sql.postgres.queries import SelectBinder
+from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import (
     Scope,
     columns_of,
@@ -48,8 +48,8 @@ class _Inserted(NamedTuple):
     scope: Scope
 
 
-class Binder(Queries):
-    """Binds the tree of one statement. In the tree that it returns, literals are slots; see `Literal`."""
+class StatementBinder(SelectBinder):
+    """Binds the tree of one statement. In the tree that it returns, each literal is a `LiteralSlot`."""
 
     _inserted: _Inserted | None = None
 
@@ -158,7 +158,9 @@ class Binder(Queries):
                 cells = [_cell(*each) for each in _CELL.findall(self.text, at, found.end())]
                 yield Node("rows", at, [cells[n : n + width] for n in range(0, len(cells), width)])
             else:
-                yield from self._rows(Reader(self.text, *found.span("row")).row(), schema, columns, rows)
+                yield from self._rows(
+                    PostgresParser(self.text, *found.span("row")).row(), schema, columns, rows
+                )
             at = found.end()
 
     def _value(self, node: Node) -> Value:

@@ -16,7 +16,7 @@ from crescando_postgres.errors import PgError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from crescando_postgres.types import Field
+    from crescando_postgres.types import ResultField
 
 # Kinds of frontend messages.
 BIND, CLOSE, DESCRIBE, EXECUTE, FLUSH, FUNCTION_CALL, PARSE, QUERY, SYNC, TERMINATE = b"BCDEHFPQSX"
@@ -266,7 +266,7 @@ def parameter_description(oids: Sequence[int]) -> bytes:
     return message(b"t", _UINT16.pack(len(oids)) + b"".join(map(_UINT32.pack, oids)))
 
 
-def row_description(fields: Sequence[Field], formats: Sequence[int] = ()) -> bytes:
+def row_description(fields: Sequence[ResultField], formats: Sequence[int] = ()) -> bytes:
     """``formats`` has one code per field, or is empty for text."""
     parts = [_UINT16.pack(len(fields))]
     for field, code in zip(fields, formats or (0,) * len(fields), strict=True):

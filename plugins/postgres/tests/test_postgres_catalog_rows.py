@@ -11,7 +11,7 @@ from test_postgres_catalog import connect, loaded, referee, rows  # noqa: F401
 from crescando.errors import DeadlineError, PostgresError
 from crescando.sql.postgres import functions, rules
 from crescando.sql.postgres.system import type_named
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from tests.scale import full_only, quick_cases
 
 OBJECTS = """
@@ -209,7 +209,7 @@ def test_declared_signatures_are_the_binders():
             else name
         )
 
-    translator, wrong = Translator(CATALOG), []
+    translator, wrong = PostgresTranslator(CATALOG), []
     for name, arguments, result, is_variadic in declared_signatures():
         if (
             {"record", "anyenum"} & {*arguments, result}

@@ -9,7 +9,7 @@ from random import Random
 import numpy as np
 import pytest
 from crescando_postgres.errors import PgError
-from crescando_postgres.types import Field, data_rows, data_rows_of, oids
+from crescando_postgres.types import ResultField, data_rows, data_rows_of, oids
 
 from crescando import Answer, DataType
 from crescando.datatypes import vardecimal
@@ -72,15 +72,15 @@ def _string(rng):
 
 
 def _numeric(scale=None):
-    return Field.of("x", oids.NUMERIC, -1 if scale is None else oids.numeric_typmod(200, scale))
+    return ResultField.of("x", oids.NUMERIC, -1 if scale is None else oids.numeric_typmod(200, scale))
 
 
 CASES = [
-    (DataType.BOOL, Field.of("x", oids.BOOL), lambda rng: rng.random() < 0.5),
-    (DataType.INT8, Field.of("x", oids.INT2), lambda rng: rng.randint(-128, 127)),
-    (DataType.INT64, Field.of("x", oids.INT2), lambda rng: rng.choice([-32768, _integer(rng, 32767)])),
-    (DataType.INT32, Field.of("x", oids.INT4), lambda rng: _integer(rng, 2**31 - 1)),
-    (DataType.INT64, Field.of("x", oids.INT8), lambda rng: _integer(rng, 2**63 - 1)),
+    (DataType.BOOL, ResultField.of("x", oids.BOOL), lambda rng: rng.random() < 0.5),
+    (DataType.INT8, ResultField.of("x", oids.INT2), lambda rng: rng.randint(-128, 127)),
+    (DataType.INT64, ResultField.of("x", oids.INT2), lambda rng: rng.choice([-32768, _integer(rng, 32767)])),
+    (DataType.INT32, ResultField.of("x", oids.INT4), lambda rng: _integer(rng, 2**31 - 1)),
+    (DataType.INT64, ResultField.of("x", oids.INT8), lambda rng: _integer(rng, 2**63 - 1)),
     (DataType.INT64, _numeric(), lambda rng: _integer(rng, 2**63 - 1)),
     (DataType.INT32, _numeric(3), lambda rng: _integer(rng, 2**31 - 1)),
     *(
@@ -96,20 +96,23 @@ CASES = [
         _numeric(2),
         lambda rng: vardecimal.pack(Decimal(f"{_integer(rng, 10**30)}e-2")),
     ),
-    (DataType.FLOAT64, Field.of("x", oids.FLOAT8), lambda rng: _float(rng, np.float64, 15)),
-    (DataType.FLOAT32, Field.of("x", oids.FLOAT4), lambda rng: _float(rng, np.float32, 6)),
-    (DataType.DATE, Field.of("x", oids.DATE), lambda rng: rng.randint(DATE_MIN, DATE_MAX)),
+    (DataType.FLOAT64, ResultField.of("x", oids.FLOAT8), lambda rng: _float(rng, np.float64, 15)),
+    (DataType.FLOAT32, ResultField.of("x", oids.FLOAT4), lambda rng: _float(rng, np.float32, 6)),
+    (DataType.DATE, ResultField.of("x", oids.DATE), lambda rng: rng.randint(DATE_MIN, DATE_MAX)),
     *(
-        (kind, Field.of("x", oid), _timestamp)
+        (kind, ResultField.of("x", oid), _timestamp)
         for kind in (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
         for oid in (oids.TIMESTAMP, oids.TIMESTAMPTZ)
     ),
     *(
-        (DataType.STRING, Field.of("x", oid), _string)
+        (DataType.STRING, ResultField.of("x", oid), _string)
         for oid in (oids.TEXT, oids.VARCHAR, oids.NAME, oids.JSON)
     ),
-    *((DataType.STRING, Field.of("x", oids.BPCHAR, typmod), _string) for typmod in (-1, 4 + oids.HEADER)),
-    (DataType.STRING, Field.of("x", oids.UUID), lambda rng: str(uuid.UUID(int=rng.getrandbits(128)))),
+    *(
+        (DataType.STRING, ResultField.of("x", oids.BPCHAR, typmod), _string)
+        for typmod in (-1, 4 + oids.HEADER)
+    ),
+    (DataType.STRING, ResultField.of("x", oids.UUID), lambda rng: str(uuid.UUID(int=rng.getrandbits(128)))),
 ]
 
 
@@ -158,31 +161,31 @@ def test_an_instant_has_the_offset_of_the_session(zone):
     values += [_timestamp(rng, ZONE_START, ZONE_STOP - 1) for _ in range(200)]
     for formats in ((), (1,)):
         _assert_agree(
-            [column_of(DataType.TIMESTAMP, values)], [Field.of("x", oids.TIMESTAMPTZ)], formats, zone
+            [column_of(DataType.TIMESTAMP, values)], [ResultField.of("x", oids.TIMESTAMPTZ)], formats, zone
         )
 
 
 @pytest.mark.parametrize(
     ("kind", "field", "values"),
     [
-        (DataType.INT64, Field.of("x", oids.INT8), [-(2**63)]),
-        (DataType.INT64, Field.of("x", oids.INT4), [2**31, -(2**31) - 1]),
-        (DataType.FLOAT64, Field.of("x", oids.FLOAT8), [9.9e-5, 1e15, -1e300, 5e-324, np.nan, -np.inf]),
-        (DataType.FLOAT32, Field.of("x", oids.FLOAT4), [2.0**-14, 1e6, np.nan, np.inf]),
-        (DataType.FLOAT64, Field.of("x", oids.FLOAT4), [0.1, 1e300]),
+        (DataType.INT64, ResultField.of("x", oids.INT8), [-(2**63)]),
+        (DataType.INT64, ResultField.of("x", oids.INT4), [2**31, -(2**31) - 1]),
+        (DataType.FLOAT64, ResultField.of("x", oids.FLOAT8), [9.9e-5, 1e15, -1e300, 5e-324, np.nan, -np.inf]),
+        (DataType.FLOAT32, ResultField.of("x", oids.FLOAT4), [2.0**-14, 1e6, np.nan, np.inf]),
+        (DataType.FLOAT64, ResultField.of("x", oids.FLOAT4), [0.1, 1e300]),
         (DataType.decimal(9, 3), _numeric(2), [1005, -1]),
         (VARDECIMAL, _numeric(2), [vardecimal.pack(Decimal(x)) for x in ("NaN", "1.005", "-0.001")]),
         (
             DataType.TIMESTAMP,
-            Field.of("x", oids.TIMESTAMPTZ),
+            ResultField.of("x", oids.TIMESTAMPTZ),
             [TIMESTAMP_MIN, -(10**15), 10**17, TIMESTAMP_MAX],
         ),
         (
             DataType.STRING,
-            Field.of("x", oids.UUID),
+            ResultField.of("x", oids.UUID),
             ["", "A" * 32, str(uuid.UUID(int=171)).upper(), "0" * 36],
         ),
-        (DataType.STRING, Field.of("x", oids.JSONB), ['{"b":1,  "a":2}']),
+        (DataType.STRING, ResultField.of("x", oids.JSONB), ['{"b":1,  "a":2}']),
     ],
 )
 def test_rare_values_have_the_result_or_error_of_the_general_encoders(kind, field, values):
@@ -201,7 +204,7 @@ def test_rare_values_have_the_result_or_error_of_the_general_encoders(kind, fiel
 
 def test_the_code_of_a_null_is_not_followed():
     codes, valid = np.array([2**30, 0, -5], PHYSICAL[DataType.STRING]), np.array([False, True, False])
-    fields = [Field.of("x", oids.TEXT)]
+    fields = [ResultField.of("x", oids.TEXT)]
 
     assert compiled_rows([Column(DataType.STRING, codes, valid, ["a"])], fields, (), "") == data_rows_of(
         [(None,), ("a",), (None,)], fields, ()

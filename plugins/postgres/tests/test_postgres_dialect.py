@@ -20,7 +20,7 @@ from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser import parse
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.printer import printed
 from crescando.sql.scripts import split_statements
 from crescando.sql.tree import Node, literal
@@ -268,10 +268,10 @@ def test_a_template_gives_the_translation_of_each_statement(ours, server):
             return {"'2024-01-31'": "'1999-12-01'", "'hour'": "'day'"}.get(found[0], found[0][:-1] + "1'")
         return str(int(found[0]) + 1)
 
-    schemas, shared = server.store.schemas(), Translator()
+    schemas, shared = server.store.schemas(), PostgresTranslator()
     for text in cases.EQUAL:
         for each in (text, re.sub(r"'[^']*'|\b\d+\b", changed, text)):
-            assert translated(shared, each) == translated(Translator(), each), each
+            assert translated(shared, each) == translated(PostgresTranslator(), each), each
 
 
 def test_a_printed_query_is_parsed_as_the_bound_tree(ours, server):
@@ -297,7 +297,7 @@ def test_a_printed_query_is_parsed_as_the_bound_tree(ours, server):
     schemas, n_queries = server.store.schemas(), 0
     for text in cases.EQUAL:
         try:
-            translated = Translator().translate(text, schemas)
+            translated = PostgresTranslator().translate(text, schemas)
             sql = printed(tree := parsed_from(translated.source).tree) if translated.kind == "query" else ""
         except PgError:  # It is invalid, or has a routine, which no view can store.
             continue
@@ -323,14 +323,14 @@ def test_a_printed_query_is_parsed_as_the_bound_tree(ours, server):
 )
 def test_translations_share_scans_and_plans(ours, server, statement, path):
     assert path in ours.execute(f"EXPLAIN {statement}").fetchone()[0].lower()
-    translator, schemas = Translator(), server.store.schemas()
+    translator, schemas = PostgresTranslator(), server.store.schemas()
     translator.translate(statement, schemas)
     shared, _ = translator.translate(statement.replace("LIMIT 3", "LIMIT 4"), schemas).source.lifted
     assert not re.search(r"'|1\.5|= 5|LIMIT \d", printed(parsed_from(shared).tree))
 
 
 def test_a_pattern_without_a_backslash_needs_no_escape(ours, server):
-    translated = Translator().translate("SELECT 1 FROM item WHERE s LIKE $1", server.store.schemas())
+    translated = PostgresTranslator().translate("SELECT 1 FROM item WHERE s LIKE $1", server.store.schemas())
     trees = (parsed_from(translated.source_for([each])).tree for each in ("a%", "a\\%"))
     assert ["ESCAPE" in printed(each) for each in trees] == [False, True]
 
@@ -338,7 +338,7 @@ def test_a_pattern_without_a_backslash_needs_no_escape(ours, server):
 def test_writes_that_differ_in_literals_share_a_plan(ours, server):
     texts, translator = (
         (f"UPDATE item SET i = i + -{n}, s = 'a''{n}' WHERE id = {n}" for n in (1, 2, 3)),
-        Translator(),
+        PostgresTranslator(),
     )
     _, a, b = (translator.translate(text, server.store.schemas()).source.lifted for text in texts)
     assert (a[0], b[1]) == (b[0], (-3, "a'3", 3))
@@ -352,7 +352,7 @@ def test_classification(ours, server):
         " ; -- c": "empty",
     }
     schemas = server.store.schemas()
-    assert {text: Translator().translate(text, schemas).kind for text in kinds} == kinds
+    assert {text: PostgresTranslator().translate(text, schemas).kind for text in kinds} == kinds
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres.statements import check_syntax
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.scripts import split_statements
 from tests.scale import scaled
 
@@ -125,7 +125,7 @@ def _error_of(action, *arguments):
 
 def test_the_check_agrees_with_the_translator_on_mutated_statements(ours, server):  # noqa: F811
     """The check accepts what can run, and finds the syntax errors that the tables would reveal."""
-    rng, schemas, translator = random.Random(44), server.store.schemas(), Translator()
+    rng, schemas, translator = random.Random(44), server.store.schemas(), PostgresTranslator()
     originals, n_malformed = [*cases.EQUAL, *split_statements(cases.SETUP, POSTGRES)], 0
     for text in originals[:: scaled(3, 1)]:
         found = list(scan(text, POSTGRES)) if not _error_of(lambda x: list(scan(x, POSTGRES)), text) else []

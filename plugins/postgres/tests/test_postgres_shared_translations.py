@@ -204,14 +204,14 @@ def test_shared_and_unshared_translations_agree(both):
 
 
 def test_a_relative_time_is_read_at_each_execution(both, server):
-    cache, schemas = translator.Translator(), server.store.schemas()
+    cache, schemas = translator.PostgresTranslator(), server.store.schemas()
     cache.translate("SELECT id FROM hits WHERE at > '2024-01-01'", schemas)
     assert cache.translate("SELECT id FROM hits WHERE at > 'Now'", schemas).derived
 
 
 def test_new_shapes_do_not_evict_those_in_use(both, server, calls, monkeypatch):
     monkeypatch.setattr(translator, "CACHED_MAX", 20)
-    cache, schemas = translator.Translator(), server.store.schemas()
+    cache, schemas = translator.PostgresTranslator(), server.store.schemas()
     for n in range(100):
         cache.translate(f"SELECT id AS hot{n % 8} FROM hits WHERE id = {n}", schemas)
         cache.translate(f"SELECT id AS new{n} FROM hits WHERE id = 1", schemas)

@@ -7,7 +7,15 @@ from decimal import Decimal
 
 import pytest
 from crescando_postgres.errors import PgError
-from crescando_postgres.types import Field, data_rows, data_rows_of, decode_parameter, field_of, oids, rows
+from crescando_postgres.types import (
+    ResultField,
+    data_rows,
+    data_rows_of,
+    decode_parameter,
+    field_of,
+    oids,
+    rows,
+)
 from crescando_postgres.types.encoding import encoder
 
 import crescando
@@ -170,7 +178,7 @@ def test_a_column_of_numerics_keeps_the_scale_of_each(rare):
             "FROM generate_series(-300, 300) g",
             [rare],
         )
-    fields = [Field.of("n", oids.NUMERIC)]
+    fields = [ResultField.of("n", oids.NUMERIC)]
 
     for start, stop in ((0, None), (5, 400), (599, 601), (601, None)):
         assert data_rows(answer, fields, (), start, stop) == data_rows_of(
@@ -181,7 +189,7 @@ def test_a_column_of_numerics_keeps_the_scale_of_each(rare):
 @pytest.mark.parametrize("stop", [50, 600])
 def test_a_value_beyond_the_type_of_its_field_is_an_error(table, stop):
     with pytest.raises(PgError, match="integer out of range"):
-        data_rows(table.select("c2"), [Field.of("c2", oids.INT4)], (), 0, stop)
+        data_rows(table.select("c2"), [ResultField.of("c2", oids.INT4)], (), 0, stop)
 
 
 def test_a_slice_of_an_answer_follows_pythons_rules(table):

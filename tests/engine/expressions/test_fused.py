@@ -16,7 +16,7 @@ import pytest
 from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions import fused as evaluator
 from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
@@ -65,7 +65,7 @@ def float_tree(random: Random, depth: int) -> Term:
 
 def compute(term: Term, source: Columns, engine: Evaluator) -> Value:
     with np.errstate(all="ignore"):
-        return terms.evaluate(term, Frame(source, Constants([()]), None, 0, engine))
+        return terms.evaluate(term, RowFrame(source, Constants([()]), None, 0, engine))
 
 
 @pytest.mark.parametrize("seed", range(30))

@@ -7,7 +7,7 @@ import pytest
 
 from crescando.engine.expressions.constants import Constants, as_value
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import to_column
 from crescando.engine.scalar.terms import compile_term
@@ -48,7 +48,7 @@ def test_both_evaluators_agree(kind, values):
         ]
         mixed = np.array(rng.choices(range(3), k=len(keys)))
         for owners in (mixed, 1):
-            frame = Frame(Rows(keys), Constants([operations]), None, owners, Evaluator())
+            frame = RowFrame(Rows(keys), Constants([operations]), None, owners, Evaluator())
             pairs = zip(keys, np.broadcast_to(owners, len(keys)), strict=True)
             expected = [compile_term(lookup(kind), {0: 0}, operations[at])((key,)) for key, at in pairs]
             assert to_column(evaluate(lookup(kind), frame)).to_list() == expected

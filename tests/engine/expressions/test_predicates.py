@@ -8,7 +8,7 @@ import pytest
 from crescando.engine.expressions import predicates
 from crescando.engine.expressions.constants import Constants, as_value
 from crescando.engine.expressions.evaluate import conjunction, matches, satisfied
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.statement.shape import ColumnRef
 from crescando.schema import DataType
@@ -65,7 +65,7 @@ def predicate(random, depth):
 
 def frame_of(random, source):
     constants = Constants([[tuple(random.choice([*values, None]) for _, values in EDGES)]])
-    return Frame(source, constants, None, 0, Evaluator())
+    return RowFrame(source, constants, None, 0, Evaluator())
 
 
 def check(terms, frame):

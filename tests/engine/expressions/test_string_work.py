@@ -7,7 +7,7 @@ import numpy as np
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions import string_cost
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Apply, ColumnRef
@@ -23,7 +23,7 @@ def strings_of(strings):
 
 def frame_of(*columns):
     source = SimpleNamespace(n_rows=len(columns[0].data), column=columns.__getitem__)
-    return Frame(source, None, None, 0, None)
+    return RowFrame(source, None, None, 0, None)
 
 
 def test_each_expensive_search_is_one_piece():

@@ -5,7 +5,14 @@ from msgspec.structs import replace
 
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.relations import NO_JOINS, Join, Relation, Stored, column_id, encode_copy
+from crescando.engine.statement.relations import (
+    NO_JOINS,
+    Relation,
+    RelationJoin,
+    Stored,
+    column_id,
+    encode_copy,
+)
 from crescando.engine.statement.shape import (
     Aggregate,
     Apply,
@@ -25,7 +32,7 @@ SCHEMA = TableSchema("t", (ColumnDef("k", INT, False, 0), ColumnDef("s", STRING,
 SENDER = ProcessId("client", "c")
 KEYS = [ColumnRef(column_id(n, 0), INT) for n in range(2)]
 INNER = Relation(1, Stored(1, SCHEMA.version), None, (), ())
-JOIN = Join("inner", INNER, (KEYS[0],), (KEYS[1],), None)
+JOIN = RelationJoin("inner", INNER, (KEYS[0],), (KEYS[1],), None)
 
 
 def shape_of(join=JOIN, **changes):

@@ -5,9 +5,9 @@ import pytest
 import crescando
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, Assembler
-from crescando.engine.scan.programs.facts import DeclinedError
+from crescando.engine.scan.programs.facts import ProgramDeclinedError
 from crescando.engine.scan.programs.instructions import SIGNATURES
-from crescando.engine.scan.programs.prepared import Prepared
+from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.errors import CrescandoError
 from tests.query.plans.listings import LISTINGS, QUERIES, listing, listings, open_shop
 
@@ -74,9 +74,9 @@ def test_invalid_options(store, options, sqlstate):
 
 def test_a_declined_program_leaves_the_steps_of_a_cycle(store, monkeypatch):
     def decline(*_):
-        raise DeclinedError("it is too large")
+        raise ProgramDeclinedError("it is too large")
 
-    monkeypatch.setattr(Prepared, "program", decline)
+    monkeypatch.setattr(PreparedShape, "program", decline)
     read, join = (listing(store, QUERIES[each]) for each in ("Groups", "A join in place"))
 
     assert "executor: a cycle, since its program declines it: it is too large" in read

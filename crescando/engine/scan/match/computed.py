@@ -17,7 +17,7 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame, RowSource
+from crescando.engine.expressions.frame import RowFrame, RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import ComputedPath
 from crescando.engine.scan.match.index import CHUNK_PAIRS, Index, IntervalIndex, Pairs, PointIndex
@@ -68,7 +68,7 @@ class ComputedJoin:
         """Yield chunks of (rows, operations, conjuncts left to check) for `rows`, or all rows if None."""
         for variant in self._variants:
             representative = int(variant.operations[0])
-            frame = Frame(source, self._constants, rows, representative, self._evaluator)
+            frame = RowFrame(source, self._constants, rows, representative, self._evaluator)
             value = evaluate(self._access.term, frame).broadcast(frame.n_rows)
             if value.error is not None:
                 failing = value.error.nonzero()[0]

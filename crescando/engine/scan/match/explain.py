@@ -14,7 +14,7 @@ from crescando.engine import kernels
 from crescando.engine.base import AccessPath, Explained
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.predicates import is_fused
 from crescando.engine.plan import ColumnPath, ComputedPath, ShapePlan, n_nodes
@@ -57,7 +57,7 @@ def explain(
     def share(terms: tuple[Term, ...]) -> float:
         if not terms or not sample.n_rows:
             return 1.0
-        return float(satisfied(terms, Frame(sample, constants, None, 0, evaluator))[0].mean())
+        return float(satisfied(terms, RowFrame(sample, constants, None, 0, evaluator))[0].mean())
 
     paths = {path: AccessPath(_text(path, names), _kind(path), cost) for path, cost in matcher.costs()}
     path, size = matcher.path, matcher.block_rows

@@ -20,7 +20,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import Frame, RowSource, Selection
+from crescando.engine.expressions.frame import RowFrame, RowSource, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.strings import literal_prefixes
 from crescando.engine.expressions.values import Errors
@@ -149,7 +149,7 @@ def filter_pairs(
             runs = [(slice(start, stop), int(operations[start])) for start, stop in pairwise(bounds)]
     for run, chosen in runs:
         subset = Matched(rows[run], operations[run], None)
-        frame = Frame(source, constants, subset.rows, chosen, evaluator)
+        frame = RowFrame(source, constants, subset.rows, chosen, evaluator)
         mask, subset.errors = satisfied(terms, frame)
         kept = (mask if subset.errors is None else mask | (subset.errors != 0)).nonzero()[0]
         if len(kept):
@@ -361,7 +361,7 @@ class Matcher:
 
     def _match_one(self, source: RowSource, operation: int) -> Iterator[Matched]:
         """Evaluate the whole predicate of one operation on every row."""
-        frame = Frame(source, self._constants, None, operation, self._evaluator)
+        frame = RowFrame(source, self._constants, None, operation, self._evaluator)
         mask, errors = satisfied(self._plan.conjuncts, frame)
         if errors is not None:
             mask = mask | (errors != 0)

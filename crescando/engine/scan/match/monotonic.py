@@ -17,7 +17,7 @@ from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value
 from crescando.engine.plan import ComputedPath
@@ -103,7 +103,7 @@ def implied_intervals(
     starts, stops = np.append(KEY_MIN, keys - found.setback), np.append(keys + found.setback, KEY_MAX)
     low, high = np.array(bounds_of(path.comparisons, path.term.type, None, constants)[:2])
     for subset in subsets:
-        value = evaluate(path.term, Frame(source, constants, None, subset.item(0), Evaluator())).broadcast(
+        value = evaluate(path.term, RowFrame(source, constants, None, subset.item(0), Evaluator())).broadcast(
             len(keys)
         )
         if not value.known().all():

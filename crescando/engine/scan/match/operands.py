@@ -17,7 +17,7 @@ from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import Frame, GatherSource, RowSource, Selection, gather
+from crescando.engine.expressions.frame import GatherSource, RowFrame, RowSource, Selection, gather
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.string_work import chunks
@@ -43,7 +43,7 @@ LoadedOperand = tuple[Encoded, Mask | None]
 """An operand's values, and the *doubtful* rows, on which it may be an ERROR and so decides nothing."""
 
 
-class Operand(Protocol):
+class ColumnOperand(Protocol):
     """One column of the programs."""
 
     def load(self, source: SharedSource) -> LoadedOperand:
@@ -60,9 +60,9 @@ class BoundTerm:
     operation: int
     evaluator: Evaluator
 
-    def frame(self, source: RowSource) -> Frame:
+    def frame(self, source: RowSource) -> RowFrame:
         """Pair every row with the operation."""
-        return Frame(source, self.constants, None, self.operation, self.evaluator)
+        return RowFrame(source, self.constants, None, self.operation, self.evaluator)
 
     def on(self, source: RowSource) -> Value:
         """Evaluate the expression on every row."""
@@ -98,12 +98,12 @@ class StoredColumn:
     column: int
 
     def load(self, source: SharedSource) -> LoadedOperand:
-        """See `Operand.load`."""
+        """See `ColumnOperand.load`."""
         return encoded(source.source, self.column) or decoded(source.source, self.column), None
 
 
 @dataclass(slots=True, eq=False)
-class Lookup:
+class DomainLookup:
     """For each value of a domain, the set of up to 32 tests that it passes."""
 
     domain: Domain
@@ -124,7 +124,7 @@ class Lookup:
         return bit
 
     def load(self, source: SharedSource) -> LoadedOperand:
-        """See `Operand.load`."""
+        """See `ColumnOperand.load`."""
         column = encoded(source.source, self.domain.column_id)
         if column is None or column[2] != 1 or column[0].ndim > 1:
             column = decoded(source.source, self.domain.column_id)
@@ -147,7 +147,7 @@ class ComputedValue:
     bound: BoundTerm
 
     def load(self, source: SharedSource) -> LoadedOperand:
-        """See `Operand.load`."""
+        """See `ColumnOperand.load`."""
         value = self.bound.on(source)
         return encoded_value(value), _failing(value)
 
@@ -164,7 +164,7 @@ class ComputedString:
     is_ordered: bool
 
     def load(self, source: SharedSource) -> LoadedOperand:
-        """See `Operand.load`."""
+        """See `ColumnOperand.load`."""
         if (parts := chunks((self.bound.term,), self.bound.frame(source))) is None:
             value = self._keys(source)
         else:
@@ -185,14 +185,14 @@ class ComputedString:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Truth:
+class TruthOperand:
     """A predicate, or its negation, as a column that is NULL except where that is TRUE."""
 
     bound: BoundTerm
     is_negated: bool
 
     def load(self, source: SharedSource) -> LoadedOperand:
-        """See `Operand.load`."""
+        """See `ColumnOperand.load`."""
         value = self.bound.on(source)
         if self.is_negated:
             value = Value(value.type, ~value.data, value.valid, value.error)
@@ -209,7 +209,7 @@ class Patterns:
     word: int
 
     def load(self, source: SharedSource) -> LoadedOperand:
-        """See `Operand.load`."""
+        """See `ColumnOperand.load`."""
         if self.automata not in source.finals:
             value = self.bound.on(source)
             source.finals = {self.automata: (self.automata.run(value.get_dictionary(), value.data), value)}
@@ -229,7 +229,7 @@ class Sum:
     bound: int
 
     def load(self, source: SharedSource) -> LoadedOperand:
-        """See `Operand.load`."""
+        """See `ColumnOperand.load`."""
         parts, base, magnitude = list[tuple[NDArray[Any], bool]](), 0, 0
         valid: Mask | None = None
         doubtful: Mask | None = None

@@ -11,7 +11,7 @@ import numpy as np
 from crescando.datatypes.registry import DataError
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.patterns import Automata, LikeAutomata
 from crescando.engine.expressions.values import Value
@@ -73,6 +73,6 @@ def _strings(term: Term, constants: Constants, evaluator: Evaluator) -> list[Any
     """Return a constant expression for each operation, with None if any is NULL or an ERROR."""
     if isinstance(term, Parameter):
         return constants.items(term.index)
-    frame = Frame(_NoColumns(constants.n), constants, None, np.arange(constants.n), evaluator)
+    frame = RowFrame(_NoColumns(constants.n), constants, None, np.arange(constants.n), evaluator)
     value = evaluate(term, frame).broadcast(constants.n)
     return value.get_dictionary().decode(value.data) if value.known().all() else [None]

@@ -37,8 +37,8 @@ from crescando.engine.scan.match.domains import Domain, small_domain
 from crescando.engine.scan.match.join import bounds_of
 from crescando.engine.scan.match.operands import (
     BoundTerm,
-    Lookup,
-    Operand,
+    ColumnOperand,
+    DomainLookup,
     Patterns,
     SharedSource,
     StoredColumn,
@@ -94,14 +94,14 @@ class OperandRegistry:
 
     def __init__(self, table: ScanTable, evaluator: Evaluator) -> None:
         self.table, self.evaluator = table, evaluator
-        self.operands: list[Operand] = []
+        self.operands: list[ColumnOperand] = []
         self.shared: list[BoundTerm] = []
         self.table_bytes = 0
         self._slots: dict[object, int] = {}
         self._domains: dict[int, Domain | None] = {}
-        self._lookups: dict[int, Lookup] = {}
+        self._lookups: dict[int, DomainLookup] = {}
 
-    def slot(self, operand: Operand, key: object = None) -> int:
+    def slot(self, operand: ColumnOperand, key: object = None) -> int:
         """Return the index of an operand; operands with equal keys are the same."""
         index = self._slots.setdefault(operand if key is None else key, len(self.operands))
         if index == len(self.operands):
@@ -118,7 +118,7 @@ class OperandRegistry:
         """Put the values that pass a test into a lookup table; return its slot and the test's bit."""
         lookup = self._lookups.get(domain.column_id)
         if lookup is None or lookup.n_sets == operands.SETS_PER_TABLE:
-            lookup = self._lookups[domain.column_id] = Lookup(domain)
+            lookup = self._lookups[domain.column_id] = DomainLookup(domain)
             self.table_bytes += lookup.table.nbytes
         return self.slot(lookup), lookup.add(passing)
 
@@ -439,7 +439,7 @@ class ProgramCompiler:
             DataType.FLOAT64 if has_floats else DataType.INT64,
         )
 
-        def operand(operation: int) -> Operand:
+        def operand(operation: int) -> ColumnOperand:
             return operands.Sum(
                 tuple(
                     (x.column if isinstance(x, ColumnRef) else self._bound(x, operation), s) for x, s in left
@@ -471,11 +471,11 @@ class ProgramCompiler:
         slots = np.zeros(self._n, np.int64)
         for subset in self._variants(term):
             slots[subset] = self._registry.slot(
-                operands.Truth(self._bound(hoisted, int(subset[0])), is_negated)
+                operands.TruthOperand(self._bound(hoisted, int(subset[0])), is_negated)
             )
         return [self._instruction(slots, NOT_NULL)]
 
-    def _slots(self, term: Term, make: Callable[[int], Operand]) -> I64:
+    def _slots(self, term: Term, make: Callable[[int], ColumnOperand]) -> I64:
         """Register an operand per variant of an expression; other shapes share one without constants."""
         slots, key = (
             np.zeros(self._n, np.int64),

@@ -16,7 +16,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import Frame, RowSource
+from crescando.engine.expressions.frame import RowFrame, RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.kernels.comparing import OR_BEGIN, Encoded, select
 from crescando.engine.plan import ShapePlan
@@ -43,14 +43,14 @@ _OPERAND_BYTES_MAX = 16 << 20
 """Blocks are made smaller if the derived operands of one kernel call would exceed this."""
 
 
-_EVALUATED = (operands.ComputedValue, operands.ComputedString, operands.Truth, operands.Patterns)
+_EVALUATED = (operands.ComputedValue, operands.ComputedString, operands.TruthOperand, operands.Patterns)
 _BYTES: dict[type, float] = {
-    operands.Lookup: 4,
+    operands.DomainLookup: 4,
     operands.Patterns: 4,
     operands.Sum: 4,
     operands.ComputedString: 4,
     operands.ComputedValue: 8,
-    operands.Truth: 1 / 8,
+    operands.TruthOperand: 1 / 8,
 }
 """The bytes per row of each kind of derived operand."""
 
@@ -116,7 +116,7 @@ class QuerySets:
         """Estimate the share of rows that pass a conjunct, on average over the operations."""
         rows = np.arange(self._sample.n_rows)
         operations = rows % min(group.constants.n, 16) if group.constants.n > 1 else 0
-        frame = Frame(self._sample, group.constants, rows, operations, self._evaluator)
+        frame = RowFrame(self._sample, group.constants, rows, operations, self._evaluator)
         return (np.count_nonzero(satisfied((term,), frame)[0]) + 0.5) / (len(rows) + 1)
 
     def add(self, group: ShapeGroup, choice: Choice) -> bool:

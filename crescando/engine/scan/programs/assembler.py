@@ -19,7 +19,7 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
 from crescando.engine.scan.programs.instructions import DEFAULT_IMMEDIATES
-from crescando.engine.scan.programs.scans import Code, Handler, Output, Subject
+from crescando.engine.scan.programs.scans import Code, Handler, ScanOutput, Subject
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 14
 """The registers of the first fit the cache. The second amortizes a call of Python or of NumPy."""
@@ -97,7 +97,7 @@ class Assembler:
     """The instructions of one scan."""
 
     def __init__(self) -> None:
-        self.output = Output()
+        self.output = ScanOutput()
         self.has_expanded = False
         self._nodes = [_Node(_SCRATCH, 0)]
         self._known: dict[Hashable, int] = {}

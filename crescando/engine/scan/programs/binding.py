@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from crescando.engine.expressions import string_cost
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
@@ -20,7 +20,7 @@ from crescando.engine.plan import calls_in
 from crescando.engine.scalar.terms import Prepared, prepare_term
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
-from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError
+from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDeclinedError
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.functions import Cause
@@ -130,7 +130,7 @@ class Binding:
         if n_bytes <= UNRESERVED_BYTES:
             return
         if n_bytes > self.resources.read_bytes_max:
-            raise DeclinedError(
+            raise ProgramDeclinedError(
                 f"{JOIN_TOO_LARGE} {self.resources.read_bytes_max >> 20} MiB of memory on one storage "
                 "process; filter its tables, or select fewer columns or groups"
             )
@@ -141,7 +141,7 @@ class Binding:
     def check(self) -> None:
         """See `Guard.check`."""
         if self.is_cancelled:
-            raise DeclinedError("it was cancelled")
+            raise ProgramDeclinedError("it was cancelled")
         if self.reservation is not None:
             self.reservation.check()
 
@@ -153,10 +153,10 @@ class Binding:
 
     def evaluate(self, term: Term, columns: Mapping[int, Value], n_rows: int) -> Value:
         """Evaluate an expression. If that could take very long, prefer a cycle, which can be cancelled."""
-        frame = Frame(_Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
+        frame = RowFrame(_Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
         is_costly = not self.is_join and any(each.op in _COSTLY for each in calls_in([term]))
         if is_costly and chunks([term], frame) is not None:
-            raise DeclinedError("its string functions are slow")
+            raise ProgramDeclinedError("its string functions are slow")
         return evaluate(term, frame).broadcast(n_rows)
 
     def scalar(self, term: Term) -> Any:
@@ -194,7 +194,7 @@ def _if_cheap(term: Term) -> Prepared | None:
 def check_errors(value: Value) -> None:
     """Decline the execution if a row has an error."""
     if value.error is not None and value.error.any():
-        raise DeclinedError(Cause(int(value.error[value.error > 0].min())).message)
+        raise ProgramDeclinedError(Cause(int(value.error[value.error > 0].min())).message)
 
 
 class Slots:

@@ -40,7 +40,7 @@ def single_units(value: Value, scale: int) -> tuple[I64, I64] | None:
     return units, np.where(known, numbers.row_scales, 0).astype(np.int64)
 
 
-class Call:
+class EvaluatorCall:
     """An expression on some columns. With a `scale`, it is a summand, and wide decimals become units.
 
     `on_columns` is `term` with the parts replaced that `columns` already has. A call that `is_tentative` may

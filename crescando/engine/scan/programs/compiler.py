@@ -20,20 +20,20 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, TRUE, wrapped
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
 from crescando.engine.scan.programs.comparands import Comparands
-from crescando.engine.scan.programs.facts import DeclinedError
-from crescando.engine.scan.programs.filters import Filter, all_keys
+from crescando.engine.scan.programs.facts import ProgramDeclinedError
+from crescando.engine.scan.programs.filters import TableFilter, all_keys
 from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
 from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable, array_slots
-from crescando.engine.scan.programs.program import Preparation, Program, Stage, produce
+from crescando.engine.scan.programs.program import Preparation, Program, ScanStage, produce
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Code, ProgramScan
 from crescando.engine.scan.programs.teams import variants_of
-from crescando.engine.scan.programs.totals import Totals, value_of_total
+from crescando.engine.scan.programs.totals import ProgramTotals, value_of_total
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
+from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
 from crescando.engine.statement.shape import ColumnRef, Shape, Term
 from crescando.schema import DataType
 from crescando.types import REFERENCE_RANGE
@@ -53,7 +53,7 @@ class Outline(NamedTuple):
 
     root: Relation
     output: Shape
-    filters: Mapping[int, Filter]
+    filters: Mapping[int, TableFilter]
     methods: Methods
     is_divisible: bool
     partitioned: Collection[int]
@@ -75,7 +75,7 @@ class _Input:
 class _Restriction(NamedTuple):
     """A semi-join that keeps the rows of a driving table whose keys will be looked up."""
 
-    join: Join
+    join: RelationJoin
     keys: Scanned
 
 
@@ -94,7 +94,7 @@ class Compiler:
         ]
         self._comparands = Comparands(filter(None, terms), sample.parameters)
         self._preparations: list[Preparation] = []
-        self._stages: list[Stage] = []
+        self._stages: list[ScanStage] = []
         self._n_bytes = 0
         self._differing = frozenset(sample.facts.differing if sample.members else ())
 
@@ -106,7 +106,7 @@ class Compiler:
             rows.translator.keep_sets(TRUE)
         finish: Callable[[ProgramScan], list[list[Page]]]
         if output.is_grouped:
-            totals = Totals(rows.translator, output.group_by, output.aggregates)
+            totals = ProgramTotals(rows.translator, output.group_by, output.aggregates)
             rows.translator.assembler.output.when_full[ops.GROUPS] = _check_groups
             counted = [DataType.INT64 if each.term is None else each.term.type for each in output.aggregates]
             finish = partial(_group_pages, totals, counted)
@@ -201,7 +201,7 @@ class Compiler:
         rows.translator.drop_rejected()
         rows.keep(relation.conditions)
 
-    def _scanned(self, rows: _Input, join: Join) -> Scanned:
+    def _scanned(self, rows: _Input, join: RelationJoin) -> Scanned:
         """Add the scan of a joined relation."""
         restriction = self._pause(rows, join) if join.relation.number in self._route.restricted else None
         inner = self._scan(join.relation, restriction)
@@ -212,19 +212,19 @@ class Compiler:
         self._add_producer(inner, finish)
         return scanned
 
-    def _pause(self, rows: _Input, join: Join) -> _Restriction:
+    def _pause(self, rows: _Input, join: RelationJoin) -> _Restriction:
         """End a scan to learn the keys that it will look up, and continue it on the rows that it has held."""
         index = self._outline.methods.restricting[join.relation.number]
         column = stored_column(join.relation, join.keys[index])
         assert column is not None
-        reverse = Join("semi", rows.relation, (column,), (join.probes[index],), None)
+        reverse = RelationJoin("semi", rows.relation, (column,), (join.probes[index],), None)
         pause = Pause(reverse, rows.translator)
         self._add_producer(rows, pause.finish)
         rows.translator, rows.source, rows.tests = self._translator(), pause.source, []
         pause.resume(rows.translator)
         return _Restriction(reverse, pause.keys)
 
-    def _look_up(self, join: Join, scanned: Scanned, rows: _Input, *, is_required: bool) -> None:
+    def _look_up(self, join: RelationJoin, scanned: Scanned, rows: _Input, *, is_required: bool) -> None:
         """Join scanned rows. If a partner `is_required`, their keys also select the rows of a table."""
         scanned.emit(rows.translator, join)
         if not (is_required and isinstance(rows.source, StoredTable)):
@@ -246,7 +246,7 @@ class Compiler:
             translator.keep_sets(
                 translator.assembler.emit(ops.ARGUMENT, value=Slots(1, partial(_firsts, parameters)))
             )
-        totals = Totals(translator, grouped.keys, grouped.aggregates)
+        totals = ProgramTotals(translator, grouped.keys, grouped.aggregates)
         self._add_producer(rows, partial(_hold, totals, held, parameters))
         return held
 
@@ -279,12 +279,12 @@ class Compiler:
         code = rows.translator.assembler.assemble(
             Slots(ops.FIXED_SLOTS, head), rows.tests, rows.relation.table
         )
-        self._stages.append(Stage(code, rows.relation.number, isinstance(source, StoredTable)))
+        self._stages.append(ScanStage(code, rows.relation.number, isinstance(source, StoredTable)))
         self._n_bytes += code.n_bytes
         return code
 
 
-def _relations_needed(join: Join) -> set[int]:
+def _relations_needed(join: RelationJoin) -> set[int]:
     used = {split_id(each)[0] for each in columns_in([*join.probes, join.condition])}
     return used - {each.number for each in join.relation.walk()}
 
@@ -294,7 +294,7 @@ def _firsts(parameters: Sequence[int], binding: Binding) -> tuple[int]:
     return (wrapped(sum([each & -each for _, each in variants_of(binding, parameters)])),)
 
 
-def _hold(totals: Totals, held: HeldGroups, parameters: Sequence[int], scan: ProgramScan) -> None:
+def _hold(totals: ProgramTotals, held: HeldGroups, parameters: Sequence[int], scan: ProgramScan) -> None:
     n_groups, values, found, offsets = totals.finish(scan, are_final=True, are_held=True)
     if offsets is not None:
         sets = dict(variants_of(scan.binding, parameters))
@@ -323,11 +323,11 @@ def _null_row(kind: DataType) -> Value:
 
 def _check_groups(scan: ProgramScan) -> bool:
     if scan.frame[ops.N_GROUPS] > grouping.GROUPS_MAX:
-        raise DeclinedError(grouping.TOO_MANY_GROUPS)
+        raise ProgramDeclinedError(grouping.TOO_MANY_GROUPS)
     return False
 
 
-def _group_pages(totals: Totals, counted: Sequence[DataType], scan: ProgramScan) -> list[list[Page]]:
+def _group_pages(totals: ProgramTotals, counted: Sequence[DataType], scan: ProgramScan) -> list[list[Page]]:
     binding = scan.binding
     _check_groups(scan)
     n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.is_final)

@@ -13,8 +13,8 @@ from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.compiler import Outline
 from crescando.engine.scan.programs.disassembler import disassemble, instructions
 from crescando.engine.scan.programs.facts import OutdatedError, UnsupportedError
-from crescando.engine.scan.programs.prepared import Prepared
-from crescando.engine.scan.programs.program import Stage
+from crescando.engine.scan.programs.prepared import PreparedShape
+from crescando.engine.scan.programs.program import ScanStage
 from crescando.engine.scan.programs.scans import Subject
 from crescando.engine.statement.relations import split_id
 
@@ -27,17 +27,17 @@ _LINES_MAX = 2_000
 _EVALUATIONS = {ops.LOOKUP: "look up in a memo", ops.CALL: "call the general evaluator"}
 
 
-class Description(NamedTuple):
+class ProgramDescription(NamedTuple):
     """See `Explained.program` and `Explained.listing`."""
 
     steps: tuple[str, ...]
     listing: tuple[str, ...] = ()
 
 
-def describe(prepared: Prepared, binding: Binding) -> Description:
+def describe(prepared: PreparedShape, binding: Binding) -> ProgramDescription:
     """Describe the program that an execution would begin with, or raise the error that would decline it."""
     if prepared.needs_only_zones:
-        return Description(("read the row counts and the bounds of the zones, without a scan",))
+        return ProgramDescription(("read the row counts and the bounds of the zones, without a scan",))
     for _ in range(_ATTEMPTS_MAX if prepared.is_supported else 0):
         try:
             return _Describer(prepared.outline, binding).describe(prepared.program(binding).stages)
@@ -55,7 +55,7 @@ class _Describer:
             number: binding.states[each.key].table.schema for number, each in outline.filters.items()
         }
 
-    def describe(self, stages: list[Stage]) -> Description:
+    def describe(self, stages: list[ScanStage]) -> ProgramDescription:
         steps, listing = list[str](), list[str]()
         for number, stage in enumerate(stages, 1):
             steps += dict.fromkeys(self._steps(stage))
@@ -68,9 +68,9 @@ class _Describer:
             *(x.term for x in output.projections),
         ]
         steps += output_steps(output, {each: self._column(stages[-1], each) for each in columns_in(terms)})
-        return Description(_truncated(steps), _truncated(listing))
+        return ProgramDescription(_truncated(steps), _truncated(listing))
 
-    def _steps(self, stage: Stage) -> Iterator[str]:
+    def _steps(self, stage: ScanStage) -> Iterator[str]:
         if stage.is_stored:
             own = self._outline.filters[stage.relation]
             n_rows = self._binding.states[own.key].n_rows
@@ -86,16 +86,16 @@ class _Describer:
                 subject = self._subject(stage, stage.code.subjects[position])
                 yield f"{_EVALUATIONS[words[ops.OPERATION]]}: {subject}"
 
-    def _source(self, stage: Stage) -> str:
+    def _source(self, stage: ScanStage) -> str:
         return self._schemas[stage.relation].name if stage.is_stored else "the result of an earlier scan"
 
-    def _subject(self, stage: Stage, subject: Subject) -> str:
+    def _subject(self, stage: ScanStage, subject: Subject) -> str:
         if isinstance(subject, str):
             return subject
         names = {each: self._column(stage, each) for each in columns_in(subject)}
         return ", ".join(render(each, names) for each in subject)
 
-    def _column(self, stage: Stage, column_id: int) -> str:
+    def _column(self, stage: ScanStage, column_id: int) -> str:
         relation, column = split_id(column_id)
         schema = self._schemas.get(stage.relation if relation < 0 else relation)
         if schema is None:

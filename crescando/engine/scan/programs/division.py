@@ -15,7 +15,7 @@ from crescando.engine.kernels.programs import remaining
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, Assembler
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.parts import array_slots
-from crescando.engine.scan.programs.scans import Code, Output, ProgramScan, Steps
+from crescando.engine.scan.programs.scans import Code, ProgramScan, ScanOutput, Steps
 
 PART_WORK_MIN = 600_000
 """The least work that is worth another thread."""
@@ -83,10 +83,10 @@ def _merged_groups(scan: ProgramScan) -> Steps[tuple[ProgramScan, list[I64]]]:
     return whole, [np.arange(scan.frame[ops.N_GROUPS]), *np.split(whole.region(ops.ROWS), ends[:-1])]
 
 
-def _merging(output: Output) -> Code:
+def _merging(output: ScanOutput) -> Code:
     """Return code that adds the groups in the product `ProgramScan` to its own, and lists their numbers."""
     assembler, width, n_keys = Assembler(), len(output.initial_group), output.n_keys
-    assembler.output = Output(n_keys, output.initial_group, output.n_regions, is_divisible=False)
+    assembler.output = ScanOutput(n_keys, output.initial_group, output.n_regions, is_divisible=False)
     groups = array_slots(lambda binding: binding.products[ProgramScan], width)
 
     def head(binding: Binding) -> tuple[int, int, int, int]:

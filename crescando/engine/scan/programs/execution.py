@@ -8,9 +8,9 @@ from crescando.engine.guard import GUARD, call_with
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
-from crescando.engine.scan.programs.facts import DeclinedError, OutdatedError, UnsupportedError
+from crescando.engine.scan.programs.facts import OutdatedError, ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.pages import Page
-from crescando.engine.scan.programs.prepared import Prepared
+from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.scan.programs.states import Lease
 from crescando.engine.scan.programs.zone_totals import zone_totals
@@ -61,7 +61,7 @@ class Execution:
 
     def __init__(
         self,
-        prepared: Prepared,
+        prepared: PreparedShape,
         request: Request,
         resources: Resources,
         lease: Lease | None,
@@ -120,7 +120,7 @@ class Execution:
             self._counters["program_reads"] += len(stop.value)
             self._counters["operations"] += len(stop.value)
             self.end()
-        except (DeclinedError, CrescandoError, MemoryError) as error:
+        except (ProgramDeclinedError, CrescandoError, MemoryError) as error:
             self.failure = MEMORY_DENIED if isinstance(error, MemoryError) else str(error)
             self._counters["program_declines"] += 1
             self.end()
@@ -166,7 +166,7 @@ def _unfinished(scan: ProgramScan) -> tuple[list[ProgramScan], Exception | None]
     return running, error
 
 
-def _steps(prepared: Prepared, binding: Binding) -> Steps[list[list[Page]]]:
+def _steps(prepared: PreparedShape, binding: Binding) -> Steps[list[list[Page]]]:
     for _ in range(_ATTEMPTS_MAX):
         try:
             while binding.reservation is not None and not binding.reservation.try_again():

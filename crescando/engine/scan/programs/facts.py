@@ -10,14 +10,14 @@ from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import Term
 
 
-class DeclinedError(Exception):
+class ProgramDeclinedError(Exception):
     """This execution has met a row error or a limit, which the message names.
 
     A join fails with that message. A read of one table is repeated in a cycle, which also finds the row.
     """
 
 
-class UnsupportedError(DeclinedError):
+class UnsupportedError(ProgramDeclinedError):
     """The shape is too large for a program."""
 
     def __init__(self) -> None:

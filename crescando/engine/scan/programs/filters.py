@@ -10,7 +10,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.fallible import fallible_parts
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
@@ -50,7 +50,7 @@ def all_keys(binding: Binding) -> tuple[int, int]:
     return KEY_MIN, KEY_MAX
 
 
-class Filter:
+class TableFilter:
     """The predicate of a table as tests, and the conjuncts that are left, in its own column ids.
 
     `key` names the state of the table.
@@ -196,7 +196,7 @@ class Filter:
         if not self.residual or state.n_rows < _SAMPLED_ROWS_MIN:
             return _GUESSED_SHARE if self.residual else 1.0
         sample, words = state.zone_map.sample, self._words(binding)
-        frame = Frame(sample, binding.constants, None, 0, binding.resources.evaluator)
+        frame = RowFrame(sample, binding.constants, None, 0, binding.resources.evaluator)
         passes, is_tested = satisfied(tuple(self.residual), frame)[0], np.ones(sample.n_rows, np.bool_)
         # The tests of lists and of functions repeat a part of these conjuncts.
         for first in range(ops.TEST_WORDS * self._n_exact, len(words), ops.TEST_WORDS):

@@ -26,7 +26,7 @@ from crescando.engine.scan.programs.keys import Probes, probes_of, translation
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import HeldRows, Operand, Part, StoredTable, array_slots
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
-from crescando.engine.statement.relations import Join
+from crescando.engine.statement.relations import RelationJoin
 from crescando.engine.statement.shape import Term
 
 KEPT_SHARE = 4
@@ -48,7 +48,9 @@ def _is_found(assembler: Assembler, numbers: Linear) -> Linear:
 class InPlace:
     """A join through the kept index on some `columns` of a table."""
 
-    def __init__(self, join: Join, table: StoredTable, columns: tuple[int, ...], facts: Facts) -> None:
+    def __init__(
+        self, join: RelationJoin, table: StoredTable, columns: tuple[int, ...], facts: Facts
+    ) -> None:
         self._join, self._table, self._columns, self._facts = join, table, columns, facts
         self._trusts_index = False
 
@@ -120,7 +122,7 @@ class _Found(NamedTuple):
 class Scanned:
     """A join whose relation is scanned first, to number its keys and collect the places of its parts."""
 
-    def __init__(self, join: Join, inner: OperandEmitter, *, ignores_sets: bool = False) -> None:
+    def __init__(self, join: RelationJoin, inner: OperandEmitter, *, ignores_sets: bool = False) -> None:
         assembler, output, self._number = inner.assembler, inner.assembler.output, join.relation.number
         self.keys = list(map(inner.coded, join.keys))
         words = [each.numbers for each in self.keys]
@@ -215,12 +217,12 @@ class Scanned:
             codes = translation(key, probe, binding)[keys]
         return codes[codes >= 0].astype(np.int64)
 
-    def only_intersects(self, join: Join) -> bool:
+    def only_intersects(self, join: RelationJoin) -> bool:
         """Return whether `emit` leaves the rows without a member to `OperandEmitter.drop_rejected`."""
         is_plain = join.condition is None and not self._has_duplicates
         return self._has_sets and join.needs_match and is_plain
 
-    def emit(self, translator: OperandEmitter, join: Join) -> None:
+    def emit(self, translator: OperandEmitter, join: RelationJoin) -> None:
         """Add the relation to a scan, with the join's condition."""
         assembler, kind, condition = translator.assembler, join.kind, join.condition
         probes = probes_of(translator, join.probes, self.keys)
@@ -316,7 +318,7 @@ class Pause:
     `keys` restricts the scan of a joined relation in between. A row whose column is NULL is held too.
     """
 
-    def __init__(self, reverse: Join, translator: OperandEmitter) -> None:
+    def __init__(self, reverse: RelationJoin, translator: OperandEmitter) -> None:
         self.source = HeldRows()
         self._parts = {number: part for number, part in translator.parts.items() if number >= 0}
         self._has_sets = translator.sets != TRUE

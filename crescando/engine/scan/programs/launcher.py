@@ -9,11 +9,11 @@ from weakref import ref
 from crescando.engine.guard import GUARD, call_with
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
-from crescando.engine.scan.programs.description import Description, describe
+from crescando.engine.scan.programs.description import ProgramDescription, describe
 from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.scan.programs.facts import DeclinedError, UnsupportedError
-from crescando.engine.scan.programs.prepared import Prepared
-from crescando.engine.scan.programs.states import Lease, States, TableState, TableStates
+from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
+from crescando.engine.scan.programs.prepared import PreparedShape
+from crescando.engine.scan.programs.states import Lease, StateCache, TableState, TableStates
 from crescando.engine.statement.shape import FirstGroups, Operation, Shape
 from crescando.engine.storage.table import ScanTable
 from crescando.errors import CrescandoError
@@ -27,14 +27,14 @@ class Launcher:
     def __init__(
         self, tables: Mapping[int, ScanTable], resources: Resources, counters: dict[str, int]
     ) -> None:
-        self.states, self.resources, self._tables, self._counters = States(), resources, tables, counters
+        self.states, self.resources, self._tables, self._counters = StateCache(), resources, tables, counters
 
     @property
     def n_bytes(self) -> int:
         """The approximate memory of the memos and buffers. Any thread may read this."""
         return self.resources.memos.n_bytes + self.resources.buffers.n_bytes
 
-    def begin(self, prepared: Prepared, operation: Operation, copies: TableStates) -> Execution:
+    def begin(self, prepared: PreparedShape, operation: Operation, copies: TableStates) -> Execution:
         """Begin a valid read on the current state of the tables."""
         lease, states = self._open(prepared, copies)
         # A transaction adds the rows that it has written to a read of one table, but never to a join.
@@ -44,7 +44,7 @@ class Launcher:
         )
         return Execution(prepared, request, self.resources, lease, self._counters)
 
-    def begin_whole(self, found: Sequence[Prepared], reads: Sequence[Read]) -> list[Execution]:
+    def begin_whole(self, found: Sequence[PreparedShape], reads: Sequence[Read]) -> list[Execution]:
         """Begin some valid reads of whole tables that have no log position."""
         executions: list[Execution] = []
         for prepared, (_, parameters, first_groups) in zip(found, reads, strict=True):
@@ -53,7 +53,7 @@ class Launcher:
             executions += (Execution(prepared, request, self.resources, lease, self._counters),)
         return executions
 
-    def describe(self, prepared: Prepared, parameters: tuple[Any, ...]) -> Description | str:
+    def describe(self, prepared: PreparedShape, parameters: tuple[Any, ...]) -> ProgramDescription | str:
         """Describe the program of a read on the current state, or return why it has none."""
         if not prepared.is_valid(parameters):
             return "its parameters do not suit a program"
@@ -67,13 +67,13 @@ class Launcher:
             return "programs do not support its shape"
         except (NoRoomError, MemoryError):
             return "there is no memory to compile its program"
-        except (DeclinedError, CrescandoError) as error:
+        except (ProgramDeclinedError, CrescandoError) as error:
             return f"its program declines it: {error}"
         finally:
             if binding.reservation is not None:
                 binding.reservation.release()
 
-    def _open(self, prepared: Prepared, copies: TableStates) -> tuple[Lease, dict[int, TableState]]:
+    def _open(self, prepared: PreparedShape, copies: TableStates) -> tuple[Lease, dict[int, TableState]]:
         if self.states.retired:
             self.states.close_unused()
         lease, states, current = Lease(), {}, self.states.current

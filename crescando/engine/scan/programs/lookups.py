@@ -91,7 +91,7 @@ def can_be_memoized(digits: Sequence[Digit]) -> bool:
     return prod([each.size for each in digits]) <= (STRING_ENTRIES_MAX if is_one_string else ENTRIES_MAX)
 
 
-class Lookup:
+class MemoLookup:
     """The use of a memo in a program.
 
     `on_digits` is `term` with the digits as its columns. With a `scale`, wide decimals become units. The

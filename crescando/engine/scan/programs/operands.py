@@ -22,13 +22,13 @@ from crescando.engine.plan import n_nodes
 from crescando.engine.scan.programs import arithmetic, teams
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.calls import Call, single_units
+from crescando.engine.scan.programs.calls import EvaluatorCall, single_units
 from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, with_room
 from crescando.engine.scan.programs.filters import flattened
 from crescando.engine.scan.programs.grains import Grains
 from crescando.engine.scan.programs.intervals import Strings, are_comparable, interval_of, listed_keys
-from crescando.engine.scan.programs.lookups import Digit, Lookup, can_be_memoized
+from crescando.engine.scan.programs.lookups import Digit, MemoLookup, can_be_memoized
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.teams import Truth
@@ -82,7 +82,7 @@ class OperandEmitter:
         self._sample, self._pinned, self._comparands = sample, pinned, comparands
         self._has_rejected = False
         self._memoized: dict[tuple[Term, bool, bool], Operand | None] = {}
-        self._lookups: dict[Term, Lookup] = {}
+        self._lookups: dict[Term, MemoLookup] = {}
         self._called: dict[tuple[Term, int | None], Operand] = {}
         self._bounded: dict[tuple[Linear, Linear], tuple[Linear, int, int]] = {}
 
@@ -292,7 +292,7 @@ class OperandEmitter:
             columns: dict[int, Operand] = {}
             rest = self._without_tests(term, columns) if n_nodes(term) <= NODES_MAX else term
             columns |= {x.column: self.column(x) for x in _references(rest) if x.column not in columns}
-            call = Call(term, rest, columns, scale, self.facts, is_tentative=is_tentative)
+            call = EvaluatorCall(term, rest, columns, scale, self.facts, is_tentative=is_tentative)
             self._called[term, scale] = call.emit(self.assembler, self._joined_places(term))
         return self._called[term, scale]
 
@@ -544,7 +544,7 @@ class OperandEmitter:
             if digits and can_be_memoized(list(digits.values())) and documents not in self.facts.skipped:
                 on_digits = _substituted(term, {x: ColumnRef(n, x.type) for n, x in enumerate(digits)})
                 scale = self.facts.scales.get(term, term.type.scale) if as_units else None
-                lookup = Lookup(
+                lookup = MemoLookup(
                     term,
                     on_digits,
                     list(digits.values()),

@@ -12,7 +12,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.aggregate import States
 from crescando.engine.expressions.values import Value, to_column
 from crescando.engine.scan.programs.binding import Request
-from crescando.engine.scan.programs.facts import DeclinedError
+from crescando.engine.scan.programs.facts import ProgramDeclinedError
 from crescando.engine.scan.read import paging
 
 Page = Rows | Partials
@@ -30,7 +30,7 @@ def row_pages(
         return [Rows(*_header(request, n_rows), names, tuple(map(to_column, values)))]
     sizes = paging.row_sizes(values, n_rows)
     if (n_bytes := int(sizes.sum())) > paging.RESULT_BYTES_MAX:
-        raise DeclinedError(paging.RESULT_TOO_LARGE)
+        raise ProgramDeclinedError(paging.RESULT_TOO_LARGE)
     charge(n_bytes)
     return [
         Rows(*header, names, _columns(values, page), page.part, page.has_more)

@@ -9,7 +9,7 @@ from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.compiler import Compiler, Outline
 from crescando.engine.scan.programs.facts import Facts
-from crescando.engine.scan.programs.filters import Filter
+from crescando.engine.scan.programs.filters import TableFilter
 from crescando.engine.scan.programs.program import Program
 from crescando.engine.scan.programs.routes import Methods, Route, Router
 from crescando.engine.scan.programs.teams import Sharing
@@ -27,7 +27,7 @@ _PINNED_MAX = 2
 _NO_JOINS = Route()
 
 
-class Prepared:
+class PreparedShape:
     """A valid read. Any thread may use it; a race compiles a program twice.
 
     `tables` has the tables that it reads, by the keys of their states.
@@ -70,7 +70,7 @@ class Prepared:
             self.is_supported, self.names_keys = min(plan.used, default=0) >= 0, names_keys(plan, table)
         self.is_valid = scalar_checker(shape, plan.parameters)
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
-        filters = {number: Filter(key, tables[key], plans.get(number)) for number, key in keys.items()}
+        filters = {number: TableFilter(key, tables[key], plans.get(number)) for number, key in keys.items()}
         self.outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
         self.facts, self.work, self.team_work = Facts(), 0, 0
         self.n_apart = 0

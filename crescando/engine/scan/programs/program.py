@@ -31,7 +31,7 @@ def produce(code: Code, finish: Callable[[ProgramScan], None], binding: Binding)
     finish((yield from finished(code, binding)))
 
 
-class Stage(NamedTuple):
+class ScanStage(NamedTuple):
     """A scan of a relation. Unless it `is_stored`, it reads the rows or groups of an earlier scan."""
 
     code: Code
@@ -45,7 +45,7 @@ class Program:
 
     preparations: list[Preparation]
     last: Code
-    stages: list[Stage]
+    stages: list[ScanStage]
     """All its scans in their order, for EXPLAIN."""
     finish: Callable[[ProgramScan], list[list[Page]]]
     n_bytes: int

@@ -6,9 +6,9 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.filters import Filter
+from crescando.engine.scan.programs.filters import TableFilter
 from crescando.engine.scan.programs.teams import variants_of
-from crescando.engine.statement.relations import Grouped, Join, Relation, split_id
+from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
 from crescando.engine.statement.shape import ColumnRef
 
 RESTRICTED_ROWS_MIN = 1 << 15
@@ -65,7 +65,7 @@ class Methods:
                     self.restricting.setdefault(number, index)
 
 
-def _key_columns(join: Join) -> tuple[int, ...]:
+def _key_columns(join: RelationJoin) -> tuple[int, ...]:
     relation = join.relation
     if isinstance(relation.source, Grouped) or join.kind == "not in":
         return ()
@@ -94,7 +94,7 @@ def stored_column(relation: Relation, term: object) -> ColumnRef | None:
 class Router:
     """Chooses the route of one execution."""
 
-    def __init__(self, methods: Methods, filters: Mapping[int, Filter], binding: Binding) -> None:
+    def __init__(self, methods: Methods, filters: Mapping[int, TableFilter], binding: Binding) -> None:
         self._methods, self._unindexed = methods, binding.facts.unindexed
         self._sizes: dict[int, tuple[int, int, float]] = {}
         """By table: its rows, those in the zones that its tests select, and those that pass its filter."""
@@ -180,5 +180,5 @@ class Router:
             n_rows, share = n_rows * kept, share * kept
         return n_rows
 
-    def _rank(self, join: Join) -> float:
+    def _rank(self, join: RelationJoin) -> float:
         return self._shares[join.relation.number]

@@ -10,7 +10,7 @@ from crescando.engine.expressions.values import Value, from_column, sort_keys, t
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TRUE, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.facts import DeclinedError, UnsupportedError
+from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import ProgramScan
@@ -121,7 +121,7 @@ class OutputRows:
         kept = np.concatenate(self._wanted_rows(scan)).reshape(-1)
         if 2 * len(kept) > n_rows * self._width:
             if not scan.binding.is_join:
-                raise DeclinedError("its result is large")
+                raise ProgramDeclinedError("its result is large")
             return False
         words = scan.region(ops.ROWS, with_room=True)
         words[: len(kept)] = kept

@@ -39,7 +39,7 @@ Subject = str | tuple[Term, ...]
 
 
 @dataclass(slots=True)
-class Output:
+class ScanOutput:
     """What a scan leaves in its regions.
 
     Attributes
@@ -74,7 +74,7 @@ class Code:
     slots: list[Slots]
     handlers: dict[int, Handler]
     subjects: dict[int, Subject]
-    output: Output
+    output: ScanOutput
     merging: Code | None = None
     """The code that merges the groups of its parts, once that is needed."""
 

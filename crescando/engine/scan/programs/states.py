@@ -154,7 +154,7 @@ def _live_within(segment: Segment, scope: Scope) -> Mask:
     return inside if segment.alive is None else inside & segment.alive[: segment.n_rows]
 
 
-class States:
+class StateCache:
     """The states of an engine's tables. All methods but `retained` need exclusive access to the engine."""
 
     def __init__(self) -> None:

@@ -30,7 +30,7 @@ from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wra
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.division import listed_pairs
 from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
-from crescando.engine.scan.programs.facts import DeclinedError, Facts, OutdatedError, UnsupportedError
+from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.first_groups import can_be_first
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
@@ -152,7 +152,7 @@ class Found(NamedTuple):
     offsets: I64 | None
 
 
-class Totals:
+class ProgramTotals:
     """The instructions that group the rows of a scan, and the functions that read their results."""
 
     def __init__(
@@ -163,7 +163,7 @@ class Totals:
             group_keys.placed,
             group_keys.n_words - 1 if group_keys.has_members else None,
         )
-        emitter = _Emitter(translator, aggregates)
+        emitter = _AggregateEmitter(translator, aggregates)
         # The arguments of a team are computed before its rows are spread. Otherwise few registers are needed.
         if not group_keys.has_members:
             emitter.begin(group_keys.number())
@@ -180,7 +180,7 @@ class Totals:
         """Return the groups."""
         words, positions, offsets = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T, None, None
         if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
-            raise DeclinedError(_TOO_MANY_ROWS)
+            raise ProgramDeclinedError(_TOO_MANY_ROWS)
         regions = ops.GROUPS, *range(ops.LISTS, scan.code.output.n_regions, 2)
         n_bytes = 8 * sum([scan.frame.item(ops.REGIONS + ops.REGION_WORDS * x + ops.USED) for x in regions])
         wanted = None if are_held or words.shape[1] < PRUNED_GROUPS_MIN else scan.binding.request.first_groups
@@ -225,7 +225,7 @@ class Totals:
         )
 
 
-class _Emitter:
+class _AggregateEmitter:
     """Emits the aggregates. Each method returns the function that computes the total."""
 
     def __init__(self, translator: OperandEmitter, aggregates: Sequence[Aggregate]) -> None:

@@ -22,7 +22,7 @@ import numpy as np
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame, RowSource, gather
+from crescando.engine.expressions.frame import RowFrame, RowSource, gather
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import TOO_MANY_GROUPS, Grouping
 from crescando.engine.expressions.string_work import chunks
@@ -181,7 +181,7 @@ class Collector:
         """Compute the outputs once per row and aggregate or prune the bitmaps; return the matches left to
         add.
         """
-        frame = Frame(block, self._group.constants, None, 0, self._evaluator)
+        frame = RowFrame(block, self._group.constants, None, 0, self._evaluator)
         if chunks([term for term in self._terms if term is not None], frame) is not None:
             return found  # Rows that no read matches might yield huge strings.
         shape = self._group.plan.shape
@@ -296,9 +296,9 @@ class Collector:
             self._oversized |= dict.fromkeys(oversized, text)
             sink.drop(oversized)
 
-    def _frame(self, source: RowSource, rows: I64, operations: I64) -> Frame:
+    def _frame(self, source: RowSource, rows: I64, operations: I64) -> RowFrame:
         is_shared = len(self.members) == 1 or (len(rows) >= PAIRS_MIN and self._has_shared_outputs)
-        return Frame(source, self._group.constants, rows, 0 if is_shared else operations, self._evaluator)
+        return RowFrame(source, self._group.constants, rows, 0 if is_shared else operations, self._evaluator)
 
     def _group_rows(self, grouping: Grouping, operations: I64, values: list[Value | None]) -> None:
         """Aggregate many pairs through the `Totals` buffer, and few directly."""
@@ -329,7 +329,7 @@ class Collector:
         return operations, [value for value in values if value is not None]
 
     def _sort_key(
-        self, top: TopRows, frame: Frame, values: list[Value | None], n_columns: int = leading.COLUMNS_MAX
+        self, top: TopRows, frame: RowFrame, values: list[Value | None], n_columns: int = leading.COLUMNS_MAX
     ) -> I64:
         terms = self._group.plan.shape.projections
         columns = (

@@ -23,7 +23,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, expand_ranges
 from crescando.engine.expressions.decimals import exceeds_precision
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, overlay
 from crescando.engine.plan import columns_of
@@ -251,7 +251,9 @@ class Coalescer:
             if group.plan.is_insert:
                 self._add_upserts(index, events.item[at], at, by_column, len(bad))
                 continue
-            frame = Frame(self._images, group.constants, events.image[at], events.item[at], self._evaluator)
+            frame = RowFrame(
+                self._images, group.constants, events.image[at], events.item[at], self._evaluator
+            )
             for assignment in group.plan.shape.assignments:
                 column = assignment.column
                 if column not in by_column:

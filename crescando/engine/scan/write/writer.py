@@ -17,7 +17,7 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.casts import convert, domain_errors
 from crescando.engine.expressions.evaluate import evaluate, null_error
-from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors, Value, merge_errors, recode, with_errors
 from crescando.engine.returning import ReturnedRows
@@ -150,7 +150,7 @@ class RowWriter:
             self._images.alive[images] = False
             self._tally.affected(group.order[operations], self._images.range_index[images])
             return
-        frame = Frame(self._images, group.constants, images, operations, self._evaluator)
+        frame = RowFrame(self._images, group.constants, images, operations, self._evaluator)
         values = {}
         error: Errors | None = None
         for assignment in group.plan.shape.assignments:

@@ -25,7 +25,7 @@ class _Attempt:
     had_neighbours: bool = False
 
 
-class Admission:
+class RunningQueries:
     """The queries that are running in one instance. It is thread-safe.
 
     An exempt query never waits, and is not waited for: it may itself wait for a lock, or be the one

@@ -26,7 +26,7 @@ from crescando.query.execute.analytic.extracts import TableExtract
 from crescando.query.execute.analytic.fields import (
     CompiledField,
     FromItem,
-    Query,
+    QuerySql,
     SortKey,
     order_by,
 )
@@ -109,12 +109,14 @@ class QueryCompiler:
         self._names: list[str] = []
         self._stored: dict[tuple[int, str], dict[str, str]] = {}
         """The generated column names of each table."""
-        self._common: dict[plan.CommonTable, Query] = {}
+        self._common: dict[plan.CommonTable, QuerySql] = {}
         """The WITH queries; `sql` is their generated name."""
         self._positional: list[tuple[TableScan, Sequence[str]]] = []
         """The columns that aliases name by their position."""
         self._fragments = {
-            query: Query(f"SELECT * FROM t{n}", [CompiledField.of(x, self._column(x.name)) for x in columns])
+            query: QuerySql(
+                f"SELECT * FROM t{n}", [CompiledField.of(x, self._column(x.name)) for x in columns]
+            )
             for n, (query, columns) in enumerate((fragments or {}).items())
         }
 
@@ -161,7 +163,7 @@ class QueryCompiler:
         return f"c{len(self._names) - 1}"
 
     # Queries.
-    def _query(self, query: plan.Query, need: Need = Need.NOTHING) -> Query:
+    def _query(self, query: plan.Query, need: Need = Need.NOTHING) -> QuerySql:
         self._cancellation.check()
         if need is Need.KEYS and not is_ordered(query):
             need = Need.NOTHING
@@ -181,20 +183,20 @@ class QueryCompiler:
             body = self._values(query.root, need)
         else:
             body = self._enclosed(query, cast(plan.SubqueryScan, pipeline.source), need)
-        return Query(bounded(common + body.sql), body.fields, order=body.order)
+        return QuerySql(bounded(common + body.sql), body.fields, order=body.order)
 
-    def _numbered(self, query: Query) -> Query:
+    def _numbered(self, query: QuerySql) -> QuerySql:
         """Add the position of each row to a query that is not correlated."""
         position = self._column("position")
         sql = f"SELECT *, row_number() OVER () AS {position} FROM ({query.sql})"
-        return Query(sql, query.fields, order=[SortKey(position)])
+        return QuerySql(sql, query.fields, order=[SortKey(position)])
 
     def _hidden(self, keys: Sequence[SortKey]) -> tuple[str, list[SortKey]]:
         """Return the further items of a select list that export sort keys, and the keys by their names."""
         named = [each._replace(sql=self._column("position")) for each in keys]
         return "".join(f", {a.sql} AS {b.sql}" for a, b in zip(keys, named, strict=True)), named
 
-    def _enclosed(self, query: plan.Query, scan: plan.SubqueryScan, need: Need) -> Query:
+    def _enclosed(self, query: plan.Query, scan: plan.SubqueryScan, need: Need) -> QuerySql:
         """Compile a query that at most sorts and limits another."""
         if query.root is scan:
             return self._query(scan.query, need)
@@ -206,7 +208,7 @@ class QueryCompiler:
         columns = ", ".join(each.sql for each in source.tables[0])
         hidden, order = self._hidden(self._exported_order(query, scalars, source.order, need))
         sql = f"SELECT {columns}{hidden} FROM {source.sql}{self._tail(query, scalars, source.order)}"
-        return Query(sql, inner.fields, order=order)
+        return QuerySql(sql, inner.fields, order=order)
 
     def _exported_order(
         self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey], need: Need
@@ -222,23 +224,23 @@ class QueryCompiler:
             query = self._recursive(table, relation)
         else:
             query = self._query(table.query, Need.SORTED)
-            query = Query(f"SELECT * FROM ({query.sql})", query.fields)  # Never a recursive UNION.
-        self._common[table] = Query(relation, query.fields)
+            query = QuerySql(f"SELECT * FROM ({query.sql})", query.fields)  # Never a recursive UNION.
+        self._common[table] = QuerySql(relation, query.fields)
         hint = {None: "", True: "MATERIALIZED ", False: "NOT MATERIALIZED "}[table.is_materialized]
         return f"{relation} AS {hint}({query.sql})"
 
-    def _recursive(self, table: plan.CommonTable, relation: str) -> Query:
+    def _recursive(self, table: plan.CommonTable, relation: str) -> QuerySql:
         union = cast(plan.SetOperation, table.query.root)
         start = self._query(union.operands[0])
         fields = _named_like(start, self._typing.common_table(table))
-        self._common[table] = known = Query(relation, fields)
+        self._common[table] = known = QuerySql(relation, fields)
         step = self._query(union.operands[1])
         first, later = (self._context.projected(each, [x.type for x in fields]) for each in (start, step))
         if union.operators[0] == "UNION" and any(each.type.descriptor.canonical for each in fields):
-            return Query(self._recursion_by_keys(known, first, later), fields)
-        return Query(f"{first} {union.operators[0]} {later}", fields)
+            return QuerySql(self._recursion_by_keys(known, first, later), fields)
+        return QuerySql(f"{first} {union.operators[0]} {later}", fields)
 
-    def _recursion_by_keys(self, table: Query, start: str, step: str) -> str:
+    def _recursion_by_keys(self, table: QuerySql, start: str, step: str) -> str:
         """Return a recursive UNION that also discards other spellings of the rows that it has."""
         key, names = self._context.bindings.key, ", ".join(each.sql for each in table.fields)
         new = [key(f"a.{each.sql}", each.type) for each in table.fields]
@@ -250,19 +252,21 @@ class QueryCompiler:
             f"({distinct} {step} AS a({names}) ANTI JOIN recurring.{table.sql} AS b ON {same})"
         )
 
-    def _set_operation(self, operation: plan.SetOperation) -> Query:
+    def _set_operation(self, operation: plan.SetOperation) -> QuerySql:
         queries = list(map(self._query, operation.operands))
         fields = _named_like(queries[0], list(map(self._typing.of, operation.fields)))
         sql, *others = (self._context.projected(each, [f.type for f in fields]) for each in queries)
         for words, other, query in zip(operation.operators, others, queries[1:], strict=True):
             operator = f" {words} "
             if operator != " UNION ALL " and any(each.type.descriptor.canonical for each in fields):
-                sql = self._by_canonical_form(Query(f"({sql})", fields), operator, Query(other, query.fields))
+                sql = self._by_canonical_form(
+                    QuerySql(f"({sql})", fields), operator, QuerySql(other, query.fields)
+                )
             else:
                 sql += operator + other
-        return Query(sql, fields)
+        return QuerySql(sql, fields)
 
-    def _by_canonical_form(self, left: Query, operator: str, right: Query) -> str:
+    def _by_canonical_form(self, left: QuerySql, operator: str, right: QuerySql) -> str:
         """Return a set operation that compares canonical forms, and keeps a spelling of each row."""
         kinds, canonical = [each.type for each in left.fields], self._context.bindings.key
         distinct = f"SELECT DISTINCT ON ({', '.join(canonical(x.sql, x.type) for x in left.fields)}) * FROM"
@@ -274,7 +278,7 @@ class QueryCompiler:
         )
         return bounded(f"(SELECT b.* FROM ({rows}) AS a JOIN ({distinct} {left.sql}) AS b ON {same})")
 
-    def _values(self, values: plan.Values, need: Need) -> Query:
+    def _values(self, values: plan.Values, need: Need) -> QuerySql:
         scalars = ScalarCompiler(self._context)
         rows = [list(map(scalars.value, row)) for row in values.rows]
         fields = [CompiledField.of(self._typing.of(each), self._column(each.name)) for each in values.fields]
@@ -286,10 +290,10 @@ class QueryCompiler:
             names.append(self._column("position"))
             order.append(SortKey(names[-1]))
         listed, alias = ", ".join(f"({x})" for x in items), f"{next(self._relations)}({', '.join(names)})"
-        return Query(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields, order=order)
+        return QuerySql(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields, order=order)
 
     # The operators that become one SELECT.
-    def _select(self, query: plan.Query, need: Need, *, is_transparent: bool = False) -> Query:
+    def _select(self, query: plan.Query, need: Need, *, is_transparent: bool = False) -> QuerySql:
         """Compile a SELECT. The caller's filters can reach the tables of one that `is_transparent`."""
         pipeline, input_need = query.pipeline, row_order.input_need(query, need)
         source = self._joins(pipeline.source, input_need)
@@ -317,8 +321,8 @@ class QueryCompiler:
         if effects := [field.sql for field, output in pairs if have_effects([output.term])]:
             # DuckDB omits the calls of unused outputs. This condition uses them, and is always true.
             used = f"length(CAST(hash({', '.join(effects)}) AS VARCHAR)) > 0"
-            return Query(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
-        return Query(sql, fields, source.scans if is_transparent else (), order)
+            return QuerySql(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
+        return QuerySql(sql, fields, source.scans if is_transparent else (), order)
 
     def _rows(self, query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> str:
         """Return the clauses FROM and WHERE."""
@@ -448,7 +452,7 @@ class QueryCompiler:
                     and is_ordered(table.query)
                     and not table.is_recursive
                 ):
-                    query = self._numbered(Query(f"SELECT * FROM {query.sql}", query.fields))
+                    query = self._numbered(QuerySql(f"SELECT * FROM {query.sql}", query.fields))
                     return self._aliased(f"({query.sql})", query.fields, item.fields, query.order)
                 return self._aliased(query.sql, query.fields, item.fields)
             case plan.SubqueryScan():
@@ -603,7 +607,7 @@ def _has_group_keys(query: plan.Query) -> bool:
     return query.pipeline.aggregate is not None and query.pipeline.aggregate.has_keys
 
 
-def _named_like(first: Query, columns: Sequence[TypedColumn]) -> list[CompiledField]:
+def _named_like(first: QuerySql, columns: Sequence[TypedColumn]) -> list[CompiledField]:
     """Return the columns of a set operation, which have the generated names of its first operand."""
     return [CompiledField.of(column, each.sql) for column, each in zip(columns, first.fields, strict=True)]
 

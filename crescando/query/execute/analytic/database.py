@@ -28,7 +28,7 @@ from crescando.expressions.values.columns import null_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL, PoolReservation, revocation
 from crescando.query.execute.analytic import lists, long_values, measuring, memory_limit, routines
-from crescando.query.execute.analytic.admission import Admission
+from crescando.query.execute.analytic.admission import RunningQueries
 from crescando.query.execute.analytic.callbacks import Caller
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import CompiledQuery
@@ -152,7 +152,7 @@ class Database:
         self.root: Any = duckdb.connect(
             config=_CONFIG | {"threads": n_threads or usable_cores()} | memory_limit.configured()
         )
-        self._admission, self._connections = Admission(), ConnectionPool(self.root, _lock)
+        self._admission, self._connections = RunningQueries(), ConnectionPool(self.root, _lock)
         self._limit = memory_limit.MemoryLimit(self.root, duckdb.Error)
         for name, helper in HELPERS.items():
             *arguments, result = map(self.root.sqltype, (*helper.arguments, helper.result))

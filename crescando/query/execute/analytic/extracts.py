@@ -29,7 +29,7 @@ from crescando.memory.pool import POOL
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.system_tables import session_columns
-from crescando.query.execute.plans import Binding
+from crescando.query.execute.plans import RequestBuilder
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import TABLES, rows_of
 from crescando.sql.routines import SystemSession
@@ -114,7 +114,7 @@ class TableExtract:
 
     def request(self, home: Dispatcher) -> Request:
         """Return its read, which any schema change makes stale."""
-        binding = Binding(
+        binding = RequestBuilder(
             home, read_template(self.columns, self.where, self.schema.column_names), self.schema
         )
         binding.is_for_one_version = True

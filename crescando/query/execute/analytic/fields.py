@@ -57,7 +57,7 @@ def order_by(keys: Sequence[SortKey]) -> str:
     return f" ORDER BY {', '.join(map(str, keys))}" if keys else ""
 
 
-class Query(NamedTuple):
+class QuerySql(NamedTuple):
     """A compiled query. The `sql` of each field is the name of its output column."""
 
     sql: str

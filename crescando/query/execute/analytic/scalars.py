@@ -24,7 +24,7 @@ from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.analytic import lists
 from crescando.query.execute.analytic.aggregates import checked_sum, corrected, percentile_of, wide_sum
 from crescando.query.execute.analytic.draws import Draws, is_random
-from crescando.query.execute.analytic.fields import CompiledField, Query, SortKey, order_by
+from crescando.query.execute.analytic.fields import CompiledField, QuerySql, SortKey, order_by
 from crescando.query.execute.analytic.guards import effect_guards, subquery_guards
 from crescando.query.execute.analytic.pushdown import Pushdown, TableScan
 from crescando.query.execute.analytic.row_order import Need
@@ -68,7 +68,7 @@ class CompileContext:
 
     typing: Typing
     pushdown: Pushdown
-    query: Callable[[plan.Query, Need], Query]
+    query: Callable[[plan.Query, Need], QuerySql]
     bindings: Bindings = field(default_factory=Bindings)
     draws: Draws = field(default_factory=Draws)
     fields: dict[plan.Field | plan.Output, CompiledField] = field(default_factory=dict)
@@ -102,7 +102,7 @@ class CompileContext:
         own, stored = typed_constant(value.constant, kind)
         return self.bindings.converted(self.bindings.constant(own, stored), own, kind)
 
-    def projected(self, query: Query, kinds: Sequence[DataType]) -> str:
+    def projected(self, query: QuerySql, kinds: Sequence[DataType]) -> str:
         """Return a query in parentheses, with its columns coerced to `kinds`."""
         pairs = list(zip(query.fields, kinds, strict=True))
         if all(each.type is kind for each, kind in pairs):
@@ -447,7 +447,7 @@ class ScalarCompiler:
         sql = self.key(term)
         return f"-(-({sql}))" if self._typing.column(term).type.is_float else sql
 
-    def _decimal_range_key(self, order: Sequence[Ordering], frame: plan.Frame) -> CompiledField | None:
+    def _decimal_range_key(self, order: Sequence[Ordering], frame: plan.WindowFrame) -> CompiledField | None:
         """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
         if frame.unit != "RANGE" or len(order) != 1 or all(offset is None for offset, _ in frame.bounds):
             return None
@@ -457,7 +457,7 @@ class ScalarCompiler:
             return key._replace(sql=sql, type=_RANGE_TYPE)
         return key if key.type.is_exact else None
 
-    def _frame(self, frame: plan.Frame, is_decimal: bool) -> str:
+    def _frame(self, frame: plan.WindowFrame, is_decimal: bool) -> str:
         low, high = (x if n is None else f"{self._offset(n, is_decimal)} {x}" for n, x in frame.bounds)
         return f" {frame.unit} BETWEEN {low} AND {high}" + (frame.exclusion and f" EXCLUDE {frame.exclusion}")
 

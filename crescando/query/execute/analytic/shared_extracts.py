@@ -36,7 +36,7 @@ _Key = tuple[TableSchema, tuple[str, ...]]
 
 
 @dataclass(slots=True)
-class _Entry:
+class _SharedExtract:
     stamps: Stamps | None = None
     pages: KeptPages | None = None
     n_bytes: int = 0
@@ -51,7 +51,7 @@ class SharedExtracts:
     """The extracts of a session and its subsessions that have been large. It is thread-safe."""
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[_Key, _Entry] = OrderedDict()
+        self._entries: OrderedDict[_Key, _SharedExtract] = OrderedDict()
         self._lock, self._reading = threading.Lock(), threading.Lock()
         self._has_stamps = True
         POOL.add_cache(self)
@@ -83,7 +83,7 @@ class SharedExtracts:
         with self._lock:
             for extract, pages in zip(fetch.extracts, found, strict=True):
                 if sum(map(len, pages)) >= ROWS_MIN:
-                    self._entries.setdefault(_key(extract), _Entry())
+                    self._entries.setdefault(_key(extract), _SharedExtract())
                     self._entries.move_to_end(_key(extract))
             while len(self._entries) > _ENTRIES_MAX or self._n_bytes() > BYTES_MAX:
                 self._entries.popitem(last=False)
@@ -93,7 +93,7 @@ class SharedExtracts:
         return sum(each.n_bytes for each in self._entries.values() if each.pages is not None)
 
     def _with_kept(
-        self, dispatcher: Dispatcher, fetch: ExtractFetch, entries: dict[TableExtract, _Entry]
+        self, dispatcher: Dispatcher, fetch: ExtractFetch, entries: dict[TableExtract, _SharedExtract]
     ) -> list[Pages] | None:
         """Use and renew the kept extracts; return None if one of them changes while the others are read."""
         position, stamps = _stamps(dispatcher, fetch, list(entries))
@@ -122,7 +122,7 @@ def _completed(
     fetch: ExtractFetch,
     kept: dict[TableExtract, KeptPages],
     wanted: dict[TableExtract, TableExtract],
-    entries: dict[TableExtract, _Entry],
+    entries: dict[TableExtract, _SharedExtract],
     before: dict[TableExtract, Stamps],
 ) -> list[Pages] | None:
     """Read the extracts that are not `kept`, and keep the whole ones that are `wanted`."""

@@ -66,7 +66,7 @@ class Callback(NamedTuple):
         return " ".join([self.op, *(kind.value for kind in (*self.arguments, self.result))])
 
 
-class Split(NamedTuple):
+class SplitDecimal(NamedTuple):
     """The SQL of a vardecimal as a number with `scale`, and of its own scale. Both are NULL if it is."""
 
     number: str
@@ -123,7 +123,7 @@ class Bindings:
         self.routines: dict[Routine, RoutineCall] = {}
         self.grouped: dict[str, str] = {}
         """What replaces each group key outside aggregates, if any of them has several spellings."""
-        self.splits: dict[str, Callable[[], Split | None]] = {}
+        self.splits: dict[str, Callable[[], SplitDecimal | None]] = {}
         """For the SQL of a vardecimal, what may compute it without callbacks."""
         self._names: dict[tuple[DataType, str], str] = {}
         self._zeros: dict[DataType, str] = {}
@@ -233,21 +233,23 @@ class TermWriter:
             sql = self.write(term)
         return sql if sql in self._bindings.grouped else None
 
-    def _split(self, term: Term) -> Split | None:
+    def _split(self, term: Term) -> SplitDecimal | None:
         """Split a choice among sized decimals and constants, which is the usual argument of a sum."""
         if isinstance(term, Parameter) and term.type is VARDECIMAL:
             if (stored := self._stored[term.index]) is None:
-                return Split("NULL", "NULL", 0)
+                return SplitDecimal("NULL", "NULL", 0)
             value = unpack(stored)
             is_short = value.is_finite() and len(f"{value:f}") <= DIGITS_MAX
-            return Split(f"'{value:f}'", str(scale_of(value)), scale_of(value)) if is_short else None
+            return SplitDecimal(f"'{value:f}'", str(scale_of(value)), scale_of(value)) if is_short else None
         if (
             term.type.is_exact
             or 0 < term.type.precision <= 38 - DIGITS_MAX
             or (term.type.precision and isinstance(term, Apply) and term.op in ("+", "-", "*"))
         ):
             sql = self.write(term)
-            return Split(sql, f"CASE WHEN {sql} IS NOT NULL THEN {term.type.scale} END", term.type.scale)
+            return SplitDecimal(
+                sql, f"CASE WHEN {sql} IS NOT NULL THEN {term.type.scale} END", term.type.scale
+            )
         if (
             not isinstance(term, Apply)
             or term.type is not VARDECIMAL
@@ -269,7 +271,7 @@ class TermWriter:
             )
 
         numbers = [f"CAST({each.number} AS DECIMAL(38,{scale}))" for each in parts]
-        return Split(chosen(numbers), chosen([each.own_scale for each in parts]), scale)
+        return SplitDecimal(chosen(numbers), chosen([each.own_scale for each in parts]), scale)
 
     def _callback(self, term: Apply) -> str:
         callback = Callback(term.op, tuple(arg.type for arg in term.args), term.type)

@@ -22,11 +22,11 @@ from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import COLLECTING, listed
 from crescando.query.execute.interpreter.members import MODES, PERCENTILES, Members
-from crescando.query.execute.interpreter.members import Level as Level
+from crescando.query.execute.interpreter.members import GroupingLevel as GroupingLevel
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
-    Rows,
     UnimplementedError,
+    VectorRows,
     applied,
     bounded,
     converted,
@@ -88,10 +88,10 @@ class Ranges(NamedTuple):
         return Members(rows, np.arange(len(sizes)).repeat(sizes), len(sizes))
 
 
-class Groups(NamedTuple):
+class GroupingSetGroups(NamedTuple):
     """The groups of all grouping sets, with the methods of `Ranges`."""
 
-    levels: Sequence[Level]
+    levels: Sequence[GroupingLevel]
 
     def sums(self, numbers: NDArray[Any]) -> I64:
         """See `Ranges.sums`."""
@@ -126,7 +126,7 @@ class Groups(NamedTuple):
 
 
 def aggregated(
-    expressions: Expressions, call: plan.Aggregation, rows: Rows, ranges: Ranges | Groups
+    expressions: Expressions, call: plan.Aggregation, rows: VectorRows, ranges: Ranges | GroupingSetGroups
 ) -> Value:
     """Return an aggregate of each range."""
     name, arguments = call.name, Arguments(expressions, call, rows)
@@ -149,7 +149,7 @@ def aggregated(
             members = members.sorted(spelling)
         members = members.distinct(value)
         value, is_counted = value.take(members.rows), None
-        ranges = Groups([Level(np.full(members.n_groups, -1), members.groups, None)])
+        ranges = GroupingSetGroups([GroupingLevel(np.full(members.n_groups, -1), members.groups, None)])
     counts = _counts(is_counted, ranges)
     if name == "count":
         return counts
@@ -168,7 +168,7 @@ def aggregated(
     return converted(totals, kind, totals.n_rows)
 
 
-def _counts(is_counted: Mask | None, ranges: Ranges | Groups) -> Value:
+def _counts(is_counted: Mask | None, ranges: Ranges | GroupingSetGroups) -> Value:
     return Value(DataType.INT64, ranges.sizes() if is_counted is None else ranges.sums(is_counted))
 
 
@@ -191,7 +191,9 @@ def _of_sorted_rows(arguments: Arguments, members: Members) -> Value:
     return members.percentile(call.name, value, fraction)
 
 
-def _float_totals(floats: NDArray[Any], is_counted: Mask | None, ranges: Ranges | Groups) -> NDArray[Any]:
+def _float_totals(
+    floats: NDArray[Any], is_counted: Mask | None, ranges: Ranges | GroupingSetGroups
+) -> NDArray[Any]:
     """Sum exactly and round once, as storage does."""
     floats = np.where(True if is_counted is None else is_counted, floats, np.float64(0))
     is_finite = np.isfinite(floats)
@@ -218,7 +220,7 @@ def _float_means(totals: Unpacked, counts: I64) -> Value:
     return Value(DataType.FLOAT64, units / divisors, totals.valid)
 
 
-def _totals(numbers: Unpacked, is_counted: Mask | None, ranges: Ranges | Groups) -> Unpacked:
+def _totals(numbers: Unpacked, is_counted: Mask | None, ranges: Ranges | GroupingSetGroups) -> Unpacked:
     """Sum the rows that are counted, or all of them."""
     units, scales = numbers.units, numbers.scales
     if len(units) > 1 or np.abs(units[0], dtype=np.float64).sum() > UNITS_MAX / 2:
@@ -229,7 +231,9 @@ def _totals(numbers: Unpacked, is_counted: Mask | None, ranges: Ranges | Groups)
     return Unpacked(VARDECIMAL, sums, numbers.scale, None if scales is None else ranges.maxima(scales))
 
 
-def _extremes(value: Value, is_counted: Mask, ranges: Ranges | Groups, *, is_greatest: bool) -> Value:
+def _extremes(
+    value: Value, is_counted: Mask, ranges: Ranges | GroupingSetGroups, *, is_greatest: bool
+) -> Value:
     keys = [each if is_greatest else ~each for each in keys_of(value) + spelling_of(value)]
     counted = is_counted.nonzero()[0]
     firsts, ranks = numbered([each[counted] for each in keys], len(counted))

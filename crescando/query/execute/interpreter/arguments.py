@@ -12,8 +12,8 @@ from crescando.expressions.expression import Ordering
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
-    Rows,
     UnimplementedError,
+    VectorRows,
     keys_of,
     padded,
 )
@@ -25,7 +25,7 @@ from crescando.schema import DataType
 class Arguments:
     """A call in some rows. `is_kept` is the result of its FILTER, or None."""
 
-    def __init__(self, expressions: Expressions, call: plan.Aggregation, rows: Rows) -> None:
+    def __init__(self, expressions: Expressions, call: plan.Aggregation, rows: VectorRows) -> None:
         if call.ignores_nulls:
             raise UnimplementedError
         self._expressions, self._rows, self.call = expressions, rows, call
@@ -49,7 +49,7 @@ class Arguments:
         if plan.operands(self.call.arguments[1:]):
             raise UnimplementedError
         second = self._typed[1]
-        found = coerced(self._expressions.typed(second, Rows({}, 1)), second.column, self._kinds[1], 1)
+        found = coerced(self._expressions.typed(second, VectorRows({}, 1)), second.column, self._kinds[1], 1)
         if not found.known()[0]:
             raise DeclinedError
         return found
@@ -62,7 +62,9 @@ class Arguments:
             keys += keys_of(value, is_descending=each.is_descending, are_nulls_first=each.are_nulls_first)
         return keys
 
-    def _guarded(self, evaluate: Callable[[TypedExpression, Rows], Value], typed: TypedExpression) -> Value:
+    def _guarded(
+        self, evaluate: Callable[[TypedExpression, VectorRows], Value], typed: TypedExpression
+    ) -> Value:
         """Evaluate an expression, which may fail in the rows that FILTER rejects. That is rare."""
         try:
             return evaluate(typed, self._rows)

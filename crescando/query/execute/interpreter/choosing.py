@@ -10,9 +10,9 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.distinct import leading_rows
 from crescando.query.execute.interpreter.domains import Result, owners_of
 from crescando.query.execute.interpreter.expressions import Expressions
-from crescando.query.execute.interpreter.joins import FirstRows
+from crescando.query.execute.interpreter.joins import FirstPartners
 from crescando.query.execute.interpreter.vectors import (
-    Rows,
+    VectorRows,
     identities,
     keys_of,
     numbered,
@@ -23,14 +23,14 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.regularity import returns_sets
 
 
-def projected(expressions: Expressions, query: plan.Query, rows: Rows) -> Result:
+def projected(expressions: Expressions, query: plan.Query, rows: VectorRows) -> Result:
     """Return the columns of a query in some rows."""
     for output in query.pipeline.outputs:
         rows.values[output] = expressions.value(output.term, rows)
     return Result([rows.values[each] for each in query.root.columns()], rows.n_rows, owners_of(rows))
 
 
-def chosen(expressions: Expressions, query: plan.Query, rows: Rows) -> Result:
+def chosen(expressions: Expressions, query: plan.Query, rows: VectorRows) -> Result:
     """Return the rows that DISTINCT and LIMIT keep of each owner, in the order of ORDER BY."""
     pipeline = query.pipeline
     start, stop = _bounds(expressions, pipeline.limit)
@@ -59,7 +59,7 @@ def chosen(expressions: Expressions, query: plan.Query, rows: Rows) -> Result:
     return result.take(index)
 
 
-def first_rows(expressions: Expressions, query: plan.Query, rows: Rows) -> FirstRows | None:
+def first_rows(expressions: Expressions, query: plan.Query, rows: VectorRows) -> FirstPartners | None:
     """Return which of its filtered rows a query needs for each owner, if a column and a limit decide that."""
     pipeline = query.pipeline
     if not (pipeline.sort and pipeline.limit) or pipeline.combines_rows or returns_sets(query):
@@ -68,7 +68,7 @@ def first_rows(expressions: Expressions, query: plan.Query, rows: Rows) -> First
     field = walk.as_field(walk.without_aliases(first.term))
     if not stop or field is None or field not in rows.values:
         return None
-    return FirstRows(rows.values[field], first.is_descending, stop)
+    return FirstPartners(rows.values[field], first.is_descending, stop)
 
 
 def _bounds(expressions: Expressions, limit: plan.Limit | None) -> tuple[int, int | None]:

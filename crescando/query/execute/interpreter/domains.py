@@ -15,7 +15,7 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.unpacked import Unpacked, concatenated
 from crescando.engine.expressions.values import Value, as_integers
-from crescando.query.execute.interpreter.vectors import Rows, UnimplementedError, bounded, numbered
+from crescando.query.execute.interpreter.vectors import UnimplementedError, VectorRows, bounded, numbered
 from crescando.query.logical import plan
 from crescando.schema import DataType
 
@@ -60,18 +60,18 @@ def runs_of(owners: I64, n_owners: int) -> Runs:
     return Runs(sizes.cumsum() - sizes, sizes)
 
 
-def domain_of(rows: Rows, fields: Sequence[plan.Operand]) -> tuple[Rows, I64]:
+def domain_of(rows: VectorRows, fields: Sequence[plan.Operand]) -> tuple[VectorRows, I64]:
     """Return the distinct values of some columns, and the owner that stands for each row."""
     if not all(each in rows.values for each in fields):
         raise UnimplementedError
     values = {each: rows.values[each] for each in fields}
     firsts, owners = numbered([key for each in values.values() for key in _exact_keys(each)], rows.n_rows)
-    domain = Rows(values, rows.n_rows).take(firsts)
+    domain = VectorRows(values, rows.n_rows).take(firsts)
     domain.values[OWNER] = Value(DataType.INT64, np.arange(domain.n_rows))
     return domain, owners
 
 
-def halves(domain: Rows) -> list[Rows]:
+def halves(domain: VectorRows) -> list[VectorRows]:
     """Divide a domain into two, each with its own numbers for its owners."""
     found = [domain.take(each) for each in np.array_split(np.arange(domain.n_rows), 2)]
     for each in found:
@@ -98,6 +98,6 @@ def _exact_keys(value: Value) -> list[I64]:
     return keys if value.valid is None else [value.valid.astype(np.int64), *(x * value.valid for x in keys)]
 
 
-def owners_of(rows: Rows) -> I64 | None:
+def owners_of(rows: VectorRows) -> I64 | None:
     """Return the owner of each row, if they belong to a correlated query."""
     return rows.values[OWNER].data if OWNER in rows.values else None

@@ -19,8 +19,8 @@ from crescando.expressions.expression import Expr, Ordering
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
-    Rows,
     UnimplementedError,
+    VectorRows,
     converted,
     evaluated,
     keys_of,
@@ -80,31 +80,33 @@ class Expressions:
     def __init__(
         self,
         typing: Typing,
-        subquery: Callable[[plan.Subquery, Rows], Value],
+        subquery: Callable[[plan.Subquery, VectorRows], Value],
         check: Callable[[], None],
         *,
         is_inline: bool = False,
     ) -> None:
         self.typing, self._subquery, self._check, self._is_inline = typing, subquery, check, is_inline
 
-    def value(self, term: Expr, rows: Rows) -> Value:
+    def value(self, term: Expr, rows: VectorRows) -> Value:
         """Return an expression's value in each row."""
         if isinstance(term, plan.Reference) and term.target in rows.values:
             return rows.values[term.target]
         return self.typed(self.typing.expression(term), rows)
 
-    def typed(self, expression: TypedExpression, rows: Rows) -> Value:
+    def typed(self, expression: TypedExpression, rows: VectorRows) -> Value:
         """Like `value`, for an expression that is already typed."""
         return self.part(expression, expression.term, range(len(expression.inputs)), rows)
 
-    def summand(self, expression: TypedExpression, rows: Rows) -> Value:
+    def summand(self, expression: TypedExpression, rows: VectorRows) -> Value:
         """Like `typed`, without widening exact numbers, since the interpreter's sums cannot overflow."""
         term = expression.term
         if isinstance(term, Apply) and term.op == "widen" and term.args[0].type.is_exact:
             term = term.args[0]
         return self.part(expression, term, range(len(expression.inputs)), rows)
 
-    def part(self, expression: TypedExpression, term: Term, columns: Iterable[int], rows: Rows) -> Value:
+    def part(
+        self, expression: TypedExpression, term: Term, columns: Iterable[int], rows: VectorRows
+    ) -> Value:
         """Evaluate a part of an expression's term, which reads these of its inputs."""
         self._check()
         if self._is_inline and rows.n_rows > _inline_rows_max(term):
@@ -123,7 +125,7 @@ class Expressions:
             raise DeclinedError
         return evaluated(term, inputs, rows.n_rows, expression.constants)
 
-    def _operand(self, source: plan.Operand | TypedExpression, rows: Rows) -> Value:
+    def _operand(self, source: plan.Operand | TypedExpression, rows: VectorRows) -> Value:
         if not isinstance(source, TypedExpression) and source in rows.values:
             return rows.values[source]
         if isinstance(source, plan.Output):
@@ -133,18 +135,18 @@ class Expressions:
             return value
         raise UnimplementedError
 
-    def holds(self, condition: TypedExpression, rows: Rows) -> Mask:
+    def holds(self, condition: TypedExpression, rows: VectorRows) -> Mask:
         """Return the rows in which a predicate is true."""
         value = self.typed(condition, rows)
         return value.data if value.valid is None else value.data & value.valid
 
-    def filtered(self, conditions: Sequence[TypedExpression], rows: Rows) -> Rows:
+    def filtered(self, conditions: Sequence[TypedExpression], rows: VectorRows) -> VectorRows:
         """Return the `matching` rows."""
         for each in conditions:
             rows = rows.take(self.holds(each, rows).nonzero()[0])
         return rows
 
-    def sort_keys(self, order: Sequence[Ordering], rows: Rows) -> list[I64]:
+    def sort_keys(self, order: Sequence[Ordering], rows: VectorRows) -> list[I64]:
         """Return the keys of an ORDER BY clause."""
         keys = []
         for each in order:
@@ -154,7 +156,7 @@ class Expressions:
 
     def row_count(self, term: Expr) -> int:
         """Return a limit or an offset."""
-        value = self.value(term, Rows({}, 1))
+        value = self.value(term, VectorRows({}, 1))
         if not (value.type.is_integer and value.known()[0] and 0 <= value.data[0] < 1 << 32):
             raise DeclinedError
         return int(value.data[0])

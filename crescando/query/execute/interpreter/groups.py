@@ -10,14 +10,14 @@ import numpy as np
 
 from crescando.engine.expressions.values import Value
 from crescando.expressions.expression import Expr, identity_of
-from crescando.query.execute.interpreter.aggregates import Groups, Level, aggregated
+from crescando.query.execute.interpreter.aggregates import GroupingLevel, GroupingSetGroups, aggregated
 from crescando.query.execute.interpreter.domains import OWNER
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import COLLECTING, collected
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
-    Rows,
     UnimplementedError,
+    VectorRows,
     bounded,
     identities,
     numbered,
@@ -57,17 +57,17 @@ def _field_of(key: Expr) -> plan.Field:
     return field
 
 
-def _levels(expressions: Expressions, sets: _Sets, rows: Rows) -> list[Level]:
+def _levels(expressions: Expressions, sets: _Sets, rows: VectorRows) -> list[GroupingLevel]:
     """Group the rows by each set; the groups are in the order of their first rows."""
     terms = {identity_of(key): key for each in sets for key in each}
     values = {name: expressions.value(term, rows) for name, term in terms.items()}
     columns = {name: identities([value]) for name, value in values.items()}
-    members, levels = [set(map(identity_of, each)) for each in sets], list[Level]()
+    members, levels = [set(map(identity_of, each)) for each in sets], list[GroupingLevel]()
     for names in members:
         finer = max((n for n in range(len(levels)) if names < members[n]), default=None)
         index = np.arange(rows.n_rows) if finer is None else levels[finer].firsts
         if not names:
-            levels.append(Level(np.full(1, -1), np.zeros(len(index), np.int64), finer))
+            levels.append(GroupingLevel(np.full(1, -1), np.zeros(len(index), np.int64), finer))
             continue
         keys = [
             key if finer is None else key[index] for name in terms if name in names for key in columns[name]
@@ -78,12 +78,14 @@ def _levels(expressions: Expressions, sets: _Sets, rows: Rows) -> list[Level]:
         ):
             raise DeclinedError  # The first row may not have the spelling that the other paths choose.
         order, ranks = numbered([firsts], len(firsts))
-        levels.append(Level(index[firsts[order]], ranks[ids], finer))
+        levels.append(GroupingLevel(index[firsts[order]], ranks[ids], finer))
         bounded(sum(len(each.firsts) for each in levels))
     return levels
 
 
-def grouped(expressions: Expressions, operator: plan.Aggregate, rows: Rows, domain: Rows | None) -> Rows:
+def grouped(
+    expressions: Expressions, operator: plan.GroupBy, rows: VectorRows, domain: VectorRows | None
+) -> VectorRows:
     """Return the groups of all grouping sets with their aggregates; those of each outer row separately."""
     if domain is None:
         levels = _levels(expressions, sets := _combined(list(map(_sets_of, operator.keys))), rows)
@@ -94,9 +96,9 @@ def grouped(expressions: Expressions, operator: plan.Aggregate, rows: Rows, doma
             expressions, sets := [[plan.Reference(OWNER, operator.location), *operator.terms()]], rows
         )
     else:
-        levels, sets = [Level(np.arange(domain.n_rows), rows.values[OWNER].data, None)], [[]]
+        levels, sets = [GroupingLevel(np.arange(domain.n_rows), rows.values[OWNER].data, None)], [[]]
     counts, firsts = [len(each.firsts) for each in levels], np.concatenate([each.firsts for each in levels])
-    found = Rows({}, bounded(len(firsts), len(operator.keys) + len(operator.calls)))
+    found = VectorRows({}, bounded(len(firsts), len(operator.keys) + len(operator.calls)))
     if domain is not None:
         found.values.update(domain.take(rows.values[OWNER].data[firsts] if operator.keys else firsts).values)
     is_absent = {}
@@ -114,5 +116,5 @@ def grouped(expressions: Expressions, operator: plan.Aggregate, rows: Rows, doma
         elif call.name in COLLECTING and len(levels) == 1:
             found.values[call] = collected(expressions, call, rows, levels[0])
         else:
-            found.values[call] = aggregated(expressions, call, rows, Groups(levels))
+            found.values[call] = aggregated(expressions, call, rows, GroupingSetGroups(levels))
     return found

@@ -15,8 +15,8 @@ from crescando.query.execute.interpreter.domains import Runs
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import elements_of
 from crescando.query.execute.interpreter.vectors import (
-    Rows,
     UnimplementedError,
+    VectorRows,
     bounded,
     identities,
     numbered,
@@ -33,7 +33,7 @@ Pairs = tuple[I64, I64]
 """The numbers of the left and of the right rows that match."""
 
 
-class FirstRows(NamedTuple):
+class FirstPartners(NamedTuple):
     """Each left row needs only its first `n_rows` partners by a `key` of the right rows, and their ties."""
 
     key: Value
@@ -65,7 +65,7 @@ def _columns(term: Term) -> set[int]:
 
 
 def _comparison(
-    expressions: Expressions, condition: TypedExpression, left: Rows, right: Rows
+    expressions: Expressions, condition: TypedExpression, left: VectorRows, right: VectorRows
 ) -> _Comparison | None:
     match condition.term:
         case Apply(op, (a, b)) if op in _MIRRORED:
@@ -92,7 +92,7 @@ def _pairs(
     bounds: Sequence[_Comparison],
     n_left: int,
     n_right: int,
-    wanted: FirstRows | None = None,
+    wanted: FirstPartners | None = None,
 ) -> Pairs:
     """Return the pairs that satisfy some equalities, and some `bounds` on one value of the right rows."""
     both = [concatenate([each.left, each.right], [n_left, n_right]) for each in equalities]
@@ -113,7 +113,7 @@ def _pairs(
 
 
 def _element_pairs(
-    expressions: Expressions, condition: TypedExpression, left: Rows, right: Rows
+    expressions: Expressions, condition: TypedExpression, left: VectorRows, right: VectorRows
 ) -> Pairs | None:
     """Return the pairs for a condition ``value = ANY (array)``, if each input determines one of the two."""
     if not (isinstance(term := condition.term, Apply) and term.op == "array_has"):
@@ -136,7 +136,7 @@ def _element_pairs(
 
 
 def _ranges(
-    bounds: Sequence[_Comparison], left_ids: I64, right_ids: I64, wanted: FirstRows | None
+    bounds: Sequence[_Comparison], left_ids: I64, right_ids: I64, wanted: FirstPartners | None
 ) -> tuple[I64, Runs]:
     """Sort the right rows by their equated values and then the bounded one; return that, and each range."""
     known = np.flatnonzero(bounds[0].right.known())
@@ -201,19 +201,19 @@ def inputs_of(condition: TypedExpression) -> set[plan.Operand]:
 def joined(
     expressions: Expressions,
     side: str,
-    left: Rows,
-    right: Rows,
+    left: VectorRows,
+    right: VectorRows,
     conditions: Sequence[TypedExpression],
     pairs: Pairs | None = None,
-    wanted: FirstRows | None = None,
-) -> Rows:
+    wanted: FirstPartners | None = None,
+) -> VectorRows:
     """Return the rows of a join. Those of a lateral one can be only among some `pairs`."""
 
-    def paired(lefts: I64, rights: I64, used: set[plan.Operand] | None = None) -> Rows:
+    def paired(lefts: I64, rights: I64, used: set[plan.Operand] | None = None) -> VectorRows:
         values: dict[plan.Operand, Value] = {}
         for rows, index in ((left, lefts), (right, rights)):
             values |= {x: padded(y, index) for x, y in rows.values.items() if used is None or x in used}
-        return Rows(values, len(lefts))
+        return VectorRows(values, len(lefts))
 
     for each in conditions if pairs is None else ():
         if (pairs := _element_pairs(expressions, each, left, right)) is not None:

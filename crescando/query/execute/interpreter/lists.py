@@ -11,8 +11,8 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.functions.array_packing import packed, unpacked_arrays
 from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
-from crescando.query.execute.interpreter.members import Level, Members
-from crescando.query.execute.interpreter.vectors import DeclinedError, Rows, bounded, keys_of
+from crescando.query.execute.interpreter.members import GroupingLevel, Members
+from crescando.query.execute.interpreter.vectors import DeclinedError, VectorRows, bounded, keys_of
 from crescando.query.logical import plan
 from crescando.schema import DataType
 
@@ -48,7 +48,9 @@ def _check_size(value: Value, n_added: int = 0) -> None:
         raise DeclinedError
 
 
-def collected(expressions: Expressions, call: plan.Aggregation, rows: Rows, groups: Level) -> Value:
+def collected(
+    expressions: Expressions, call: plan.Aggregation, rows: VectorRows, groups: GroupingLevel
+) -> Value:
     """Return one of `COLLECTING` for each group."""
     members = Members(np.arange(rows.n_rows), groups.ids, len(groups.firsts))
     return listed(Arguments(expressions, call, rows), members)

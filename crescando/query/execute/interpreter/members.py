@@ -13,7 +13,7 @@ from crescando.engine.expressions.values import Value
 from crescando.query.execute.interpreter.vectors import identities, numbered, ordered, padded
 
 
-class Level(NamedTuple):
+class GroupingLevel(NamedTuple):
     """The groups of one grouping set. `ids` assigns the rows to them, or the groups of a `finer` level."""
 
     firsts: I64

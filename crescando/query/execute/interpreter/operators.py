@@ -28,7 +28,7 @@ from crescando.query.execute.interpreter.domains import (
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.groups import grouped
 from crescando.query.execute.interpreter.joins import (
-    FirstRows,
+    FirstPartners,
     inputs_of,
     joined,
     membership,
@@ -38,9 +38,9 @@ from crescando.query.execute.interpreter.lists import arrays_of
 from crescando.query.execute.interpreter.vectors import (
     ROWS_MAX,
     DeclinedError,
-    Rows,
     TooManyRowsError,
     UnimplementedError,
+    VectorRows,
     bounded,
     padded,
 )
@@ -138,14 +138,14 @@ class Interpreter:
                 self._results[query] = self._pipeline(query, None)
         return self._results[query]
 
-    def _for_rows(self, query: plan.Query, rows: Rows) -> tuple[Result, Runs]:
+    def _for_rows(self, query: plan.Query, rows: VectorRows) -> tuple[Result, Runs]:
         """Evaluate a correlated query, and return which of its rows belong to each outer row."""
         domain, owners = domain_of(rows, list(dict.fromkeys([each.target for each in query.outer])))
         result = self._for_domain(query, domain, _HALVINGS_MAX)
         assert result.owners is not None
         return result, runs_of(result.owners, domain.n_rows).take(owners)
 
-    def _for_domain(self, query: plan.Query, domain: Rows, n_halvings: int) -> Result:
+    def _for_domain(self, query: plan.Query, domain: VectorRows, n_halvings: int) -> Result:
         """Evaluate a correlated query for all owners at once or, if it has too many rows, for each half."""
         try:
             return self._pipeline(query, domain)
@@ -157,7 +157,7 @@ class Interpreter:
         return reunited(parts[0], parts[1], first.n_rows)
 
     # Subqueries in expressions.
-    def _subquery(self, subquery: plan.Subquery, rows: Rows) -> Value:
+    def _subquery(self, subquery: plan.Subquery, rows: VectorRows) -> Value:
         query = subquery.query
         if subquery.tested:
             return self._quantified(subquery, rows)
@@ -176,7 +176,7 @@ class Interpreter:
             raise DeclinedError
         return padded(result.values[0], np.where(runs.sizes > 0, runs.starts, -1)[index])
 
-    def _quantified(self, subquery: plan.Subquery, rows: Rows) -> Value:
+    def _quantified(self, subquery: plan.Subquery, rows: VectorRows) -> Value:
         query = subquery.query
         if subquery.form not in ("IN", "= ANY") or len(subquery.tested) > 1:
             raise UnimplementedError
@@ -190,7 +190,7 @@ class Interpreter:
         return owned_membership(tested, owners, result.values[0], result.owners, domain.n_rows)
 
     # Queries.
-    def _pipeline(self, query: plan.Query, domain: Rows | None) -> Result:
+    def _pipeline(self, query: plan.Query, domain: VectorRows | None) -> Result:
         self._check()
         steps, pipeline, expressions = self._steps[query], query.pipeline, self._expressions
         pending = self._typed(steps.row_tests) if steps.row_tests else []
@@ -217,8 +217,12 @@ class Interpreter:
         return [self._typing.expression(each, DataType.BOOL) for each in tests]
 
     def _with_owners(
-        self, rows: Rows, pending: _Conditions, domain: Rows | None, wanted: FirstRows | None = None
-    ) -> Rows:
+        self,
+        rows: VectorRows,
+        pending: _Conditions,
+        domain: VectorRows | None,
+        wanted: FirstPartners | None = None,
+    ) -> VectorRows:
         """Join rows with the domain, if they have none yet. That is done as late as possible."""
         if domain is None or OWNER in rows.values:
             return rows
@@ -226,7 +230,7 @@ class Interpreter:
         return joined(self._expressions, "INNER", domain, rows, ready, wanted=None if pending else wanted)
 
     # FROM.
-    def _source(self, operator: plan.Operator, pending: _Conditions, domain: Rows | None) -> Rows:
+    def _source(self, operator: plan.Operator, pending: _Conditions, domain: VectorRows | None) -> VectorRows:
         """Evaluate a leaf or join. It removes from `pending` the conditions that it has applied."""
         if isinstance(operator, plan.Join):
             rows = self._join(operator, pending, domain)
@@ -244,13 +248,13 @@ class Interpreter:
             rows = _named(operator, self._leaf(operator))
         return self._expressions.filtered(_take_ready(pending, rows.values), rows) if pending else rows
 
-    def _closed(self, operator: plan.Operator) -> Rows:
+    def _closed(self, operator: plan.Operator) -> VectorRows:
         """Evaluate an input of an outer join, to which the conditions above that do not apply."""
         pending: _Conditions = []
         rows = self._source(operator, pending, None)
         return self._expressions.filtered(pending, rows)
 
-    def _join(self, join: plan.Join, pending: _Conditions, domain: Rows | None) -> Rows:
+    def _join(self, join: plan.Join, pending: _Conditions, domain: VectorRows | None) -> VectorRows:
         expressions, conditions = self._expressions, self._typed(walk.tests_of(join))
         if join.side in ("RIGHT", "FULL"):
             rows = joined(
@@ -279,7 +283,7 @@ class Interpreter:
             expressions, "INNER", left, right_rows, _take_ready(pending, left.values | right_rows.values)
         )
 
-    def _with_merged(self, join: plan.Join, rows: Rows) -> Rows:
+    def _with_merged(self, join: plan.Join, rows: VectorRows) -> VectorRows:
         """Add the columns of USING to the rows of a full join."""
         n_rows = rows.n_rows
         for left, right, field in join.merged:
@@ -291,10 +295,13 @@ class Interpreter:
             rows.values[field] = concatenated(sides, [n_rows, n_rows]).take(index)
         return rows
 
-    def _lateral(self, side: str, left: Rows, leaf: plan.Leaf, conditions: _Conditions) -> Rows:
+    def _lateral(self, side: str, left: VectorRows, leaf: plan.Leaf, conditions: _Conditions) -> VectorRows:
         if isinstance(leaf, plan.Series):
             numbers, sources = sets.series(self._expressions, leaf, left)
-            right, pairs = Rows({leaf.fields[0]: numbers}, len(sources)), (sources, np.arange(len(sources)))
+            right, pairs = (
+                VectorRows({leaf.fields[0]: numbers}, len(sources)),
+                (sources, np.arange(len(sources))),
+            )
         elif isinstance(leaf, plan.SubqueryScan):
             result, runs = self._for_rows(leaf.query, left)
             right, pairs = _named(leaf, _selected(leaf, result)), runs.pairs()
@@ -307,7 +314,7 @@ class Interpreter:
             case plan.OneRow():
                 return Result([], 1)
             case plan.Series():
-                numbers, sources = sets.series(self._expressions, leaf, Rows({}, 1))
+                numbers, sources = sets.series(self._expressions, leaf, VectorRows({}, 1))
                 return Result([numbers], len(sources))
             case plan.SubqueryScan():
                 return _selected(leaf, self._result(leaf.common.query if leaf.common else leaf.query))
@@ -315,7 +322,7 @@ class Interpreter:
                 return self._parts(leaf, None)
         raise UnimplementedError
 
-    def _parts(self, leaf: plan.Values | plan.SetOperation, domain: Rows | None) -> Result:
+    def _parts(self, leaf: plan.Values | plan.SetOperation, domain: VectorRows | None) -> Result:
         """Evaluate a leaf whose rows or operands follow each other. Its owners are not yet in order."""
         if isinstance(leaf, plan.SetOperation):
             parts = [self._operand(each, domain) for each in leaf.operands]
@@ -323,14 +330,14 @@ class Interpreter:
             return sets.combined(result, [each.n_rows for each in parts], leaf.operators)
         if len(leaf.rows) > _VALUES_MAX:
             raise UnimplementedError
-        rows = Rows({}, 1) if domain is None else domain.take(np.arange(domain.n_rows))
+        rows = VectorRows({}, 1) if domain is None else domain.take(np.arange(domain.n_rows))
         owners = None if domain is None else np.arange(domain.n_rows)
         parts = [
             Result([self._expressions.value(x, rows) for x in row], rows.n_rows, owners) for row in leaf.rows
         ]
         return self._appended(leaf, parts, [list(map(self._typing.column, row)) for row in leaf.rows])
 
-    def _operand(self, query: plan.Query, domain: Rows | None) -> Result:
+    def _operand(self, query: plan.Query, domain: VectorRows | None) -> Result:
         if domain is None:
             return self._result(query)
         if query.outer:
@@ -361,8 +368,8 @@ def _selected(scan: plan.SubqueryScan, result: Result) -> Result:
     return Result([result.values[at] for at in scan.positions], result.n_rows)
 
 
-def _named(leaf: plan.Operator, result: Result) -> Rows:
-    return Rows(dict(zip(leaf.columns(), result.values, strict=True)), result.n_rows)
+def _named(leaf: plan.Operator, result: Result) -> VectorRows:
+    return VectorRows(dict(zip(leaf.columns(), result.values, strict=True)), result.n_rows)
 
 
 def _is_chain(join: plan.Join) -> bool:
@@ -374,12 +381,12 @@ def _outer_fields(leaf: plan.Leaf) -> set[plan.Field]:
     return walk.fields(leaf.query.outer if isinstance(leaf, plan.SubqueryScan) else leaf.terms())
 
 
-def _reads(conditions: _Conditions, domain: Rows | None) -> bool:
+def _reads(conditions: _Conditions, domain: VectorRows | None) -> bool:
     """Return whether some conditions use an outer column."""
     return domain is not None and any(not inputs_of(each).isdisjoint(domain.values) for each in conditions)
 
 
-def _connects(pending: _Conditions, domain: Rows, rows: Rows) -> bool:
+def _connects(pending: _Conditions, domain: VectorRows, rows: VectorRows) -> bool:
     """Return whether a condition compares some rows with the domain, so that it can reduce them now."""
     known = domain.values | rows.values
     return any(_is_ready(x, known) and not inputs_of(x).isdisjoint(rows.values) for x in pending)

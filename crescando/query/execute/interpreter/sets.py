@@ -14,8 +14,8 @@ from crescando.query.execute.interpreter.lists import elements_of
 from crescando.query.execute.interpreter.vectors import (
     ROWS_MAX,
     DeclinedError,
-    Rows,
     UnimplementedError,
+    VectorRows,
     bounded,
     identities,
     numbered,
@@ -28,7 +28,7 @@ _BOUND_MAX = 1 << 61
 """The difference of smaller bounds cannot overflow."""
 
 
-def series(expressions: Expressions, operator: plan.Series, rows: Rows) -> tuple[Value, I64]:
+def series(expressions: Expressions, operator: plan.Series, rows: VectorRows) -> tuple[Value, I64]:
     """Return ``generate_series`` of integers for each row, and the row that each number belongs to."""
     bounds = [expressions.value(each, rows) for each in operator.bounds]
     is_known = np.logical_and.reduce([each.known() for each in bounds])
@@ -41,7 +41,7 @@ def series(expressions: Expressions, operator: plan.Series, rows: Rows) -> tuple
     return Value(DataType.INT64, start[sources] + step[sources] * places), sources
 
 
-def with_elements(expressions: Expressions, calls: Sequence[plan.Invocation], rows: Rows) -> Rows:
+def with_elements(expressions: Expressions, calls: Sequence[plan.Invocation], rows: VectorRows) -> VectorRows:
     """Repeat each row for the elements of its arrays, which advance together."""
     lists = [elements_of(expressions.value(each.arguments[0], rows)) for each in calls]
     sizes = np.maximum.reduce([lengths for _, lengths in lists])

@@ -44,15 +44,15 @@ class TooManyRowsError(DeclinedError):
     """An intermediate result would be too large."""
 
 
-class Rows(NamedTuple):
+class VectorRows(NamedTuple):
     """Values of full length and without errors."""
 
     values: dict[plan.Operand, Value]
     n_rows: int
 
-    def take(self, index: I64) -> Rows:
+    def take(self, index: I64) -> VectorRows:
         """Return some of the rows."""
-        return Rows({x: value.take(index) for x, value in self.values.items()}, len(index))
+        return VectorRows({x: value.take(index) for x, value in self.values.items()}, len(index))
 
 
 def bounded(n_rows: int, n_columns: int = 1) -> int:

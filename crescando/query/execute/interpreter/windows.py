@@ -13,8 +13,8 @@ from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.domains import OWNER
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.vectors import (
-    Rows,
     UnimplementedError,
+    VectorRows,
     keys_of,
     numbered,
     ordered,
@@ -32,7 +32,7 @@ _ENDS = "first_value", "last_value"
 class _Window:
     """The rows in the order of a window. All other arrays, and the results, are in that order."""
 
-    def __init__(self, expressions: Expressions, over: plan.Over, rows: Rows) -> None:
+    def __init__(self, expressions: Expressions, over: plan.Over, rows: VectorRows) -> None:
         self._expressions, self._frame, self._rows = expressions, over.frame, rows
         n_rows, keys = rows.n_rows, expressions.sort_keys(over.order, rows)
         self._places = np.arange(n_rows)
@@ -127,9 +127,9 @@ class _Sorted(NamedTuple):
     value: Value
 
 
-def with_windows(expressions: Expressions, operator: plan.Window, rows: Rows) -> Rows:
+def with_windows(expressions: Expressions, operator: plan.Window, rows: VectorRows) -> VectorRows:
     """Add the results of window functions. The rows come in the order of the last window that has one."""
-    found, last = Rows(dict(rows.values), rows.n_rows), None
+    found, last = VectorRows(dict(rows.values), rows.n_rows), None
     for call in operator.calls:
         assert call.window is not None
         window = _Window(expressions, call.window, rows)

@@ -16,8 +16,8 @@ from crescando.engine.join_plan import JoinPlan
 from crescando.engine.statement.relations import (
     FirstRows,
     Grouped,
-    Join,
     Relation,
+    RelationJoin,
     Stored,
     can_be_keys,
 )
@@ -84,10 +84,12 @@ class _TreeBinder(JoinBinder):
             branch.table.number, rows, where, joins, tuple(map(self.predicate, branch.conditions))
         )
 
-    def _join(self, link: Link) -> Join:
+    def _join(self, link: Link) -> RelationJoin:
         pairs = [self._sides.get(key) or _sides(self, key) for key in link.keys]
         probes, keys = (tuple(pair[side] for pair in pairs) for side in (0, 1))
-        return Join(link.kind, self.relation(link.branch), probes, keys, self.conjunction(link.conditions))
+        return RelationJoin(
+            link.kind, self.relation(link.branch), probes, keys, self.conjunction(link.conditions)
+        )
 
 
 def _sides(binder: JoinBinder, key: Key) -> tuple[Term, ...]:

@@ -86,7 +86,7 @@ def _encoded(outcome: ReadOutcome) -> bytes:
     return encode_copy(list(map(int, answer.names)), answer._columns)
 
 
-class _History:
+class _StampHistory:
     """The latest stamps of a table, with the positions at which they were first seen."""
 
     def __init__(self) -> None:
@@ -107,7 +107,7 @@ class Copies:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, Copy] = OrderedDict()
-        self._histories: defaultdict[int, _History] = defaultdict(_History)
+        self._histories: defaultdict[int, _StampHistory] = defaultdict(_StampHistory)
         self.turnstile = Turnstile(COPYING_ROUNDS)
         self._lock = threading.Lock()
         self._logged: set[int] = set()

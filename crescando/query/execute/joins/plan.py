@@ -29,7 +29,7 @@ from crescando.query.execute.joins.columns import JoinColumn
 from crescando.query.execute.joins.local import run_locally
 from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
 from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import Statistics
+from crescando.query.execute.joins.rounds import JoinStatistics
 from crescando.query.execute.joins.tree import Branch
 from crescando.query.execute.plans import (
     EXPLAINING,
@@ -81,7 +81,7 @@ class SharedJoin(SqlPlan):
         self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
         self._analytic: SqlPlan | None = fallback
-        self._statistics = Statistics.of(context.dispatcher)
+        self._statistics = JoinStatistics.of(context.dispatcher)
 
     def with_literals(self, source: Source, literals: tuple[Any, ...]) -> SharedJoin:
         """Return the plan of the statement `source`, whose lifted literals are this plan's parameters."""
@@ -144,7 +144,7 @@ class SharedJoin(SqlPlan):
 
 def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:
     """Return the lines of EXPLAIN for a join, or raise one of `FALLBACK_ERRORS`."""
-    counting = Statistics().sizes(Reader(run.dispatcher.home.unordered), template.schemas.values())
+    counting = JoinStatistics().sizes(Reader(run.dispatcher.home.unordered), template.schemas.values())
     bound, parameters, _ = template.bind(values, wait(counting, run.left_s, what="EXPLAIN"))
     steps = _describe(template.query, "Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
     lines = ["Shared join at one log position (native, shared scan)", *indented(list(steps))]

@@ -50,7 +50,7 @@ _LACKS = NOT_LOCAL, NOT_SHARED, NOT_STORED
 _COUNT = (Aggregate("count", None, "n"),)
 
 
-class Statistics:
+class JoinStatistics:
     """What a session has learned about the tables that it joins. A race only repeats a read."""
 
     def __init__(self) -> None:
@@ -59,10 +59,12 @@ class Statistics:
         self._refusal, self._renewing_s = ("", 0.0), 0.0
 
     @staticmethod
-    def of(session: Dispatcher) -> Statistics:
+    def of(session: Dispatcher) -> JoinStatistics:
         """Return the instance that a session uses."""
         shared = session.root.shared
-        found: Statistics = shared.get(Statistics) or shared.setdefault(Statistics, Statistics())
+        found: JoinStatistics = shared.get(JoinStatistics) or shared.setdefault(
+            JoinStatistics, JoinStatistics()
+        )
         return found
 
     def sizes(self, reader: Reader, schemas: Iterable[TableSchema]) -> Steps[dict[int, int]]:
@@ -123,7 +125,7 @@ class JoinStatement:
 
 
 @dataclass(eq=False, slots=True)
-class _Read:
+class _RoundRead:
     bound: BoundJoin
     parameters: tuple[Any, ...]
     statements: list[tuple[JoinStatement, Finish[Answer]]] = field(default_factory=list)
@@ -138,10 +140,12 @@ class _Read:
 class JoinRound:
     """Executes statements together, and then calls `publish` with them."""
 
-    def __init__(self, reader: Reader, statistics: Statistics, publish: Callable[[JoinRound], None]) -> None:
+    def __init__(
+        self, reader: Reader, statistics: JoinStatistics, publish: Callable[[JoinRound], None]
+    ) -> None:
         self._reader, self._statistics, self._publish = reader, statistics, publish
         self.statements: list[JoinStatement] = []
-        self._reads: list[_Read] = []
+        self._reads: list[_RoundRead] = []
         self._is_started = False
         self._ticket: Promise[None] | None = None
 
@@ -197,7 +201,7 @@ class JoinRound:
                     _finish(read, pending)
 
     def _bind(self, sizes: dict[int, int]) -> None:
-        reads: dict[Hashable, _Read] = {}
+        reads: dict[Hashable, _RoundRead] = {}
         shapes: dict[BoundJoin, BoundJoin] = {}
         by_encoding: dict[bytes, BoundJoin] = {}
         for each in self.statements:
@@ -211,11 +215,11 @@ class JoinRound:
                 shapes[bound] = by_encoding.setdefault(bound.shape.encode(), bound)
             # Python's equality would merge 0.0 and -0.0.
             key = shapes[bound], encode_parameters(bound.shape, parameters)
-            reads.setdefault(key, _Read(shapes[bound], parameters)).statements.append((each, finish))
+            reads.setdefault(key, _RoundRead(shapes[bound], parameters)).statements.append((each, finish))
         self._reads = list(reads.values())
 
     def _requests(
-        self, reads: Sequence[_Read], sizes: dict[int, int], *, resends: bool
+        self, reads: Sequence[_RoundRead], sizes: dict[int, int], *, resends: bool
     ) -> Steps[list[Request]]:
         """Return the request of each read. The first of a shape carries the copies that may be missing."""
         requests, n_bytes, bytes_max = [], 0, self._reader.backend.request_bytes_max
@@ -270,7 +274,7 @@ def _check_wanted(statement: JoinStatement) -> None:
         raise statement.outcome
 
 
-def _finish(read: _Read, sent: Pending) -> None:
+def _finish(read: _RoundRead, sent: Pending) -> None:
     for statement, finish in read.statements:
         if statement.outcome is None:
             try:

@@ -36,7 +36,7 @@ from crescando.protocol.requests import Request
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import JoinRound, JoinStatement, Statistics
+from crescando.query.execute.joins.rounds import JoinRound, JoinStatement, JoinStatistics
 from crescando.query.execute.joins.transactions import run_in_transaction
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -154,7 +154,7 @@ class JoinHandle(_Handle[Answer]):
 class JoinScheduler:
     """Runs the shared joins of a session and its subsessions. It is thread-safe."""
 
-    def __init__(self, statistics: Statistics) -> None:
+    def __init__(self, statistics: JoinStatistics) -> None:
         self.lock = threading.RLock()
         self._statistics = statistics
         self._workers = WorkerPool(WORKERS, "crescando-sql-join", is_daemon=True)
@@ -167,7 +167,7 @@ class JoinScheduler:
         """Return the instance that a session uses."""
         shared = session.root.shared
         found: JoinScheduler = shared.get(JoinScheduler) or shared.setdefault(
-            JoinScheduler, JoinScheduler(Statistics.of(session))
+            JoinScheduler, JoinScheduler(JoinStatistics.of(session))
         )
         return found
 

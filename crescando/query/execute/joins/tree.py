@@ -38,7 +38,7 @@ Key = tuple[Expr, Expr]
 
 @dataclass(eq=False)
 class Link:
-    """The unbound form of `relations.Join`."""
+    """The unbound form of `relations.RelationJoin`."""
 
     kind: JoinKind
     branch: Branch

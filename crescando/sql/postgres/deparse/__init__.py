@@ -12,7 +12,7 @@ from crescando.sql.postgres.deparse.queries import Deparser
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.types import Type
 from crescando.sql.postgres.values import assigned, scalar
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.tree import Node
 
 
@@ -30,7 +30,9 @@ def query_template(node: Node, tracer: Tracer) -> str:
     return Deparser(tracer).query(node, is_view=True)
 
 
-def recorded(binder: Binder, node: Node, stored: Node, kind: Type | None = None, column: str = "") -> Node:
+def recorded(
+    binder: StatementBinder, node: Node, stored: Node, kind: Type | None = None, column: str = ""
+) -> Node:
     """Record an expression of the current scope as the original of a ``stored`` node, and return that."""
     with suppress(RecursionError):  # The definition is valid, and can be reflected without its original.
         template = expression_template(node.copy(), Tracer.like(binder), kind)
@@ -38,7 +40,7 @@ def recorded(binder: Binder, node: Node, stored: Node, kind: Type | None = None,
     return stored
 
 
-def record_query(binder: Binder, node: Node) -> None:
+def record_query(binder: StatementBinder, node: Node) -> None:
     """Record the original of a view, unless it calls a function of a source, which a dump would lack."""
     if binder.source_calls:
         return

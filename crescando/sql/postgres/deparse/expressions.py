@@ -46,7 +46,7 @@ class Sql(NamedTuple):
     operator: str = ""
 
 
-class Expressions(ABC):
+class ExpressionDeparser(ABC):
     """The part of the deparser for expressions."""
 
     def __init__(self, tracer: Tracer) -> None:

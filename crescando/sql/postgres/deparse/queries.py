@@ -10,7 +10,7 @@ from crescando.catalog.originals import Mention
 from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import DIGITS_MAX, sources_of
 from crescando.sql.postgres.deparse.constants import type_name
-from crescando.sql.postgres.deparse.expressions import Expressions, Sql
+from crescando.sql.postgres.deparse.expressions import ExpressionDeparser, Sql
 from crescando.sql.postgres.queries import UNNAMED
 from crescando.sql.postgres.types import type_of
 from crescando.sql.postgres.user_types import column_of
@@ -20,13 +20,13 @@ from crescando.sql.tree import GROUPINGS, SET_OPERATIONS, Node, RowLock
 _INDENT = " " * 8
 
 
-class Deparser(Expressions):
+class Deparser(ExpressionDeparser):
     """Prints a tree that its tracer has bound."""
 
     _margin = ""
 
     def subquery(self, node: Node) -> str:
-        """See `Expressions.subquery`."""
+        """See `ExpressionDeparser.subquery`."""
         outer = self.indent
         self.indent = self._margin = (margin := self._margin) + _INDENT
         sql = self.query(node)
@@ -189,7 +189,7 @@ class Deparser(Expressions):
         return f"ORDER BY {', '.join(keys)}"
 
     def clauses(self, call: Node) -> tuple[str, str]:
-        """See `Expressions.clauses`."""
+        """See `ExpressionDeparser.clauses`."""
         args = call.args
         outer = f" WITHIN GROUP ({self._order(args['within'])})" if "within" in args else ""
         if "filter" in args:

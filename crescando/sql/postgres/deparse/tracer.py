@@ -13,10 +13,10 @@ from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.lexer import NAME_BYTES_MAX
 from crescando.sql.postgres.deparse.constants import type_name
-from crescando.sql.postgres.scope import FIELD, Query, Stars
+from crescando.sql.postgres.scope import FIELD, BoundQuery, Stars
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.values import Value
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column
 
@@ -29,7 +29,7 @@ class Item(NamedTuple):
     table: TableSchema | None
 
 
-class Tracer(Binder):
+class Tracer(StatementBinder):
     """Binds a private copy of a tree. The bound tree is not usable.
 
     Attributes
@@ -65,14 +65,14 @@ class Tracer(Binder):
         self._joined: list[Value] = []
 
     @staticmethod
-    def like(binder: Binder) -> Tracer:
+    def like(binder: StatementBinder) -> Tracer:
         """Return a tracer that sees the same names as a binder."""
         tracer = Tracer(binder.text, binder.schemas, binder.system)
         tracer.scope, tracer.body = binder.scope, binder.body
         return tracer
 
     def expression(self, node: Node) -> Value:
-        """See `Expressions.expression`."""
+        """See `ScalarBinder.expression`."""
         value = self.values[node] = super().expression(node)
         if node.key == "column":
             self.references[node] = self._reference(node, value)
@@ -93,13 +93,13 @@ class Tracer(Binder):
         return f"{quote_ident(self._labels.get((self.scope.owner(alias, 0), alias), alias))}.*"
 
     def outputs(self, nodes: Sequence[Node]) -> tuple[list[Value], Stars]:
-        """See `Queries.outputs`."""
+        """See `SelectBinder.outputs`."""
         outputs, stars = super().outputs(nodes)
         for node, (_, _, columns) in zip((x for x in nodes if x.is_star), stars, strict=True):
             self.stars[node] = [(each, self._templates[each.node.this]) for each in columns]
         return outputs, stars
 
-    def _output_position(self, node: Node, query: Query, clause: str) -> int:
+    def _output_position(self, node: Node, query: BoundQuery, clause: str) -> int:
         if position := super()._output_position(node, query, clause):
             self.positions[node.unnest()] = position
         return position

@@ -14,7 +14,7 @@ from crescando.datatypes.temporal.interval_strings import parse_interval
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.errors import PostgresError
 from crescando.sql.postgres import overloads, rules, zones
-from crescando.sql.postgres.bound_values import Literal, Render, rendered, resolved
+from crescando.sql.postgres.bound_values import LiteralSlot, Render, rendered, resolved
 from crescando.sql.postgres.families.time_casts import CATEGORIES, TIME, session_zone, typed
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import DATE, FLOAT8, INT4, INT8, INTERVAL, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
@@ -51,7 +51,7 @@ def _times(node: Node, factor: int) -> Node:
     if factor == 1:
         return node
     if _is_part(node):
-        written: Literal = node.value[0]
+        written: LiteralSlot = node.value[0]
         return written.slot(partial(_multiple, node.value[1], factor))
     return binary(node, "*", literal(factor))
 

@@ -23,7 +23,7 @@ from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.types import DATE, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, UNKNOWN, Type
 from crescando.sql.postgres.values import (
     Inputs,
-    Literal,
+    LiteralSlot,
     Value,
     cast,
     converted,
@@ -149,7 +149,7 @@ def _is_relative(text: str) -> bool:
 def _parsed(value: Value, kind: Type) -> Value | None:
     """Read a constant in the client, which has the clock and the names of zones."""
     if value.node.key == "slot":
-        written: Literal = value.node.value[0]
+        written: LiteralSlot = value.node.value[0]
         # A definition keeps the time at which it was made, as in PostgreSQL.
         if kind != INTERVAL and written.inspected(_is_relative) and not written.inputs.is_stored:
             return _derived(written.inputs, written.pinned(), parser(kind.oid), kind)
@@ -189,7 +189,7 @@ def _interval_fields(_name: str, arguments: Sequence[Value], _call: rules.Call) 
     unit = names.split()[-1].replace("second", "microsecond")
     if value.literal and value.type == UNKNOWN:
         span = fields.truncated_interval(unit, parse_interval(value.literal.pinned(), names))
-        result = string(Literal(value.literal.inputs, format_interval(span)))
+        result = string(LiteralSlot(value.literal.inputs, format_interval(span)))
     else:
         result = Value(
             function("truncate_interval", literal(unit), converted(value, INTERVAL).node), INTERVAL

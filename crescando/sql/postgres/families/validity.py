@@ -9,7 +9,7 @@ from crescando.errors import PostgresError
 from crescando.sql.postgres import literals, rules
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.overloads import is_implicit
-from crescando.sql.postgres.reader import Reader
+from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.types import TEXT, Type
 from crescando.sql.postgres.values import Value, converted, routine
@@ -17,7 +17,7 @@ from crescando.sql.postgres.values import Value, converted, routine
 
 @lru_cache(maxsize=64)
 def _type_named(name: str) -> Type:
-    reader = Reader(name)
+    reader = PostgresParser(name)
     kind = reader.type_name().value
     reader.finish()
     if not isinstance(kind, Type) or kind.element.is_alias or (kind.is_array and kind.length):

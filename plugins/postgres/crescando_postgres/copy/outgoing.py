@@ -18,7 +18,7 @@ from crescando.sql.search_path import SearchPath
 from crescando_postgres import messages
 from crescando_postgres.copy.splitting import BINARY_SIGNATURE
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
-from crescando_postgres.types import Field, field_of, vectors
+from crescando_postgres.types import ResultField, field_of, vectors
 
 VALUES_PER_STEP = 1 << 17
 """How many values are encoded before the client must accept them."""
@@ -51,7 +51,7 @@ class CopyOut:
         else:
             await asyncio.wrap_future(self._thread.submit(self._pin, table.name))
 
-    def start_with(self, fields: Sequence[Field], rows: Page) -> None:
+    def start_with(self, fields: Sequence[ResultField], rows: Page) -> None:
         """Begin to copy the result of the statement's query."""
         self._begin(fields, iter([rows]))
 
@@ -83,7 +83,7 @@ class CopyOut:
             if self._pinned is not None:
                 self._pinned.close()
 
-    def _begin(self, fields: Sequence[Field], pages: Iterator[Page]) -> None:
+    def _begin(self, fields: Sequence[ResultField], pages: Iterator[Page]) -> None:
         self._fields, self.n_columns = fields, len(fields)
         self._is_quoted = self._copy.forced("force_quote", [field.name for field in fields])
         self._batches = self._encode(pages)

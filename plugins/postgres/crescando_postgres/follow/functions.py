@@ -20,7 +20,7 @@ from crescando.errors import PostgresError
 from crescando.mirror import Mirror
 from crescando.sql.clock import Clock
 from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
-from crescando.sql.postgres.writes import Binder
+from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
 from crescando.sql.tree import Node
 from crescando_postgres.catalog import CATALOG
@@ -131,7 +131,7 @@ class Functions:
 
 
 def _tried(function: SourceFunction, catalog: Mapping[str, TableSchema]) -> _Trial:
-    binder, problem = Binder("", catalog, (), 0, CATALOG), ""
+    binder, problem = StatementBinder("", catalog, (), 0, CATALOG), ""
     binder.collation = next(filter(None, (each.collation for each in catalog.values())), "")
     try:
         binder.check_function(function)

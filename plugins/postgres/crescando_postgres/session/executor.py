@@ -53,7 +53,7 @@ from crescando_postgres.session.statements import (
 )
 from crescando_postgres.session.temporary import after_commit
 from crescando_postgres.session.transactions import Transaction
-from crescando_postgres.types import Field, oids
+from crescando_postgres.types import ResultField, oids
 
 ATTEMPTS_MAX = 64
 """Consecutive schema changes that one statement survives."""
@@ -62,7 +62,7 @@ _WRITES = ("insert", "update", "delete")
 _RESULTS = (crescando.Answer, crescando.WriteResult)
 _UNSIZED = {oids.BPCHAR: "bpchar", oids.TYPES[oids.BPCHAR].array_oid: "bpchar[]"}
 """The usual name of these types would mean ``char(1)``."""
-_SHOW_ALL = tuple(Field.of(name, oids.TEXT) for name in ("name", "setting", "description"))
+_SHOW_ALL = tuple(ResultField.of(name, oids.TEXT) for name in ("name", "setting", "description"))
 
 
 class Executor:
@@ -404,7 +404,7 @@ class Executor:
         """Return the result columns of a plan; those of a command depend on the session."""
         match plan.command:
             case commands.Show(name):
-                return _SHOW_ALL if name is None else (Field.of(display_name(name), oids.TEXT),)
+                return _SHOW_ALL if name is None else (ResultField.of(display_name(name), oids.TEXT),)
             case commands.Fetch(name, is_move=False) if name in self.portals.items:
                 portal = self.portals.get(name)
                 return portal.plan.fields if portal.result is None else portal.result.fields

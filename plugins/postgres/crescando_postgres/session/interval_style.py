@@ -8,18 +8,18 @@ from typing import Any
 from crescando.datatypes.intervals import span_of
 from crescando.datatypes.temporal.interval_strings import format_iso_interval
 from crescando_postgres import messages
-from crescando_postgres.types import Field, data_rows_of, oids
+from crescando_postgres.types import ResultField, data_rows_of, oids
 
 AS_STRINGS = {oids.INTERVAL: oids.TEXT, oids.TYPES[oids.INTERVAL].array_oid: oids.TYPES[oids.TEXT].array_oid}
 
 
 def iso_data_rows(
-    rows: Sequence[Sequence[Any]], fields: Sequence[Field], formats: tuple[int, ...], zone: str
+    rows: Sequence[Sequence[Any]], fields: Sequence[ResultField], formats: tuple[int, ...], zone: str
 ) -> bytes:
     """Like `data_rows_of`, with the intervals of text format in that style."""
     codes = messages.expand_formats(formats, len(fields))
     styled = {n for n, each in enumerate(fields) if each.oid in AS_STRINGS and not codes[n]}
-    fields = [Field.of(x.name, AS_STRINGS[x.oid]) if n in styled else x for n, x in enumerate(fields)]
+    fields = [ResultField.of(x.name, AS_STRINGS[x.oid]) if n in styled else x for n, x in enumerate(fields)]
     rows = [[_string(x) if n in styled else x for n, x in enumerate(row)] for row in rows]
     return data_rows_of(rows, fields, formats, zone)
 

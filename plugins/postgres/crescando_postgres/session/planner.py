@@ -16,7 +16,7 @@ from crescando.errors import CrescandoError
 from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.resolver import NoTemporarySchemaError
 from crescando.sql.postgres.statements import Translated
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.recent import RecentCache
 from crescando.sql.scripts import ScriptStatement
 from crescando_postgres.access.lease import Lease
@@ -59,7 +59,7 @@ class Shared:
     def __init__(self, store: crescando.Session) -> None:
         self.databases, self.backends = Databases(store), Backends(store)
         self.lease, self.turns, self.freshness = Lease(store), Turns(), Freshness(store)
-        self.translator, self.snapshots = Translator(CATALOG), Snapshots()
+        self.translator, self.snapshots = PostgresTranslator(CATALOG), Snapshots()
         self.prepared = RecentCache[Plan](CACHED_PLANS)
         self.exports: WeakValueDictionary[str, Any] = WeakValueDictionary()
         """The snapshots that transactions have exported, by their identifiers."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.statements import check_syntax
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.scripts import ScriptStatement
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, Execute, Prepare, parse_command
@@ -18,7 +18,7 @@ from crescando_postgres.session.statements import Schemas
 SYNTAX = "42601"
 
 
-def check_script(statements: list[ScriptStatement], translator: Translator, schemas: Schemas) -> None:
+def check_script(statements: list[ScriptStatement], translator: PostgresTranslator, schemas: Schemas) -> None:
     """Raise the first syntax error."""
 
     def check(text: str) -> None:

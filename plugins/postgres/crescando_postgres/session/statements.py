@@ -15,7 +15,7 @@ from crescando_postgres.errors import PgError
 from crescando_postgres.follow.gate import sources_read
 from crescando_postgres.messages import Bind
 from crescando_postgres.session.commands import Command, Fetch
-from crescando_postgres.types import Field
+from crescando_postgres.types import ResultField
 
 STATEMENTS_MAX, STATEMENT_BYTES_MAX = 10_000, 16 << 20
 """Limits of the named prepared statements of one session."""
@@ -24,7 +24,7 @@ PORTALS_MAX, PORTAL_BYTES_MAX = 256, 16 << 20
 """Limits of the named portals and cursors of one session; the size counts statements and parameters."""
 
 Schemas = Mapping[str, crescando.TableSchema]
-Fields = tuple[Field, ...]
+Fields = tuple[ResultField, ...]
 Rows = crescando.Answer | Sequence[Sequence[Any]]
 
 

@@ -11,11 +11,11 @@ from types import NoneType
 from typing import Any
 
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.fields import ResultField
 from crescando_postgres.types.encoding import encoder
 
 
-def encode_list(values: Sequence[Any], field: Field, is_binary: bool, zone: str) -> list[Any]:
+def encode_list(values: Sequence[Any], field: ResultField, is_binary: bool, zone: str) -> list[Any]:
     """Return the bytes of each value, and None for NULL."""
     kinds = set(map(type, values))
     if NoneType in kinds:
@@ -31,13 +31,13 @@ def encode_list(values: Sequence[Any], field: Field, is_binary: bool, zone: str)
     return list(map(str.encode, strings))
 
 
-def _padded(values: Sequence[str], field: Field) -> Iterable[str] | None:
+def _padded(values: Sequence[str], field: ResultField) -> Iterable[str] | None:
     if field.oid == oids.BPCHAR:
         return map(str.ljust, values, repeat(field.typmod - oids.HEADER))
     return values if field.oid in (oids.TEXT, oids.VARCHAR) else None
 
 
-def _formatted(values: Sequence[Any], field: Field, zone: str) -> Iterable[str] | None:
+def _formatted(values: Sequence[Any], field: ResultField, zone: str) -> Iterable[str] | None:
     """Return the text form of values of one class, or None if they may need a conversion."""
     kind, oid = type(values[0]), field.oid
     if kind is int and oid in oids.INTEGER_RANGES:

@@ -13,7 +13,7 @@ from crescando import Answer
 from crescando.client.data.printing import stored_columns, string_bytes_max
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.data_rows import compiled_rows
-from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando_postgres.types import vectors
 from crescando_postgres.types.encoding import Encoder, encoder
@@ -36,7 +36,7 @@ _header = struct.Struct(">cih").pack
 
 def data_rows(
     answer: Answer,
-    fields: Sequence[Field],
+    fields: Sequence[ResultField],
     formats: Sequence[int],
     start: int = 0,
     stop: int | None = None,
@@ -66,20 +66,20 @@ def data_rows(
     return vectors.framed(b"D", vectors.tuples(list(columns)))
 
 
-def _repays_columns(n_rows: int, fields: Sequence[Field]) -> bool:
+def _repays_columns(n_rows: int, fields: Sequence[ResultField]) -> bool:
     if n_rows * _SLOW_FACTOR < VECTOR_ROWS_MIN or not fields:
         return False
     return n_rows >= VECTOR_ROWS_MIN or any(each.oid in _SLOW_TYPES for each in fields)
 
 
-def row_bytes(answer: Answer, fields: Sequence[Field]) -> int:
+def row_bytes(answer: Answer, fields: Sequence[ResultField]) -> int:
     """Estimate the size of the longest DataRow message of an answer."""
     padding = sum(max(each.typmod, 0) for each in fields if each.oid in _PADDED)
     return _VALUE_BYTES * (1 + len(fields)) + padding + string_bytes_max(answer)
 
 
 def data_rows_of(
-    rows: Sequence[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int], zone: str = ""
+    rows: Sequence[Sequence[Any]], fields: Sequence[ResultField], formats: Sequence[int], zone: str = ""
 ) -> bytes:
     """Return the DataRow messages for rows of Python values."""
     return _encoded(rows, fields, formats, zone, _encoders(tuple(fields), tuple(formats), zone)[0])
@@ -87,7 +87,7 @@ def data_rows_of(
 
 def _encoded(
     rows: Sequence[Sequence[Any]],
-    fields: Sequence[Field],
+    fields: Sequence[ResultField],
     formats: Sequence[int],
     zone: str,
     encoders: list[Encoder],
@@ -119,7 +119,9 @@ def _are_binary(count: int, formats: Sequence[int]) -> list[bool]:
 
 
 @lru_cache(maxsize=1_024)
-def _encoders(fields: tuple[Field, ...], formats: tuple[int, ...], zone: str) -> tuple[list[Encoder], bool]:
+def _encoders(
+    fields: tuple[ResultField, ...], formats: tuple[int, ...], zone: str
+) -> tuple[list[Encoder], bool]:
     """Return an encoder per field, and whether some of them take stored values."""
     pairs = zip(fields, _are_binary(len(fields), formats), strict=True)
     encoders = [encoder(field.oid, field.typmod, is_binary, zone) for field, is_binary in pairs]

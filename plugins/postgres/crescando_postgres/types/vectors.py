@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from crescando import Answer, DataType
 from crescando.client.data.printing import printed_decimals
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.instants import localized
 from crescando_postgres.types.lists import encode_list
@@ -27,12 +27,12 @@ _FLOATS = {oids.FLOAT4: (pa.float32(), 1e6), oids.FLOAT8: (pa.float64(), 1e10)}
 """The type of each float, and the magnitude from which Arrow or PostgreSQL prints an exponent."""
 
 
-def encode_values(values: Iterable[Any], field: Field, is_binary: bool, zone: str) -> pa.Array:
+def encode_values(values: Iterable[Any], field: ResultField, is_binary: bool, zone: str) -> pa.Array:
     """Encode Python values; return an array of `BYTES`."""
     return pa.array(encode_list(list(values), field, is_binary, zone), BYTES)
 
 
-def encode_column(column: Answer, field: Field, is_binary: bool, zone: str) -> pa.Array:
+def encode_column(column: Answer, field: ResultField, is_binary: bool, zone: str) -> pa.Array:
     """Encode an answer with one column; return an array of `BYTES`."""
     kind = column.types[0]
     keeps_scales = kind.is_wide_decimal and field.oid == oids.NUMERIC and field.typmod < 0
@@ -56,7 +56,7 @@ def encode_column(column: Answer, field: Field, is_binary: bool, zone: str) -> p
     return encode_values(distinct.dictionary.to_pylist(), field, is_binary, zone).take(distinct.indices)
 
 
-def _encode_at_once(array: pa.Array, field: Field, is_binary: bool, zone: str) -> pa.Array | None:
+def _encode_at_once(array: pa.Array, field: ResultField, is_binary: bool, zone: str) -> pa.Array | None:
     kind, oid = array.type, oids.built_in(field.oid)
     if pa.types.is_string(kind) and oid == oids.BPCHAR:
         return pc.utf8_rpad(array.cast(pa.large_string()), max(field.typmod - oids.HEADER, 0))
@@ -99,7 +99,7 @@ def _instant_text(array: pa.Array, zone: str) -> pa.Array | None:
     return pc.binary_join_element_wise(_timestamp_text(array), suffix, "")
 
 
-def _float_text(array: pa.Array, field: Field) -> pa.Array:
+def _float_text(array: pa.Array, field: ResultField) -> pa.Array:
     size = np.abs(array.fill_null(0).to_numpy())
     is_rare = ~(((size > 1e-4) & (size < _FLOATS[field.oid][1])) | (size == 0))
     text = array.cast(pa.string()).cast(BYTES)

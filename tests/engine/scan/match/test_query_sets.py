@@ -247,10 +247,10 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
     calls = Counter()
     for kind in (
         operands.StoredColumn,
-        operands.Lookup,
+        operands.DomainLookup,
         operands.ComputedValue,
         operands.ComputedString,
-        operands.Truth,
+        operands.TruthOperand,
         operands.Sum,
         operands.Patterns,
     ):

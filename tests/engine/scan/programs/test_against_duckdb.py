@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from crescando.engine.scan.programs import rows
-from crescando.engine.scan.programs.calls import Call
+from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
 from crescando.engine.scan.programs.program import Program
 from tests.engine.scan.programs.harness import spy
@@ -91,7 +91,7 @@ def test_a_choice_among_dates_and_timestamps(sessions, choice):
 
 
 def test_a_choice_among_timestamps_needs_no_evaluator(sessions):
-    with spy(Call, "emit") as calls:
+    with spy(EvaluatorCall, "emit") as calls:
         compare(sessions, f"SELECT max(CASE WHEN e.id > d.big THEN at END) {EVENTS}")
 
     assert not calls.called

@@ -11,7 +11,7 @@ import pytest
 import crescando
 from crescando.engine.scan import executors
 from crescando.engine.scan.programs import arithmetic, grains, lookups, operands, totals
-from crescando.engine.scan.programs.calls import Call
+from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.programs.program import Program
 from crescando.errors import CrescandoError
 from tests.engine.compiled import using
@@ -172,7 +172,7 @@ def test_a_dashboard_query_evaluates_no_expression_on_its_rows(store):
         SELECT floor(extract(epoch FROM f.at) / 86400) * 86400, upper(d.label), sum(f.price * (1 - d.small)),
             avg(f.y), count(*) FILTER (WHERE f.ok OR f.price > d.price)
         FROM f LEFT JOIN d ON d.id = f.k GROUP BY 1, 2"""
-    with spy(Call, "emit") as general, spy(Program, "run") as run:
+    with spy(EvaluatorCall, "emit") as general, spy(Program, "run") as run:
         assert len(store.sql(sql)) > 30
 
     assert run.called

@@ -8,7 +8,7 @@ import pytest
 from crescando.engine.base import Rows
 from crescando.engine.scan.programs import arithmetic, intervals
 from crescando.engine.scan.programs.batches import advance
-from crescando.engine.scan.programs.states import States
+from crescando.engine.scan.programs.states import StateCache
 from crescando.engine.statement.shape import Kind, Operation
 from crescando.types import FULL_RING
 from tests.engine.compiled import using
@@ -81,7 +81,7 @@ def test_programs_equal_the_oracle():
 @pytest.mark.parametrize(
     ("owner", "name", "planted"),
     [
-        (States, "before_executing", lambda *_: None),
+        (StateCache, "before_executing", lambda *_: None),
         (intervals, "_float_key", lambda number: 0),
         (arithmetic, "rescaled", lambda operand, scale: operand._replace(scale=scale)),
     ],

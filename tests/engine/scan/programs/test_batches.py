@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.programs import compiler, rows
-from crescando.engine.scan.programs.calls import Call
+from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.read import paging
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.row_errors import SCAN_FAULT
@@ -55,7 +55,7 @@ def recovered(batch):
     ("sql", "owner", "name"),
     [
         ("SELECT t.s, min(n) FROM t JOIN d USING (n) GROUP BY 1", rows.Operand, "value"),
-        ("SELECT count(*) FROM t JOIN d USING (n) WHERE sqrt(t.big + d.big) > 3", Call, "_run"),
+        ("SELECT count(*) FROM t JOIN d USING (n) WHERE sqrt(t.big + d.big) > 3", EvaluatorCall, "_run"),
         ("SELECT sum(1 / (id - 5)) FROM t", ResultBuilder, "add_reads"),
     ],
     ids=["in a step", "in a handler", "in a cycle"],

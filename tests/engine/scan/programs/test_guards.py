@@ -6,7 +6,7 @@ from msgspec.structs import replace
 import crescando
 from crescando.engine.scan import ScanEngine, shapes
 from crescando.engine.scan.programs import lookups, totals
-from crescando.engine.scan.programs.calls import Call
+from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
 from tests.engine.compiled import using
@@ -142,7 +142,7 @@ def test_summands_that_could_overflow_two_words_in_a_larger_table_are_evaluated(
 
 
 def test_a_memo_learns_the_scale_of_its_decimals(run):
-    with spy(Call, "emit") as calls:
+    with spy(EvaluatorCall, "emit") as calls:
         run("SELECT sum(d) FROM t")
 
     assert not calls.called
@@ -227,7 +227,7 @@ def test_kept_programs_are_bounded_and_count_as_memory(store, run, monkeypatch):
     assert programs.n_bytes > 0
     used = engines[0].statistics()["bytes"]
     assert used > before
-    programs.forget()
+    programs.forget_programs()
     assert engines[0].statistics()["bytes"] < used
 
 

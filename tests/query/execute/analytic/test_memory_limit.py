@@ -8,7 +8,7 @@ import pytest
 from crescando.errors import ConfigError, ReadCancelledError, ReadFailedError
 from crescando.memory.pool import POOL
 from crescando.query.execute.analytic import Cancellation, database, memory_limit
-from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, Admission
+from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, RunningQueries
 from tests.scale import quick_cases
 from tests.sql.paths import in_duckdb, with_cut
 
@@ -75,7 +75,7 @@ class Contention:
     """A neighbour that holds all memory until it is released."""
 
     def __init__(self, pool):
-        self.pool, self.admission = pool, Admission()
+        self.pool, self.admission = pool, RunningQueries()
         self.started, self.failed, self.released = (threading.Event() for _ in range(3))
 
     def submit(self, query, cancellation=None, *, is_repeatable=True, is_exempt=False):

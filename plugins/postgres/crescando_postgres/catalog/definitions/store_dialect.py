@@ -23,8 +23,8 @@ from crescando.sql.postgres.defaults import parse_stored
 from crescando.sql.postgres.deparse import expression_template, query_template
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.fields import table_oid
-from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import Query, Stars, columns_of
+from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.scope import BoundQuery, Stars, columns_of
 from crescando.sql.postgres.types import TEXT, UNKNOWN, type_of
 from crescando.sql.postgres.values import Value
 from crescando.sql.printer import quoted
@@ -82,7 +82,7 @@ def _untranslated(sql: str) -> str:
 
 def _applied(pattern: str, operands: Sequence[Node]) -> Node:
     """Parse an expression of PostgreSQL's dialect, with operands in place of its parameters."""
-    tree = Reader(pattern).expression()
+    tree = PostgresParser(pattern).expression()
     for node in list(tree.walk()):
         if node.key == "placeholder":
             _replace(node, operands[node.value])
@@ -219,7 +219,7 @@ class _Translator(Tracer):
         elif not node.table and _respell(node.this, self._outputs):
             _replace(node, self._outputs[node.name])
 
-    def _select(self, node: Node) -> Query:
+    def _select(self, node: Node) -> BoundQuery:
         outer, self._outputs = self._outputs, {}
         query = super()._select(node)
         self._outputs = outer or self._outputs
@@ -243,7 +243,7 @@ class _Translator(Tracer):
             self._outputs[node.alias] = node.this
         return super().outputs(nodes)
 
-    def _output_position(self, node: Node, query: Query, clause: str) -> int:
+    def _output_position(self, node: Node, query: BoundQuery, clause: str) -> int:
         if node.key == "literal":
             self.expression(node)
         elif node.key == "column" and not node.table:

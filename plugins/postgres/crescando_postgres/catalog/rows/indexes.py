@@ -8,7 +8,7 @@ from functools import partial
 from crescando.catalog.constraints import Index, Unique
 from crescando.errors import CrescandoError
 from crescando.sql.clock import Clock
-from crescando.sql.postgres.translator import Translator
+from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.search_path import SearchPath
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import OWNER_OID, SYSTEM_OID, TYPES, Type
@@ -20,7 +20,7 @@ from crescando_postgres.catalog.relations import Row, rows_of
 from crescando_postgres.catalog.rows.classes import attribute_row, class_row
 from crescando_postgres.catalog.rows.types import type_with
 from crescando_postgres.catalog.snapshot import Snapshot
-from crescando_postgres.types import Field, field_of
+from crescando_postgres.types import ResultField, field_of
 
 _SCALARS = """int2 int4 int8 numeric float4 float8 date timestamp timestamptz time interval inet
     text bpchar uuid bytea"""
@@ -71,7 +71,7 @@ def _operator_class(index: Index, position: int, kind: Type) -> int:
     return _CLASSES.get((method, declared)) or _DEFAULTS.get((method, name), 0)
 
 
-def _expression_field(entry: Entry, snapshot: Snapshot, sql: str) -> Field:
+def _expression_field(entry: Entry, snapshot: Snapshot, sql: str) -> ResultField:
     """Return the name and type of a key by binding it. The store's dialect can record one that has none."""
     namespace = entry.table.namespace
     path = SearchPath(namespace.database, temporary=namespace.schema * namespace.is_temporary)
@@ -79,13 +79,15 @@ def _expression_field(entry: Entry, snapshot: Snapshot, sql: str) -> Field:
     try:
         key = Definitions(snapshot.schemas, name).expression(entry.table, sql)
         query = f"SELECT {key} FROM {name(entry.table)}"
-        field: Field = Clock(path=path).run(Translator().translate, query, snapshot.schemas, ()).outputs[0]
+        field: ResultField = (
+            Clock(path=path).run(PostgresTranslator().translate, query, snapshot.schemas, ()).outputs[0]
+        )
     except CrescandoError:
-        return Field("expr", TYPES["unknown"].oid)
+        return ResultField("expr", TYPES["unknown"].oid)
     return field._replace(name="expr") if field.name == "?column?" else field
 
 
-def _fields(entry: Entry, snapshot: Snapshot, index: Index) -> list[Field]:
+def _fields(entry: Entry, snapshot: Snapshot, index: Index) -> list[ResultField]:
     """Describe the keys, and then the included columns."""
     return [
         field_of(entry.table.column(name)) if name else _expression_field(entry, snapshot, sql)
