@@ -37,6 +37,7 @@ class DeferringDesk(Desk):
         return output
 
     def slice(self):
+        self.slices.sort(key=lambda each: each.served_s)  # As `Readers` does.
         self.core.on_executed(self.slices.pop(0).run(self.engine), self.now_s)
         return self.run()
 
