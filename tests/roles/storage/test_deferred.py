@@ -120,8 +120,10 @@ def test_a_short_scan_overtakes_a_long_one():
     desk = DeferringDesk(400)
     desk.deliver(ALICE, 2, read_all(), read_all())
     desk.run()
-    desk.deliver(BOB, 1, WORK._where("read_by_group", (1,)))
-    desk.run()
+    desk.engine._chooser.can_be_programs = lambda *_: True
+    with using("numba"):
+        desk.deliver(BOB, 1, WORK._where("read_by_group", (1,)))
+        desk.run()
 
     assert [node for node, _, _ in totals(desk.finish())] == ["bob", "alice", "alice"]
 
