@@ -28,13 +28,15 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.types import FULL_RING, Position, ProcessId
 
 INLINE_S = 0.02
-"""After a cycle that took longer, as on a slow disk, the next one runs in the scan thread."""
+"""After a cycle that took longer, as on a slow disk, the next one runs in the scan thread.
+Check with ``bench-oltp``."""
 
 CYCLES_MAX = 3
-"""Scans take the log if more cycles in a row leave operations queued."""
+"""Scans take the log if more cycles in a row leave operations queued. Check with ``bench-dashboards``."""
 
 SKIPPED_SEARCHES, _SHAPES_MAX = 16, 1_024
-"""A search by key that finds too many rows is wasted, so the next reads of its shape skip it."""
+"""A search by key that finds too many rows is wasted, so the next reads of its shape skip it.
+Check with ``bench-tenants``."""
 
 
 class SoleReplica:

@@ -48,7 +48,7 @@ from crescando.types import KeyRange
 
 TASK_COST_MIN = 1 << 18
 """The least work, in index probes of about a nanosecond, that is worth a separate scan task. Handing a task
-to a thread takes about 0.25 ms of CPU time (measured).
+to a thread takes about 0.25 ms of CPU time (measured). Check with ``bench-engine``.
 """
 
 _UNFILTERED_READS_MAX = 8

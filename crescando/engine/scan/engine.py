@@ -98,19 +98,22 @@ _BUFFERS_SHARE = 8
 """The unused buffers of programs can have that memory divided by this."""
 
 BATCH_READS_MAX = 256
-"""A batch of programs that waits accepts further reads until it has this many."""
+"""A batch of programs that waits accepts further reads until it has this many.
+Check with ``bench-shared``."""
 
 _UNMEASURED_STATES = 16
 """With more outdated states in use, a join is admitted only if their memory allows it."""
 
 _INLINE_JOINS = 4
-"""Planning more joins than this is left to the scan thread; see `ScanEngine.defers_all`."""
+"""Planning more joins than this is left to the scan thread; see `ScanEngine.defers_all`.
+Check with ``bench-joins``."""
 
 _BRIEF_BYTES = 8 << 20
-"""The estimated size of the values that a brief batch may read or write; see `ScanEngine.is_brief`."""
+"""The estimated size of the values that a brief batch may read or write; see `ScanEngine.is_brief`.
+Check with ``bench-application``."""
 
 _BRIEF_TABLE_ROWS = 1 << 20
-"""The largest table that a brief batch may scan."""
+"""The largest table that a brief batch may scan. Check with ``bench-application``."""
 
 _SENDER, _SHAPE, _FIRST = attrgetter("sender"), attrgetter("shape"), itemgetter(0)
 

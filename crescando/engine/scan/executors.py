@@ -29,34 +29,43 @@ from crescando.engine.statement.shape import JoinShape, Kind, Shape
 from crescando.engine.storage.table import ScanTable
 
 PROGRAM_ROWS_MIN = 1 << 15
-"""On a smaller table, only joins and long reads from the log run as programs."""
+"""On a smaller table, only joins and long reads from the log run as programs.
+Check with ``bench-dashboards``."""
 
 ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
-"""A program tests about this many keys while the log routes and finds one, or carries one further read."""
+"""A program tests about this many keys while the log routes and finds one, or carries one further read.
+Check with ``bench-apps``."""
 
 LONG_ROWS = 1 << 19
-"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
+"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile.
+Check with ``bench-shared``."""
 
 SLOW_DICTIONARY_BYTES = 2 << 20
-"""A function of a string column is slow if the dictionary is this large, or the strings can be long."""
+"""A function of a string column is slow if the dictionary is this large, or the strings can be long.
+Check with ``bench-functions``."""
 
 SLOW_CALLS = 1 << 15
-"""Functions of any type are slow too if they may run Python code for this many values."""
+"""Functions of any type are slow too if they may run Python code for this many values.
+Check with ``bench-functions``."""
 
 CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
-"""A crowd has more reads of one shape in a batch, or of one table in progress; see ``make bench-shared``."""
+"""A crowd has more reads of one shape in a batch, or of one table in progress.
+Check with ``bench-shared``."""
 
 WORTH_THE_LOG = 64
-"""Reads that could skip the log take it only if more of their shape are waiting."""
+"""Reads that could skip the log take it only if more of their shape are waiting.
+Check with ``bench-shared``."""
 
 TEAM, TEAM_WORK, TEAM_BYTES_MAX = 4, 3_000_000, 16 << 20
-"""So do this many joins of this much work, to form a team, unless their own groups need more memory."""
+"""So do this many joins of this much work, to form a team, unless their own groups need more memory.
+Check with ``bench-joins``."""
 
 _FIXED_WORK = 300_000
-"""What an execution costs in Python, beyond the work that it counts."""
+"""What an execution costs in Python, beyond the work that it counts. Check with ``bench-shared``."""
 
 _REPAYMENT = 16
-"""After a loss, programs do this many times the lost work before a cycle is tried again."""
+"""After a loss, programs do this many times the lost work before a cycle is tried again.
+Check with ``bench-shared``."""
 
 SHORT = "it is short and takes the log"
 """The reason for a cycle that does not apply to a read which skips the log."""

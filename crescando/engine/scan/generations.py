@@ -36,7 +36,8 @@ READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
 
 WRITTEN_ROWS_MAX = 16_384
-"""A generation closes when its writes exceed this many rows, since replay then costs more than it saves."""
+"""A generation closes when its writes exceed this many rows, since replay then costs more than it saves.
+Check with ``bench-shared``."""
 
 ReadIds = Collection[tuple[ProcessId, int]]
 

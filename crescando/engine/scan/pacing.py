@@ -18,7 +18,7 @@ from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of
 
 BLOCK_CALLS = 1 << 14
-"""The intended work per block."""
+"""The intended work per block. Check with ``bench-shared``."""
 
 ROWS_MAX = 1 << 17
 """Limits the block in which a scan passes from cached results to missing ones."""

@@ -34,10 +34,12 @@ from crescando.engine.statement.shape import Operation
 from crescando.types import ProcessId
 
 ROUND_WORK, READ_WORK_MIN, READ_WORK_MAX = 6_000_000, 300_000, 3_000_000
-"""The work of each thread between two chances to pause, and the least and the most for one read."""
+"""The work of each thread between two chances to pause, and the least and the most for one read.
+Check with ``bench-joins``."""
 
 LONG_WORK = 4_000_000
-"""Joins of a shape that last took this much work wait in a batch of their own, where they can form a team."""
+"""Joins of a shape that last took this much work wait in a batch of their own, where they can form a team.
+Check with ``bench-joins``."""
 
 
 @dataclass(slots=True, eq=False)

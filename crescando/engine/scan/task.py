@@ -36,7 +36,8 @@ from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
 _JOINED_PAIRS_MAX = 4_096
-"""Copying up to this many pairs into one chunk costs less than the calls for several chunks."""
+"""Copying up to this many pairs into one chunk costs less than the calls for several chunks.
+Check with ``bench-engine``."""
 
 
 class ScanContext(NamedTuple):

@@ -32,7 +32,7 @@ from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange
 
 SCAN_ROWS = 1 << 16
-"""The rows scanned per call."""
+"""The rows scanned per call. Check with ``bench-spark``."""
 
 _PARTS = 8
 """Work that exceeds its budget is divided by this."""

@@ -39,7 +39,7 @@ from crescando.engine.write_results import Rejection
 from crescando.types import KeyRange
 
 BLOCK_ROWS = 1 << 18
-"""The block size for joining visible rows with staged keys."""
+"""The most visible rows that are joined with staged keys at a time."""
 
 _OVERWRITE_COUNT = {
     LoadWrite.INSERT: LoadCount.REPLACED,

@@ -24,10 +24,11 @@ from crescando.engine.statement.shape import Operation
 from crescando.engine.storage.table import ScanTable
 
 RUNS_MAX, COMPILED_RUNS_MAX = 8, 64
-"""More runs per table are cheaper in one cycle."""
+"""More runs per table are cheaper in one cycle. Check with ``bench-application``."""
 
 RUN_OPERATIONS = 5
-"""With the compiled kernels, this many further operations of a run cost as much as a run."""
+"""With the compiled kernels, this many further operations of a run cost as much as a run.
+Check with ``bench-application``."""
 
 Statement = KeyStatement | RowInsert
 

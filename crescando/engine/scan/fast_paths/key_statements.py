@@ -38,10 +38,11 @@ from crescando.engine.validate import columns_of, fits, scalar_checker
 from crescando.schema import DataType
 
 SEARCH_NS = 400_000
-"""The time that a transaction's lookup, or one by a constrained column, may spend on searching a table."""
+"""The time that a transaction's lookup, or one by a constrained column, may spend on searching a table.
+Check with ``bench-oltp``."""
 
 BRIEF_SEARCH_NS = 30_000
-"""That of other reads, which share a scan if they arrive together."""
+"""That of other reads, which share a scan if they arrive together. Check with ``bench-application``."""
 
 COMPUTED_BYTES_MAX = 1 << 14
 """A statement that computes with strings is left to a cycle if it reads more bytes of them."""

@@ -22,7 +22,8 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX
 
 ROWS_MAX, VALUES_MAX = 512, 4_096
-"""An operation with more rows, or with several rows and more values, is cheaper in a cycle."""
+"""An operation with more rows, or with several rows and more values, is cheaper in a cycle.
+Check with ``bench-follow``."""
 
 _UPDATERS_MAX = 64
 

@@ -31,16 +31,17 @@ from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
 
 SPAN_PER_ROW, SPAN_MIN = 8, 1 << 17
-"""A key addresses its entry directly if its range is at most the first per row, plus the second."""
+"""A key addresses its entry directly if its range is at most the first per row, plus the second.
+Check with ``bench-joins``."""
 
 UNDECLARED_HASHED_ROWS_MAX = 1 << 20
 """A larger hash table is allocated only for the primary key, since other keys are rarely unique."""
 
 SEGMENTS_MAX = 1_000
-"""With those that have been replaced, a place then fits into 31 bits."""
+"""The limit on segments. With those that have been replaced, a place then fits into 31 bits."""
 
 CHUNK_ROWS = 1 << 15
-"""The rows that are entered between two chances to pause."""
+"""The most rows that are entered between two chances to pause."""
 
 KEY_FACTOR = 0x2545_F491_4F6C_DD1D
 """Combines the columns of a key. Two keys with the same combination count as duplicates."""

@@ -26,7 +26,7 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, ProcessId
 
 COPY_BYTES_MAX = 256 << 20
-"""The copies of tables that an engine keeps; the least recently used is evicted."""
+"""The memory limit of an engine's copies of tables; the least recently used is evicted."""
 
 
 class JoinRefusedError(Exception):

@@ -16,7 +16,7 @@ from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.kernels.base import I32
 
 STRINGS_MIN = 1 << 10
-"""A smaller dictionary is translated by every join."""
+"""A smaller dictionary is translated by every join. Check with ``bench-tenants``."""
 
 
 class _Known(NamedTuple):

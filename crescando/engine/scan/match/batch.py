@@ -34,16 +34,18 @@ from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 
 LARGE_GROUP = 512
-"""From this many operations, a shape's own index is cheaper than entries in the comparison table."""
+"""From this many operations, a shape's own index is cheaper than entries in the comparison table.
+Check with ``bench-engine``."""
 
 COMPOSITE_GROUP = 128
-"""The same, for a shape whose columns are selective only in combination; half as many with NumPy."""
+"""The same, for a shape whose columns are selective only in combination; half as many with NumPy.
+Check with ``bench-engine``."""
 
 PATH_COST_MIN = 1.0
-"""No index of constants costs less per row."""
+"""No index of constants costs less per row. Check with ``bench-engine``."""
 
 BITMAP_BITS = 1 << 25
-"""Blocks are sized so that their bitmaps have about this many bits."""
+"""A limit on memory: blocks are sized so that their bitmaps have about this many bits."""
 
 
 class BatchMatcher:

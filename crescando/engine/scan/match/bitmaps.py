@@ -65,10 +65,6 @@ class Bitmaps:
                 Bitmaps(self.operations, words, np.bitwise_count(words).sum(axis=1, dtype=np.int64)),
             )
 
-    def mask(self, index: int, n_rows: int) -> Mask:
-        """Return one bitmap with a byte per row."""
-        return np.unpackbits(self.words[index].view(np.uint8), count=n_rows, bitorder="little").view(np.bool_)
-
     def padded(self, numbers: NDArray[Any], dtype: type[np.signedinteger[Any]]) -> NDArray[Any]:
         """Return a number for each row as `reduce_lanes` needs them, aligned to cache lines."""
         buffer = np.empty(64 * self.words.shape[1] + 16, dtype)

@@ -37,18 +37,22 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 SWEEPS_PER_PROBE = 48
-"""Probing an index with a row costs about as much as comparing the row for this many operations."""
+"""Probing an index with a row costs about as much as comparing the row for this many operations.
+Check with ``bench-application``."""
 
 INDEX_SHARE_MAX = 1 / 512
-"""A comparison that selects a larger share of the rows yields too many candidates to be indexed."""
+"""A comparison that selects a larger share of the rows yields too many candidates to be indexed.
+Check with ``bench-application``."""
 
 INDEX_TESTS_MIN = 1 << 20
-"""An index must save this many row comparisons in a block to pay for its calls."""
+"""An index must save this many row comparisons in a block to pay for its calls.
+Check with ``bench-application``."""
 
 BITMAP_ROWS_MIN = 2_048
-"""Fewer matches of an operation are cheaper to process as pairs."""
+"""Fewer matches of an operation are cheaper to process as pairs. Check with ``bench-shared``."""
 
 _FEW_STRINGS, _FEW_CONSTANTS = 2, 32
+"""Up to this many strings or constants are converted one by one. Check with ``bench-application``."""
 
 _BASE_MAX = 1 << 62
 """Offsets from a larger base may wrap around, which breaks their order."""

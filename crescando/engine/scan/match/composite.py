@@ -23,7 +23,7 @@ from crescando.engine.kernels.probing import append_digit, mix_column, within
 from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex
 
 _BUCKETS_PER_OPERATION = 4
-"""Buckets are widened until a range overlaps at most this many, on average."""
+"""Buckets are widened until a range overlaps at most this many, on average. Check with ``bench-engine``."""
 
 _NARROW_MAX = (1 << 31) - 1
 """Combined keys up to this value are stored as int32."""

@@ -26,7 +26,8 @@ from crescando.engine.statement.shape import Parameter, Term
 from crescando.engine.validate import parameters_in
 
 VARIANTS_MAX = 16
-"""The most variants for which this access path is used; above it, `Matcher` takes another path or none."""
+"""The most variants for which this access path is used; above it, `Matcher` takes another path or none.
+Check with ``bench-shared``."""
 
 
 @dataclass(frozen=True, slots=True)

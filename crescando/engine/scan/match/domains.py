@@ -20,7 +20,7 @@ VALUES_MAX = 1 << 17
 """The largest domain, since a test on it cannot be cancelled. Other columns are tested row by row."""
 
 ROWS_PER_VALUE = 4
-"""With fewer rows per value, listing the values saves too little."""
+"""With fewer rows per value, listing the values saves too little. Check with ``bench-shared``."""
 
 
 class Domain:

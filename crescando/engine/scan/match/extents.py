@@ -23,17 +23,18 @@ from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.join import bounds_of
 from crescando.engine.scan.match.keys import Located
-from crescando.engine.scan.match.matcher import WIDE_BLOCK_ROWS
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 
 GAP_ROWS = 1 << 19
-"""Passing over this many unwanted rows, or half a block if that is less, beats starting another block."""
+"""Passing over this many unwanted rows, or half a block if that is less, beats starting another block.
+Check with ``bench-history``."""
 
 STRADDLING_MAX = 48
-"""If more zones than this straddle each interval on average, stray rows are presumably the cause."""
+"""If more zones than this straddle each interval on average, stray rows are presumably the cause.
+Check with ``bench-history``."""
 
 TESTS_MAX = 1 << 22
 """The most pairs of a zone and a constant that are compared for one column."""
@@ -145,7 +146,7 @@ class ZoneMap:
         first = self._zones[block.segment].start
         return slice(first + block.start // zones.ZONE_ROWS, first - (-block.stop // zones.ZONE_ROWS))
 
-    def runs(self, selected: Mask | None, block_rows: int = WIDE_BLOCK_ROWS) -> list[Block]:
+    def runs(self, selected: Mask | None, block_rows: int) -> list[Block]:
         """Return the longest blocks that cover some zones, or all, for a scan in blocks of `block_rows`."""
         table, size = self.table, zones.ZONE_ROWS
         if selected is None:

@@ -33,21 +33,23 @@ CHUNK_PAIRS = 1 << 18
 """The pairs per chunk, which limits temporary arrays to a few MB."""
 
 _BITS_PER_CONSTANT = 64
-"""Few false positives matter more than a small bitmap (measured)."""
+"""Few false positives matter more than a small bitmap (measured). Check with ``bench-engine``."""
 
 _BITS_SMALL = 1 << 17
 """Up to this size, half the L1 cache, a hash bitmap gets four times the bits per constant, since false
 positives cost as much as the probes themselves (measured). The other half holds the scanned column.
-"""
+Set by ``bench-engine``."""
 
 _SPREAD_PER_CONSTANT = 128
-"""Constants with at most this average spacing are addressed directly: no false positives, but more bits."""
+"""Constants with at most this average spacing are addressed directly: no false positives, but more bits.
+Set by ``bench-engine``."""
 
 _BITS_MAX = 1 << 22
 """The largest hash or bucket bitmap, 512 KiB."""
 
 _SPREAD_MAX = 1 << 21
-"""The largest directly addressed bitmap, 256 KiB, which leaves room in the L2 cache."""
+"""The largest directly addressed bitmap, 256 KiB, which leaves room in the L2 cache.
+Set by ``bench-engine``."""
 
 _COVER_MAX, _COVER_MIN = 8, 1 << 16
 """`IntervalIndex` lists the operations of each elementary interval if that takes at most `_COVER_MAX` entries
@@ -63,7 +65,8 @@ Pairs = tuple[I64, I64]
 """Parallel arrays of rows (indices into the probed keys) and operations."""
 
 _FEW_INTERVALS = {"numpy": 4, "numba": 1}
-"""Per kernel set, the most intervals that are faster to test one by one than to look up (measured)."""
+"""Per kernel set, the most intervals that are faster to test one by one than to look up (measured).
+Check with ``bench-application``."""
 
 
 class Index(Protocol):

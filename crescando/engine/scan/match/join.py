@@ -38,10 +38,12 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 _ROWS_PER_KEY = 256
-"""With this many rows per constant, sequential codes are searched instead of scanned (measured)."""
+"""With this many rows per constant, sequential codes are searched instead of scanned (measured).
+Check with ``bench-engine``."""
 
 _ROWS_PER_STRING = 4
-"""With this many rows per string in the ranges, the strings' codes are indexed instead of ranks (a guess)."""
+"""With this many rows per string in the ranges, the strings' codes are indexed instead of ranks (a guess).
+Check with ``bench-shared``."""
 
 
 class Bounds:

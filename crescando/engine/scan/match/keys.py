@@ -25,10 +25,12 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 _LISTED_KEYS_MAX = 1 << 12
-"""More keys are not worth converting to Python objects for a `RowReader`."""
+"""More keys are not worth converting to Python objects for a `RowReader`.
+Check with ``bench-application``."""
 
 ROWS_PER_KEY = 256
-"""Looking up one key in one segment costs about as much as scanning this many rows."""
+"""Looking up one key in one segment costs about as much as scanning this many rows.
+Check with ``bench-application``."""
 
 _NONE: I64 = np.zeros(0, np.int64)
 

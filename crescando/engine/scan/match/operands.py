@@ -37,7 +37,8 @@ ADDENDS_MAX, INTEGER_MAX, WHOLE_FLOAT_MAX = 16, 1 << 58, 1 << 48
 SETS_PER_TABLE = 32
 
 _STRINGS_PER_ROW = 4
-"""A dictionary with up to this many strings per row of a block is translated whole, once per scan."""
+"""A dictionary with up to this many strings per row of a block is translated whole, once per scan.
+Check with ``bench-shared``."""
 
 LoadedOperand = tuple[Encoded, Mask | None]
 """An operand's values, and the *doubtful* rows, on which it may be an ERROR and so decides nothing."""

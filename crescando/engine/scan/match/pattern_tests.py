@@ -26,7 +26,8 @@ _SIZE_MAX = 1_000
 """No string that is short enough for automata exceeds the `bytes_max` of such a pattern."""
 
 _CHECKS_PER_CALL = 32
-"""Arrow checks about this many strings in the time of one call of a Python function."""
+"""Arrow checks about this many strings in the time of one call of a Python function.
+Check with ``bench-shared``."""
 
 
 class PatternTest(NamedTuple):

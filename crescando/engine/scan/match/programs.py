@@ -56,25 +56,29 @@ DOMAIN_CALLS_MAX = 1 << 17
 """The same holds for a predicate that may need more calls of Python functions on its domain."""
 
 LIST_MAX = 32
-"""The longest IN list that may become a union of equalities; longer ones need another strategy."""
+"""The longest IN list that may become a union of equalities; longer ones need another strategy.
+Check with ``bench-shared``."""
 
 NODES_MAX = 512
-"""Larger conjuncts are left to the evaluator."""
+"""The size limit of a conjunct; larger ones are left to the evaluator."""
 
 TABLE_BYTES_MAX = 32 << 20
 """The limit on the lookup tables of one scan; further tests use another strategy."""
 
 TEST_COST, LOOKUP_COST, NODE_COST, STRING_COST = 0.03, 0.7, 1.0, 100.0
-"""Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string."""
+"""Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string.
+Check with ``bench-shared``."""
 
 CACHED_COST = 10.0
-"""Replaces `STRING_COST` for a function whose results later scans reuse (a guess)."""
+"""Replaces `STRING_COST` for a function whose results later scans reuse (a guess).
+Check with ``bench-shared``."""
 
 PATTERN_COST = 25.0
-"""Per row: running the automata for up to a few dozen patterns over one string."""
+"""Per row: running the automata for up to a few dozen patterns over one string.
+Check with ``bench-shared``."""
 
 _CALL_COST = 40_000.0
-"""The fixed cost of one call of the evaluator, in nanoseconds."""
+"""The fixed cost of one call of the evaluator, in nanoseconds. Check with ``bench-shared``."""
 
 _LINEAR = frozenset({"=", "<>", "<", "<=", ">", ">="})
 

@@ -29,13 +29,16 @@ from crescando.engine.statement.shape import Term
 from crescando.engine.storage.table import ScanTable
 
 ROWS_MIN = 1 << 15
-"""On a smaller table, compiling the programs costs more than evaluating the predicates."""
+"""On a smaller table, compiling the programs costs more than evaluating the predicates.
+Check with ``bench-shared``."""
 
 PAIR_COST = 15.0
-"""The nanoseconds to list a pair and gather its values; see `programs` for the other costs."""
+"""The nanoseconds to list a pair and gather its values; see `programs` for the other costs.
+Check with ``bench-shared``."""
 
 SAMPLING_NS = 200_000
-"""A program that takes less time than this per conjunct is not worth ordering by the sample."""
+"""A program that takes less time than this per conjunct is not worth ordering by the sample.
+Check with ``bench-shared``."""
 
 CONJUNCTS_MAX = 64
 

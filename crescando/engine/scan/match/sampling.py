@@ -25,18 +25,21 @@ from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 
 SAMPLE_ROWS = 1_024
+"""The size of a table's sample. Check with ``bench-application``."""
 
 ZONED_ROWS_MIN = 1 << 16
-"""Scanning a smaller table costs less than selecting its zones."""
+"""Scanning a smaller table costs less than selecting its zones. Check with ``bench-history``."""
 
 CLUSTERING_MIN = 3
-"""A column is clustered if the ranks of random rows are this many times further apart than of neighbours."""
+"""A column is clustered if the ranks of random rows are this many times further apart than of neighbours.
+Check with ``bench-history``."""
 
 SNAPSHOTS_MAX = 256
-"""The consecutive snapshots of a table that share their statistics."""
+"""The consecutive snapshots of a table that share their statistics. Check with ``bench-shared``."""
 
 STALE_SHARE = 1 / 16
-"""The share of rows that may be added, changed or removed before the statistics are collected again."""
+"""The share of rows that may be added, changed or removed before the statistics are collected again.
+Check with ``bench-application``."""
 
 
 @dataclass(slots=True)

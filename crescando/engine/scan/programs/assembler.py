@@ -22,7 +22,8 @@ from crescando.engine.scan.programs.instructions import DEFAULT_IMMEDIATES
 from crescando.engine.scan.programs.scans import Code, Handler, ScanOutput, Subject
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 14
-"""The registers of the first fit the cache. The second amortizes a call of Python or of NumPy."""
+"""The registers of the first fit the cache. The second amortizes a call of Python or of NumPy.
+Check with ``bench-dashboards``."""
 
 NODES_MAX = 50_000
 

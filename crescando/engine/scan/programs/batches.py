@@ -18,10 +18,10 @@ from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.scans import ProgramScan
 
 _ROUNDS_MAX = 8
-"""The turns of Python and the kernel in one `advance`."""
+"""The most turns of Python and the kernel in one `advance`."""
 
 _TRIAL_WORK = 100_000
-"""A scan does this much before it is known whether more threads would help."""
+"""A scan does this much before it is known whether more threads would help. Check with ``bench-joins``."""
 
 
 def advance(executions: Sequence[Execution], budget: int, workers: Workers = SERIAL) -> None:

@@ -11,10 +11,10 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 
 BYTES_MAX = 192 << 20
-"""The unused memory that an engine keeps."""
+"""The most unused memory that an engine keeps."""
 
 WORDS_MIN = 1 << 15
-"""The C library reuses smaller arrays well enough."""
+"""The C library reuses smaller arrays well enough. Check with ``bench-functions``."""
 
 
 class _Loan(ref[Any]):

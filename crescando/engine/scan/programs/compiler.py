@@ -39,9 +39,11 @@ from crescando.schema import DataType
 from crescando.types import REFERENCE_RANGE
 
 _DROPPED_SHARE = 0.4
+"""Rejected rows are dropped after a join that keeps a smaller share. Check with ``bench-joins``."""
 
 _MAP_SIZE = 1 << 14
-"""Up to this many groups are addressed by their keys, however few rows there are."""
+"""Up to this many groups are addressed by their keys, however few rows there are.
+Check with ``bench-dashboards``."""
 
 
 class Outline(NamedTuple):

@@ -18,10 +18,11 @@ from crescando.engine.scan.programs.parts import array_slots
 from crescando.engine.scan.programs.scans import Code, ProgramScan, ScanOutput, Steps
 
 PART_WORK_MIN = 600_000
-"""The least work that is worth another thread."""
+"""The least work that is worth another thread. Check with ``bench-joins``."""
 
 _WORK_PER_GROUP_MIN = 64
-"""With less, merging the groups would take most of the time that more threads save."""
+"""With less, merging the groups would take most of the time that more threads save.
+Check with ``bench-joins``."""
 
 _MAP_WORDS = ops.N_GROUPS, ops.MAP_SIZE, ops.IS_HASHED, *range(ops.KEYS, ops.STACK)
 """The words of a frame that describe its groups."""

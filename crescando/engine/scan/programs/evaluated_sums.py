@@ -24,6 +24,7 @@ _CONDITIONAL = "case", "coalesce", "and", "or"
 """Their arguments may fail on rows that do not need them."""
 
 _TILE_ROWS = 1 << 15
+"""A tile of this size amortizes the calls of the evaluator. Check with ``bench-functions``."""
 
 
 class EvaluatedSums:

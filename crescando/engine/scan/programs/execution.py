@@ -21,7 +21,7 @@ _ATTEMPTS_MAX = 256
 """A read that outdates so many programs is declined. The next one continues with what it has learned."""
 
 _STEP_WORK = 20_000
-"""The work that is counted for each step in Python."""
+"""The work that is counted for each step in Python. Check with ``bench-dashboards``."""
 
 
 class Execution:

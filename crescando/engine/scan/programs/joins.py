@@ -33,10 +33,11 @@ KEPT_SHARE = 4
 """Kept indexes can have the memory of an execution divided by this."""
 
 _LOOKED_UP_MAX = 1 << 10
-"""More string keys are translated through their whole dictionary, which is kept."""
+"""More string keys are translated through their whole dictionary, which is kept.
+Check with ``bench-tenants``."""
 
 _ADDRESSED_SPAN_MAX = 1 << 18
-"""Keys that span no more values address the sets of a team's members."""
+"""Keys that span no more values address the sets of a team's members. Check with ``bench-joins``."""
 
 _NO_WORDS: I64 = np.zeros(0, np.int64)
 

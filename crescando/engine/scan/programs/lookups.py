@@ -33,21 +33,24 @@ from crescando.engine.statement.shape import Term
 from crescando.schema import DataType
 
 ENTRIES_MAX, STRING_ENTRIES_MAX = 1 << 18, 1 << 22
-"""The size of a memo, and of one whose only digit is a string."""
+"""The size limit of a memo, and of one whose only digit is a string."""
 
 _AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 16, 1 << 10
-"""Each miss also fills entries that nobody has asked for, four times as many as the one before."""
+"""Each miss also fills entries in advance, four times as many as the one before, up to these numbers.
+Check with ``bench-functions``."""
 
 _DENSE_MIN = 1 << 7
-"""So many missing entries in a run show that the scan needs most of the following ones too."""
+"""So many missing entries in a run show that the scan needs most of the following ones too.
+Check with ``bench-shared``."""
 
 _TESTED_STRINGS_MAX = 1 << 13
-"""A predicate is evaluated on a whole dictionary of up to this size, to select rows by their codes."""
+"""A predicate is evaluated on a whole dictionary of up to this size, to select rows by their codes.
+Check with ``bench-joins``."""
 
 _LARGE_ENTRIES, _LARGE_MEMOS_MAX = 1 << 16, 2
 """If more memos of one expression have had so many entries in such runs, its constants keep changing. A cycle
 is then faster, since it matches a column with automata or its cached function results.
-"""
+Check with ``bench-shared``."""
 
 
 class Digit(NamedTuple):

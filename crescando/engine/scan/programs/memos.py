@@ -17,11 +17,12 @@ from crescando.engine.expressions.values import Value, new_dictionary, recode
 from crescando.schema import DataType
 
 BYTES_MAX, MEMOS_MAX = 64 << 20, 1_024
-"""What an engine keeps; the oldest memo is evicted."""
+"""The limits on an engine's memos; the oldest is evicted."""
 
 _NUMBER_BYTES = 100
 
 _AHEAD_MIN = 1 << 6
+"""The initial read-ahead of a memo, which each miss multiplies. Check with ``bench-functions``."""
 
 
 class Memo:

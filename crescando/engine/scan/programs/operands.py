@@ -53,7 +53,7 @@ _GUESSED_BOUNDS = 0, (1 << 16) - 1
 _GRAINED_MAX = 1 << 61
 
 _DOCUMENTS_MIN = 1 << 13
-"""A memo of fewer strings is filled in a few milliseconds."""
+"""A memo of fewer strings is filled in a few milliseconds. Check with ``bench-shared``."""
 
 _FIRST_TEST = -(1 << 20)
 

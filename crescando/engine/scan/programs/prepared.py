@@ -19,10 +19,11 @@ from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import scalar_checker
 
 PROGRAMS_MAX = 8
-"""The programs of one shape."""
+"""The most programs that are kept for one shape."""
 
 _PINNED_MAX = 2
-"""If so many programs fail to match, the parameters in which they differ count as varying."""
+"""If so many programs fail to match, the parameters in which they differ count as varying.
+Check with ``bench-dashboards``."""
 
 _NO_JOINS = Route()
 

@@ -12,16 +12,19 @@ from crescando.engine.statement.relations import Grouped, Relation, RelationJoin
 from crescando.engine.statement.shape import ColumnRef
 
 RESTRICTED_ROWS_MIN = 1 << 15
-"""A scan that keeps fewer rows is not restricted to the keys that will be looked up."""
+"""A scan that keeps fewer rows is not restricted to the keys that will be looked up.
+Check with ``bench-joins``."""
 
 SCAN_COST = 100_000
-"""The fixed cost of a scan. All costs are in roughly nanoseconds."""
+"""The fixed cost of a scan. All costs are in roughly nanoseconds. Check with ``bench-joins``."""
 
 _TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
-"""The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
+"""The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held.
+Check with ``bench-joins``."""
 
 _GUESSED_SHARE = 0.3
-"""That of the groups which satisfy a predicate, until an execution has counted them."""
+"""That of the groups which satisfy a predicate, until an execution has counted them.
+Check with ``bench-joins``."""
 
 
 class Route(NamedTuple):

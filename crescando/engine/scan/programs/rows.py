@@ -22,16 +22,17 @@ from crescando.schema import DataType
 
 ROWS_MAX = 1 << 16
 """From this many rows on, those beyond a limit are dropped during the scan. If that is not enough, a read of
-one table is declined, since a cycle copies many rows faster.
+one table is declined, since a cycle copies many rows faster. Check with ``bench-shared``.
 """
 
 PARTITION_ROWS_MAX = 128
-"""If more rows of each partition are wanted, all are returned."""
+"""If more rows of each partition are wanted, all are returned. Check with ``bench-dashboards``."""
 
 _ORDERED = Form.UNITS, Form.FLOAT
 
 _RANKED_ROWS_MIN = 1 << 10
-"""Fewer strings are ranked among themselves, which is cheaper than ranking their dictionary."""
+"""Fewer strings are ranked among themselves, which is cheaper than ranking their dictionary.
+Check with ``bench-dashboards``."""
 
 
 class OutputRows:

@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 _CALL_WORK, _CALLED_ROW_WORK, _INTERPRETED_WORK = 50_000, 20, 2_000
 """The work that is counted when Python handles a suspension, for each row that it evaluates, and for each
-call of a function on single values.
+call of a function on single values. Check with ``bench-dashboards``.
 """
 
 _OBJECT_BYTES = 2 << 10
@@ -29,7 +29,8 @@ _FRAME_WORDS_MAX = 1 << 17
 """Most pages of a smaller frame are never touched."""
 
 _QUICK_GROWTH_MAX = 1 << 20
-"""Up to this many words, a region grows fourfold, which saves suspensions and copies."""
+"""Up to this many words, a region grows fourfold, which saves suspensions and copies.
+Check with ``bench-joins``."""
 
 Handler = Callable[["ProgramScan"], None]
 """Deals with a scan that an instruction has suspended."""

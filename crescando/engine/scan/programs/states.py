@@ -31,7 +31,8 @@ from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope
 
 _OVERLAP_MAX = 4
-"""If the zones of a clustered column cover its range more often than this, it has stray rows."""
+"""If the zones of a clustered column cover its range more often than this, it has stray rows.
+Check with ``bench-dashboards``."""
 
 _ZEROS = np.zeros(1, np.int64)
 

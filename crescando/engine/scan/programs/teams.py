@@ -31,10 +31,12 @@ from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import terms_of
 
 MEMBERS_MIN, LONG_MEMBERS_MIN, MEMBERS_MAX = 4, 2, 64
-"""Fewer reads, or fewer long ones, are faster one by one. A set has no more bits."""
+"""Fewer reads, or fewer long ones, are faster one by one. A set has no more bits.
+Check with ``bench-joins``."""
 
 _TABULATED_MAX = 1 << 16
-"""The steps of a comparison are listed by key if they span no more keys, and are otherwise searched."""
+"""The steps of a comparison are listed by key if they span no more keys, and are otherwise searched.
+Check with ``bench-joins``."""
 
 
 class Sharing:

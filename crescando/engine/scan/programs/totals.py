@@ -50,7 +50,7 @@ _FINISHING_FACTOR = 4
 """Turning groups and listed values into states takes up to this many times their memory."""
 
 PRUNED_GROUPS_MIN = 1 << 12
-"""Fewer groups are all returned, even if only the first are wanted."""
+"""Fewer groups are all returned, even if only the first are wanted. Check with ``bench-functions``."""
 
 _BITMAP_VALUES_MAX = 1 << 24
 

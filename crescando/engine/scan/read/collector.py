@@ -55,13 +55,14 @@ VALUES_MAX = 1 << 21
 """The most output values computed at a time, so that very wide outputs are computed for few rows."""
 
 PAIRS_MIN = 1_024
-"""With fewer pairs, `Totals` and LIMIT pruning cost more than they save."""
+"""With fewer pairs, `Totals` and LIMIT pruning cost more than they save. Check with ``bench-shared``."""
 
 SHARED_MATCHES_MIN = (1.0, 1 / 96)
-"""(a, b): outputs are computed per row, not per pair, from an average of a + b * reads matches per row."""
+"""(a, b): outputs are computed per row, not per pair, from an average of a + b * reads matches per row.
+Check with ``bench-shared``."""
 
 _CACHED_PAIRS = 1 << 16
-"""Pairs are aggregated in chunks whose intermediate arrays stay in the cache."""
+"""Pairs are aggregated in chunks whose intermediate arrays stay in the cache. Check with ``bench-shared``."""
 
 _NONE: frozenset[int] = frozenset()
 

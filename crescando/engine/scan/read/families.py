@@ -31,15 +31,18 @@ from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
 BUFFERED_PAIRS_MAX = 1 << 18
-"""Up to this many pairs are buffered across the blocks of a segment, which saves calls per family."""
+"""Up to this many pairs are buffered across the blocks of a segment, which saves calls per family.
+Check with ``bench-shared``."""
 
 SCATTERED_PAIRS_MAX = 1 << 15
-"""A family that aggregates or limits receives its pairs of several segments at once, up to this many."""
+"""A family that aggregates or limits receives its pairs of several segments at once, up to this many.
+Check with ``bench-shared``."""
 
 _BLOCKS_MAX = 64
 
 _COUNTING_COST, _BITMAPS_COST = 1 / 32, 4.0
-"""The cost of passing bitmaps to a family that only counts, and to others, in units of `PAIRS_MIN` pairs."""
+"""The cost of passing bitmaps to a family that only counts, and to others, in units of `PAIRS_MIN` pairs.
+Check with ``bench-shared``."""
 
 
 class Families:

@@ -23,10 +23,10 @@ from crescando.engine.kernels.query_sets import reduce_lanes
 from crescando.engine.scan.match.bitmaps import Bitmaps
 
 ROWS_PER_STRIPE = 2
-"""With fewer matches per stripe, too few would be discarded."""
+"""With fewer matches per stripe, too few would be discarded. Check with ``bench-shared``."""
 
 SURPLUS_MIN = 2
-"""Pairs are pruned if they exceed the sum of the limits by this factor."""
+"""Pairs are pruned if they exceed the sum of the limits by this factor. Check with ``bench-shared``."""
 
 COLUMNS_MAX = 3
 """The sort columns that `sort_key` combines."""

@@ -34,12 +34,14 @@ from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
 
 _PENDING_MIN = 1 << 14
+"""Fewer pending rows are not worth trimming. Check with ``bench-shared``."""
 
 _HEAP_ROWS_MAX = 256
-"""For a larger limit, NumPy's partition is faster than the compiled kernel's heap."""
+"""For a larger limit, NumPy's partition is faster than the compiled kernel's heap.
+Check with ``bench-shared``."""
 
 _KERNEL_ROWS = 128
-"""NumPy indexing copies fewer rows than this faster than a kernel call."""
+"""NumPy indexing copies fewer rows than this faster than a kernel call. Check with ``bench-engine``."""
 
 
 @dataclass(slots=True)

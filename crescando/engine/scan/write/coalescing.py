@@ -38,16 +38,20 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 _RUN_MIN = 4
-"""The shortest run that is coalesced: a guess at where finding it costs as much as the rounds it saves."""
+"""The shortest run that is coalesced: a guess at where finding it costs as much as the rounds it saves.
+Check with ``bench-engine``."""
 
 _FIRST_RUN_MIN = 1
-"""The shortest run on the first pass over a window, if at least half of its writes can be coalesced."""
+"""The shortest run on the first pass over a window, if at least half of its writes can be coalesced.
+Check with ``bench-engine``."""
 
 _MANY_WRITES = 256
-"""From this many writes on, even short runs repay the fixed cost of finding them."""
+"""From this many writes on, even short runs repay the fixed cost of finding them.
+Check with ``bench-engine``."""
 
 _CHUNK_WRITES = 1 << 14
-"""About this many writes are computed together, so that the intermediate arrays stay in the cache."""
+"""About this many writes are computed together, so that the intermediate arrays stay in the cache.
+Check with ``bench-engine``."""
 
 _UNLIMITED = 1 << 40
 

@@ -50,10 +50,11 @@ from crescando.types import KeyRange
 U64 = NDArray[np.uint64]
 
 _FEW_STRINGS = 4
-"""Up to this many strings are cheaper to look up one at a time."""
+"""Up to this many strings are cheaper to look up one at a time. Check with ``bench-application``."""
 
 _SEPARATE_ROWS_MIN = 512
-"""From this many rows per operation on average, strings are interned per operation, which avoids a copy."""
+"""From this many rows per operation on average, strings are interned per operation, which avoids a copy.
+Check with ``bench-engine``."""
 
 
 @dataclass(slots=True)
@@ -353,7 +354,8 @@ class KeyIndex:
 _NOTHING: I64 = np.zeros(0, np.int64)
 
 _SPREAD = 8
-"""Keys that span at most this multiple of their count are checked for duplicates without sorting."""
+"""Keys that span at most this multiple of their count are checked for duplicates without sorting.
+Set by ``bench-engine``."""
 
 
 def _are_dense_and_distinct(words: I64) -> bool:

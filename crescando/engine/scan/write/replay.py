@@ -51,7 +51,7 @@ WINDOW_PAIRS = 1 << 18
 
 WINDOW_OPERATIONS = 2_048
 """The most operations per window if there are dynamic matches. Each write of a hot row rematches it with all
-later operations of the window, so the cost is quadratic.
+later operations of the window, so the cost is quadratic. Check with ``bench-engine``.
 """
 
 PAIRS_MAX = 1 << 22

@@ -43,22 +43,25 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.types import FULL_RING
 
 ROUND_MAX = 256
-"""Statements in one round."""
+"""The most statements in one round."""
 
 CROWD = 4
-"""The statements of one outline from which sharing their round is worth a wait."""
+"""The statements of one outline from which sharing their round is worth a wait.
+Check with ``bench-joins``."""
 
 LINGER_S, TURN_S = 0.002, 0.02
-"""How long an idle lane collects statements: from a plain thread, and at most from an event loop."""
+"""How long an idle lane collects statements: from a plain thread, and at most from an event loop.
+Check with ``bench-joins``."""
 
 RETURN_SHARE, RETURN_S = 0.25, 0.05
-"""A lane waits for the callers of its last round for this share of that round's time, up to these seconds."""
+"""A lane waits for the callers of its last round for this share of that round's time, up to these seconds.
+Check with ``bench-joins``."""
 
 FOLLOW_S = 1.0
-"""A round starts after this time even if the one before it is still in flight."""
+"""The longest time that a round waits for the previous one to finish."""
 
 WORKERS = 2
-"""Rounds of one session whose results are built at a time."""
+"""Rounds of one session whose results are built at a time. Check with ``bench-joins``."""
 
 
 @dataclass(slots=True, eq=False)

@@ -26,22 +26,25 @@ from crescando.engine.base import DeferredScan, Lane, Results
 from crescando.types import ProcessId
 
 TURN_S = 0.008
-"""The length of a slice while other scans wait for theirs, apart from its last step."""
+"""The length of a slice while other scans wait for theirs, apart from its last step.
+Check with ``bench-shared``."""
 
 SLICE_S = 0.25
-"""The longest slice."""
+"""The longest slice. Check with ``bench-shared``."""
 
 CYCLE_ALLOWANCE_S, PROGRAM_ALLOWANCE_S = 0.5, 0.01
-"""The allowance of a cycle or of long joins, whose reads share most work, and that of other programs."""
+"""The allowance of a cycle or of long joins, whose reads share most work, and that of other programs.
+Check with ``bench-shared``."""
 
 STEP_S = SLICE_S / 4
 """The assumed duration of a step if the driver has no clock."""
 
 GATHERING_CYCLES = 4
-"""A scan waits up to this many cycles for queued operations, which may join it."""
+"""A scan waits up to this many cycles for queued operations, which may join it.
+Check with ``bench-shared``."""
 
 STARTED_MAX = 3
-"""The cycles of one table that take turns; each has its own working memory."""
+"""The most cycles of one table that take turns, since each has its own working memory."""
 
 SCANS_MAX = 16
 """With this many unfinished scans in a lane of cycles, no cycle starts. Such scans accumulate only if
