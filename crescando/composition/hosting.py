@@ -97,7 +97,7 @@ class Processes:
     ) -> None:
         self._loop = loop
         self._transport = transport
-        self._scanner = scanner
+        self._scanner, self._workers = scanner, workers
         self.readers = Readers(workers.width, workers, self.on_direct_fault)
         """Its owner must close them."""
         self._meter = meter
@@ -309,8 +309,8 @@ class Processes:
     def _run_slice(self, hosted: HostedProcess, pump: Pump, work: Slice) -> None:
         """Run a slice of a deferred scan in a reader's thread, and pass its result to the loop."""
         if use_stopwatch := getattr(work.scan, "use_stopwatch", None):
-            began_s = worked_s()
-            use_stopwatch(lambda: worked_s() - began_s)
+            began_s, n_threads = worked_s(), self._workers.width
+            use_stopwatch(lambda: n_threads * (worked_s() - began_s))
         resume = partial(
             work.run, clock=perf_counter, on_fault=log_scan_fault if SURVIVES_SCAN_FAULTS else None
         )

@@ -548,7 +548,7 @@ class DeferredScan(Protocol):
     results so far, and must make the scan end eventually, by failing the reads at fault. The optional
     attribute ``is_waiting`` is true while it can only wait for memory; it is then resumed only now and then.
     Before each `resume`, the optional method ``use_stopwatch`` may receive a function that returns the CPU
-    seconds since then.
+    seconds since then, of all threads that the slice occupies.
     """
 
     @property

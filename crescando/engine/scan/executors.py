@@ -5,7 +5,7 @@ The *route* is direct or the log. A client offers a read to the only replica whe
 
 The *executor* is a lookup by key, a program or a cycle. A program has the lower fixed cost and the faster
 loops. A cycle matches many reads at once, so it runs a *crowd*. It does not share their groups, however, and
-can be slower than their programs. The time of each deferred cycle is therefore compared with their work, and
+can be slower than their programs. The time of each deferred cycle is therefore compared with theirs, and
 after a loss its shapes run apart for a while.
 
 A *long* read from the log is deferred, so that writes and key reads need not wait for it.
@@ -62,6 +62,9 @@ Check with ``bench-joins``."""
 
 _FIXED_WORK = 300_000
 """What an execution costs in Python, beyond the work that it counts. Check with ``bench-shared``."""
+
+_AVERAGED = 16
+"""The time of a shape is a moving average of about this many executions. Check with ``bench-shared``."""
 
 _REPAYMENT = 16
 """After a loss, programs do this many times the lost work before a cycle is tried again.
@@ -180,7 +183,16 @@ def takes_log(prepared: PreparedShape, n_waiting: int) -> bool:
     """Return whether a read should take the log, if so many of its shape that skipped it are waiting."""
     if prepared.is_join and prepared.work > TEAM_WORK and prepared.facts.peak_bytes < TEAM_BYTES_MAX:
         return n_waiting >= TEAM
-    return n_waiting > WORTH_THE_LOG and prepared.n_apart <= 0
+    return n_waiting > WORTH_THE_LOG and (prepared.n_apart <= 0 or not prepared.program_s)
+
+
+def record_programs(executions: Sequence[tuple[PreparedShape, int]], seconds: float) -> None:
+    """Divide the time of a batch of programs among its executions, by the work of each."""
+    total = sum([work + _FIXED_WORK for _, work in executions])
+    for prepared, work in executions:
+        own_s = seconds * (work + _FIXED_WORK) / total
+        mean_s = prepared.program_s or own_s
+        prepared.program_s = mean_s + (own_s - mean_s) / _AVERAGED
 
 
 def record_cycle(members: Sequence[tuple[PreparedShape | None, int]], seconds: float) -> None:
@@ -188,13 +200,14 @@ def record_cycle(members: Sequence[tuple[PreparedShape | None, int]], seconds: f
 
     `members` has the programs of each shape, if any, and the number of its reads.
     """
-    measured = [(each, n) for each, n in members if each is not None and each.is_supported and each.work]
-    if not measured or len(measured) < len(members):
+    known = [(each, n) for each, n in members if each is not None and each.is_supported and each.work]
+    if not known or len(known) < len(members):
         return
-    lost_share = seconds * 1e9 / sum([(each.work + _FIXED_WORK) * n for each, n in measured]) - 1
-    if lost_share > 0:
-        for prepared, n in measured:
-            prepared.n_apart = round(_REPAYMENT * lost_share * n)
+    expected_s = sum([n * (each.program_s or (each.work + _FIXED_WORK) / 1e9) for each, n in known])
+    if (lost_share := seconds / expected_s - 1) > 0:
+        for prepared, n in known:
+            # Work is only a rough estimate of time, so it justifies no more than a measurement.
+            prepared.n_apart = round(_REPAYMENT * lost_share * n) if prepared.program_s else n
 
 
 def _is_crowd(prepared: PreparedShape | None, n_of_shape: int, n_of_table: int) -> bool:

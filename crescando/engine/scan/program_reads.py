@@ -19,6 +19,7 @@ import numpy as np
 from crescando.engine.base import Cancelled, Lane, Results
 from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
+from crescando.engine.scan.executors import record_programs
 from crescando.engine.scan.generations import CycleRun, ReadIds, Runner
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.programs import teams
@@ -85,6 +86,10 @@ class ProgramBatch:
         self._cycles: deque[_Fallback] = deque()
         self._builder = ResultBuilder(())
         self._should_pause: Callable[[], bool] = bool
+        self._slice_s: Callable[[], float] = float
+        self._spent_s = 0.0
+        self._completed: list[tuple[PreparedShape, int]] = []
+        """The shape and the work of each execution that has had a result."""
         self._position = 0
         self._is_in_cycle = self.is_started = False
 
@@ -169,6 +174,10 @@ class ProgramBatch:
         self.release()
         return results
 
+    def use_stopwatch(self, elapsed_s: Callable[[], float]) -> None:
+        """See `engine.base.DeferredScan`."""
+        self._slice_s = elapsed_s
+
     def resume(self, should_pause: Callable[[], bool]) -> list[Results]:
         """Continue until a read is answered; see `engine.base.DeferredScan.resume`."""
         self._should_pause, n_unanswered = should_pause, len(self._unanswered)
@@ -179,6 +188,9 @@ class ProgramBatch:
                 self._continue_cycle()
             if len(self._unanswered) < n_unanswered or should_pause() or self.is_waiting:
                 break
+        self._spent_s += self._slice_s()
+        if self._spent_s and not self._unanswered:
+            record_programs(self._completed, self._spent_s)
         return self._builder.take(self._position)
 
     def _advance(self) -> None:
@@ -191,6 +203,8 @@ class ProgramBatch:
         declined: dict[TableState, list[_ProgramRead]] = {}
         for execution in [each for each in self._jobs if each.is_done]:
             reads = self._jobs.pop(execution)
+            if execution.results is not None:
+                self._completed += ((execution.prepared, execution.work),)
             for number, read in enumerate(reads):
                 if read.is_cancelled:
                     continue

@@ -161,7 +161,7 @@ def test_a_crowd_of_one_shape_shares_a_cycle(n_more, lanes):
     assert log.finish() == [(n, 100 * n) for n in ends]
 
 
-@pytest.mark.parametrize(("seconds", "stays_apart"), [(0.0, False), (0.01, True)])
+@pytest.mark.parametrize(("seconds", "stays_apart"), [(0.01, False), (1.0, True)])
 def test_after_a_slow_cycle_a_shape_runs_as_programs_for_a_while(seconds, stays_apart):
     log = Log()
     log.upsert(range(2_000))
@@ -173,8 +173,7 @@ def test_after_a_slow_cycle_a_shape_runs_as_programs_for_a_while(seconds, stays_
         log.position += n_reads
         log.engine.execute_or_defer([Operation(n, SENDER, n, shape, (900,), (FULL_RING,)) for n in numbers])
         (scan,) = log.engine.deferred()
-        if not scan.lane.has_programs:
-            scan.use_stopwatch(lambda: seconds)
+        scan.use_stopwatch(lambda: 0.01 * n_reads if scan.lane.has_programs else seconds)
         assert log.finish() == [(n, 900) for n in numbers]
         return scan.lane.has_programs
 

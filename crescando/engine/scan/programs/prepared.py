@@ -49,6 +49,8 @@ class PreparedShape:
         None if it cannot have teams.
     work, team_work : int
         That of its latest execution for one read, and for a team.
+    program_s : float
+        The recent time of one execution in a deferred batch, or 0 if none has been measured.
     n_apart : int
         How many more of its reads run as programs even in a crowd; see `scan.executors`.
     """
@@ -74,7 +76,7 @@ class PreparedShape:
         filters = {number: TableFilter(key, tables[key], plans.get(number)) for number, key in keys.items()}
         self.outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
         self.facts, self.work, self.team_work = Facts(), 0, 0
-        self.n_apart = 0
+        self.program_s, self.n_apart = 0.0, 0
         self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
         self.programs: list[Program] = []
         self.n_bytes, self.has_short_steps = 0, False

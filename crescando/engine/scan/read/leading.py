@@ -2,7 +2,8 @@
 
 `Collector` calls this when there are enough matches. The rows of bitmaps form disjoint *stripes*. If a
 read's k-th smallest stripe minimum is t, at least k of its rows have keys up to t, so it needs none above t.
-Unlike a running threshold, this works for any row order.
+Unlike a running threshold, this works for any row order. Without it, crowds of the kind ``top`` in
+``bench-shared`` run as programs, at 0.6 to 0.7 of the rate.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Collects the shared joins of a session and its subsessions into rounds, without a thread per statement.
 
 Statements with one outline share a *lane*. An idle lane starts its round when the event loop iteration ends,
-a timer fires or a caller blocks on a result; storage then schedules the joins by their cost. A lane with a
-*crowd* in flight collects the next round instead. After that round, it waits briefly for the callers that
-were just answered, since they often send the next statement at once. A statement that a round cannot answer
-runs in DuckDB.
+a timer fires or a caller blocks on a result; storage then schedules the joins by their cost. If the joins need
+copies of tables, a busy lane collects the next round instead. After that round, it waits briefly for the
+callers that were just answered, since they often send the next statement at once. A statement that a round
+cannot answer runs in DuckDB.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from crescando.types import FULL_RING
 ROUND_MAX = 256
 """The most statements in one round."""
 
-CROWD = 4
+SHARING_MIN = 4
 """The statements of one outline from which sharing their round is worth a wait.
 Check with ``bench-joins``."""
 
@@ -285,15 +285,12 @@ class JoinScheduler:
         handle = self._handles[statement] = JoinHandle(self, dispatcher, round_, statement, fallback)
         return handle
 
-    def _is_crowd(self, n_statements: int) -> bool:
-        """In a mix, storage gathers the joins of a shape. Only a round can share copies, however."""
-        is_most = 2 * n_statements >= len(self._handles)
-        return n_statements >= CROWD and (is_most or self._statistics.expects_copies)
+    def _shares_copies(self, n_statements: int) -> bool:
+        """Storage gathers the joins of a shape, so they wait here only to share the copies of tables."""
+        return n_statements >= SHARING_MIN and self._statistics.expects_copies
 
     def _is_idle(self, lane: _Lane) -> bool:
-        n_waiting = 0 if lane.collecting is None else len(lane.collecting.statements)
-        is_crowded = lane.n_in_flight >= CROWD and self._is_crowd(lane.n_in_flight + n_waiting)
-        return (lane.running is None or not is_crowded) and not lane.n_expected
+        return (lane.running is None or not self._shares_copies(lane.n_in_flight)) and not lane.n_expected
 
     def _is_due(self, lane: _Lane, *, is_awaited: bool) -> bool:
         n = 0 if lane.collecting is None else len(lane.collecting.statements)
@@ -350,12 +347,14 @@ class JoinScheduler:
             lane.n_in_flight = max(lane.n_in_flight - len(round_.statements), 0)
             if lane.running is round_:
                 lane.running = None
-                if n_waiting or self._is_crowd(len(round_.statements)):
+                if self._shares_copies(n_waiting + len(round_.statements)):
                     lane.n_expected, lane.turn = (
                         min(n_waiting + len(round_.statements), ROUND_MAX),
                         lane.turn + 1,
                     )
                     self._start_later(lane, min(RETURN_SHARE * (time.monotonic() - lane.began_s), RETURN_S))
+                elif n_waiting:  # They may have been collected while copies were still needed.
+                    self._start_later(lane, 0.0)
             self._drop_if_unused(lane)
         self._publish(round_)
 
