@@ -106,7 +106,7 @@ torture-disk: $(READY) ## Kill durable stores and clusters, back up during DDL, 
 
 DISK_SEEDS ?= 1000
 soak-disk: $(READY) ## Simulate power failures and failing disks (DISK_SEEDS=1000)
-	CRESCANDO_DISK_SEEDS=$(DISK_SEEDS) $(PYTEST) tests/durability/test_simulation.py
+	CRESCANDO_TEST_FULL=1 CRESCANDO_DISK_SEEDS=$(DISK_SEEDS) $(PYTEST) tests/durability/test_simulation.py
 
 SEEDS ?= 20000
 soak-order: $(READY) ## Simulate the ordering layer under faults (SEEDS=20000)

@@ -22,7 +22,7 @@ from crescando.engine.scan import pacing
 from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.generations import PendingScan, reserves_keys
 from crescando.engine.scan.programs.launcher import Read
-from crescando.engine.scan.programs.prepared import PreparedShape, names_keys
+from crescando.engine.scan.programs.prepared import FIXED_WORK, PreparedShape, names_keys
 from crescando.engine.scan.shapes import KnownShape, Shapes, Tables
 from crescando.engine.statement.operations import DataEntry, Operations, singles
 from crescando.engine.statement.shape import JoinShape, Kind, Shape
@@ -59,12 +59,6 @@ Check with ``bench-shared``."""
 TEAM, TEAM_WORK, TEAM_BYTES_MAX = 4, 3_000_000, 16 << 20
 """So do this many joins of this much work, to form a team, unless their own groups need more memory.
 Check with ``bench-joins``."""
-
-_FIXED_WORK = 300_000
-"""What an execution costs in Python, beyond the work that it counts. Check with ``bench-shared``."""
-
-_AVERAGED = 16
-"""The time of a shape is a moving average of about this many executions. Check with ``bench-shared``."""
 
 _REPAYMENT = 16
 """After a loss, programs do this many times the lost work before a cycle is tried again.
@@ -186,15 +180,6 @@ def takes_log(prepared: PreparedShape, n_waiting: int) -> bool:
     return n_waiting > WORTH_THE_LOG and (prepared.n_apart <= 0 or not prepared.program_s)
 
 
-def record_programs(executions: Sequence[tuple[PreparedShape, int]], seconds: float) -> None:
-    """Divide the time of a batch of programs among its executions, by the work of each."""
-    total = sum([work + _FIXED_WORK for _, work in executions])
-    for prepared, work in executions:
-        own_s = seconds * (work + _FIXED_WORK) / total
-        mean_s = prepared.program_s or own_s
-        prepared.program_s = mean_s + (own_s - mean_s) / _AVERAGED
-
-
 def record_cycle(members: Sequence[tuple[PreparedShape | None, int]], seconds: float) -> None:
     """Keep the shapes of a finished cycle apart if their programs would have been faster.
 
@@ -203,7 +188,7 @@ def record_cycle(members: Sequence[tuple[PreparedShape | None, int]], seconds: f
     known = [(each, n) for each, n in members if each is not None and each.is_supported and each.work]
     if not known or len(known) < len(members):
         return
-    expected_s = sum([n * (each.program_s or (each.work + _FIXED_WORK) / 1e9) for each, n in known])
+    expected_s = sum([n * (each.program_s or (each.work + FIXED_WORK) / 1e9) for each, n in known])
     if (lost_share := seconds / expected_s - 1) > 0:
         for prepared, n in known:
             # Work is only a rough estimate of time, so it justifies no more than a measurement.

@@ -19,13 +19,12 @@ import numpy as np
 from crescando.engine.base import Cancelled, Lane, Results
 from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.executors import record_programs
 from crescando.engine.scan.generations import CycleRun, ReadIds, Runner
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.scan.programs.prepared import PreparedShape
+from crescando.engine.scan.programs.prepared import PreparedShape, record_programs
 from crescando.engine.scan.programs.states import Lease, TableState
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import by_shape

@@ -56,6 +56,8 @@ class Facts:
         How many large memos each expression has filled.
     skipped : set of tuple
         The origins of the columns of documents that get no memos, since a scan has needed few of them.
+    dense : set of Term
+        The expressions that get memos even so, since they are needed for most documents.
     has_slow_calls : bool
         Whether the evaluator has called Python for many values of one tile.
     peak_bytes : int
@@ -78,6 +80,7 @@ class Facts:
     inexact: set[int] = field(default_factory=set)
     large_memos: Counter[Term] = field(default_factory=Counter)
     skipped: set[tuple[int, int]] = field(default_factory=set)
+    dense: set[Term] = field(default_factory=set)
     has_slow_calls: bool = False
     peak_bytes: int = 0
     sparse: set[int] = field(default_factory=set)

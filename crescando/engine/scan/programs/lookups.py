@@ -228,9 +228,14 @@ class MemoLookup:
 
         Filling ahead would evaluate those too, and filling only the missing ones suspends each small tile.
         """
-        if self._documents and 2 * len(missing) > n_rows and missing[-1] - missing[0] >= 2 * len(missing):
+        if not self._documents or 2 * len(missing) <= n_rows:
+            return
+        if missing[-1] - missing[0] >= 2 * len(missing):
             self._facts.skipped.add(self._documents)
+            self._facts.dense.discard(self._term)
             raise OutdatedError
+        if len(missing) >= _DENSE_MIN:
+            self._facts.dense.add(self._term)
 
     def _ahead(self, binding: Binding, memo: Memo, missing: I64) -> I64:
         """Return further entries to fill, so that a scan which needs many is suspended only a few times."""

@@ -541,7 +541,8 @@ class OperandEmitter:
         if (term, as_units, is_key) not in self._memoized:
             found, digits = None, None if term in self.facts.failing else self._digits(term)
             documents = self._documents(digits.values()) if digits else None
-            if digits and can_be_memoized(list(digits.values())) and documents not in self.facts.skipped:
+            is_skipped = documents in self.facts.skipped and term not in self.facts.dense
+            if digits and can_be_memoized(list(digits.values())) and not is_skipped:
                 on_digits = _substituted(term, {x: ColumnRef(n, x.type) for n, x in enumerate(digits)})
                 scale = self.facts.scales.get(term, term.type.scale) if as_units else None
                 lookup = MemoLookup(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
@@ -24,6 +24,12 @@ PROGRAMS_MAX = 8
 _PINNED_MAX = 2
 """If so many programs fail to match, the parameters in which they differ count as varying.
 Check with ``bench-dashboards``."""
+
+FIXED_WORK = 300_000
+"""What an execution costs in Python, beyond the work that it counts. Check with ``bench-shared``."""
+
+_AVERAGED = 16
+"""The time of a shape is a moving average of about this many executions. Check with ``bench-shared``."""
 
 _NO_JOINS = Route()
 
@@ -101,6 +107,15 @@ class PreparedShape:
         self.programs = [program, *known[: PROGRAMS_MAX - 1]]
         self.n_bytes = sum([each.n_bytes for each in self.programs])
         return program
+
+
+def record_programs(executions: Sequence[tuple[PreparedShape, int]], seconds: float) -> None:
+    """Divide the time of a batch of programs among its executions, by the work of each."""
+    total = sum([work + FIXED_WORK for _, work in executions])
+    for prepared, work in executions:
+        own_s = seconds * (work + FIXED_WORK) / total
+        mean_s = prepared.program_s or own_s
+        prepared.program_s = mean_s + (own_s - mean_s) / _AVERAGED
 
 
 def names_keys(plan: ShapePlan, table: ScanTable) -> bool:

@@ -1,7 +1,7 @@
 """Collects the shared joins of a session and its subsessions into rounds, without a thread per statement.
 
 Statements with one outline share a *lane*. An idle lane starts its round when the event loop iteration ends,
-a timer fires or a caller blocks on a result; storage then schedules the joins by their cost. If the joins need
+a timer fires or a caller blocks on a result; storage then schedules the joins by their cost. If they need
 copies of tables, a busy lane collects the next round instead. After that round, it waits briefly for the
 callers that were just answered, since they often send the next statement at once. A statement that a round
 cannot answer runs in DuckDB.

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.engine.scan import ScanEngine, shapes
-from crescando.engine.scan.programs import lookups, totals
+from crescando.engine.scan.programs import lookups, operands, totals
 from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
@@ -159,6 +159,17 @@ def test_a_shape_that_keeps_filling_large_memos_is_left_to_cycles(store, run, mo
     with spy(Execution, "proceed") as proceeded:
         assert store.sql(query.format(4999)).rows() == [(1,)]
     assert not proceeded.called
+
+
+def test_only_an_expression_that_skips_most_documents_loses_its_memo(store, run, compiled, monkeypatch):
+    monkeypatch.setattr(operands, "_DOCUMENTS_MIN", 1_000)
+    store.sql("UPDATE t SET s = 'unique ' || id")
+
+    run("SELECT sum(length(s)) FROM t WHERE right(s, 1) = '7'")
+
+    handlers = compiled[-1].last.handlers.values()
+    owners = {type(getattr(getattr(each, "func", each), "__self__", None)) for each in handlers}
+    assert {lookups.MemoLookup, EvaluatorCall} <= owners
 
 
 def test_a_program_is_not_reused_for_another_route(run, compiled):
