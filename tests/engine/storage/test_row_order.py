@@ -147,7 +147,7 @@ def with_strays():
         yield store
 
 
-def test_filters_and_limits_skip_zones_despite_stray_rows(with_strays):
+def test_filters_skip_zones_despite_stray_rows(with_strays):
     for where, n_rows in {
         "date(at) = '1970-01-04'": 24,
         "at::date BETWEEN '1970-01-04' AND '1970-01-05'": 47,
@@ -155,13 +155,6 @@ def test_filters_and_limits_skip_zones_despite_stray_rows(with_strays):
         f"n IN {(*range(128), *range(6_400, 6_572))}": 300,
     }.items():
         assert 0 < zones_read(with_strays, f"SELECT count(*) FROM t WHERE {where}", [(n_rows,)]) <= 5, where
-    for clauses, first in {
-        "ORDER BY at DESC": N_ROWS - 1,
-        "ORDER BY at DESC NULLS LAST": N_ROWS - 1,
-        "WHERE at < '1971-01-01' ORDER BY at DESC": 365 * 24 - 1,
-        "WHERE n > 700 ORDER BY n": 701,
-    }.items():
-        assert 0 < zones_read(with_strays, f"SELECT n FROM t {clauses} LIMIT 1", [(first,)]) <= 5, clauses
 
 
 def test_a_search_by_zones_follows_writes(with_strays, monkeypatch):

@@ -55,7 +55,7 @@ def test_each_clause_is_an_operator(query):
 
     assert (
         found
-        == "Scan Scan Join Series Join Filter Aggregate Filter Window Filter Project Distinct Sort Limit With"
+        == "Scan Scan Join Series Join Filter GroupBy Filter Window Filter Project Distinct SortBy Limit With"
     )
     assert [each.name for each in query.pipeline.aggregate.calls] == ["sum"]
     assert [each.name for each in query.pipeline.window.calls] == ["rank"]

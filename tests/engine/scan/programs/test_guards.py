@@ -172,6 +172,18 @@ def test_only_an_expression_that_skips_most_documents_loses_its_memo(store, run,
     assert {lookups.MemoLookup, EvaluatorCall} <= owners
 
 
+def test_a_limit_skips_zones_despite_late_rows(store):
+    store.sql("CREATE TABLE big (id int PRIMARY KEY, n int NOT NULL)")
+    store.sql(
+        "INSERT INTO big SELECT x, CASE x % 500 WHEN 1 THEN 0 ELSE x END FROM generate_series(1, 200000) x"
+    )
+    recorded = Recorded(store, ["SELECT n FROM big ORDER BY n DESC LIMIT 1"])
+    n_before = recorded.engine.statistics()["rows_scanned"]
+
+    assert recorded.answers()[0][0][0] == 200_000
+    assert 0 < recorded.engine.statistics()["rows_scanned"] - n_before < 25_000
+
+
 def test_a_program_is_not_reused_for_another_route(run, compiled):
     for method in METHODS * 2:
         with routed(method):

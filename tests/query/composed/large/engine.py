@@ -60,7 +60,7 @@ PATHS = {
     "programs on the short way": ("crescando.composition.readers._outcome", None),
     "reads that the short way declines": ("crescando.composition.readers.ReplicaScan.decline", None),
     "programs that are reused": (
-        f"{_PROGRAMS}.prepared.Prepared.program",
+        f"{_PROGRAMS}.prepared.PreparedShape.program",
         lambda prepared, *_: bool(prepared.programs),
     ),
     "programs that skip zones": (
@@ -77,7 +77,7 @@ PATHS = {
     "teams that compare with several constants": (f"{_PROGRAMS}.teams._steps", None),
     "teams that evaluate a predicate": (f"{_PROGRAMS}.teams._accepting", None),
     "divided scans": (f"{_PROGRAMS}.program.merged", None),
-    "compilations after a first NULL": (f"{_PROGRAMS}.prepared.Prepared.program", _has_first_null),
+    "compilations after a first NULL": (f"{_PROGRAMS}.prepared.PreparedShape.program", _has_first_null),
     "compilations after a guard in the code": (f"{_PROGRAMS}.facts.OutdatedError.__init__", None),
     "compactions": ("crescando.engine.storage.segment.Segment.compact", None),
     "bounds with stray rows": ("crescando.engine.storage.zones._fill_ends", None),
