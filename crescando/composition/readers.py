@@ -221,7 +221,10 @@ class Readers:
         if not self._waiting[executors.TEAM - 1 :]:
             return False
         same = [x for each in self._waiting[:] if each.reads[0][0] is shape for x in each.executions[:1]]
-        return bool(same) and executors.takes_log(same[0].prepared, len(same))
+        # Those that await a result cost nothing, and the next is likely to join them.
+        if not same or any(each.binding.wait for each in same):
+            return False
+        return executors.takes_log(same[0].prepared, len(same))
 
     def run(self, scan: ReplicaScan) -> None:
         """Start a scan that has no waiter yet, with a first slice in this thread.

@@ -77,6 +77,10 @@ class Pool(Protocol):
         """Clear a cache before a query is refused or, if it `is_cheap` to fill, before one waits."""
         ...
 
+    def available_bytes(self) -> int:
+        """Return the bytes that a large query could reserve now, which may be negative."""
+        ...
+
     def pause(self) -> None:
         """Block briefly, since all the work of this thread waits for memory."""
         ...
@@ -92,6 +96,9 @@ class _Unlimited:
 
     def add_cache(self, cache: Cache, *, is_cheap: bool = False) -> None:
         pass
+
+    def available_bytes(self) -> int:
+        return 1 << 62
 
     def pause(self) -> None:
         pass

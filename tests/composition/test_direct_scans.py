@@ -349,8 +349,11 @@ def test_the_spare_thread_takes_only_young_scans(monkeypatch):
 def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
     threads, shape = readers.Readers(1, SERIAL, pytest.fail), object()
     monkeypatch.setattr(threads, "_wake", lambda: True)
-    prepared = SimpleNamespace(is_join=False, n_apart=0, program_s=0.001)
-    scan = readers.ReplicaScan(reads=[(shape, ())], executions=[SimpleNamespace(prepared=prepared)])
+    prepared = SimpleNamespace(is_join=False, n_apart=0, program_s=0.001, reusing_share=0)
+    scan = readers.ReplicaScan(
+        reads=[(shape, ())],
+        executions=[SimpleNamespace(prepared=prepared, binding=SimpleNamespace(wait=None))],
+    )
     threads.submit([scan] * (readers.executors.WORTH_THE_LOG + 1))
     assert (threads.is_crowded(shape), threads.is_crowded(object())) == (True, False)
     prepared.n_apart = 1

@@ -16,6 +16,8 @@ ROW_BITS = 20
 
 ZONE_ROWS = 1 << 12
 
+SEGMENT_ZONES = (1 << ROW_BITS) // ZONE_ROWS
+
 PADDING = 72
 """Room after each register for loops that overshoot. It also puts registers into different cache sets."""
 
@@ -150,8 +152,9 @@ SEGMENT, ZONE, N_PENDING, N_TAKEN, DEPTH, IS_REPEATED = range(19, 25)
 N_KEYS, GROUP_WORDS, N_GROUPS, N_NUMBERED, IS_UNIFORM, MAP_SIZE, IS_HASHED = range(25, 32)
 N_REGIONS, WANTED_REGION, WANTED_WORDS, N_VISITED = range(32, 36)
 
-# A forward scan ends before the zone `END`, given as ``segment << ROW_BITS | zone``.
-END, KEYS = range(36, 38)
+# A forward scan ends before the zone `END`, given as ``segment << ROW_BITS | zone``. `CHOSEN` is 0, or the
+# address of a bitmap of the only zones to visit, in which each segment has `SEGMENT_ZONES` bits.
+END, CHOSEN, KEYS = range(36, 39)
 
 # For each key: the least and the greatest so far, and the interval that a map without hashing covers.
 LEAST_KEY, GREATEST_KEY, BOX_LOW, BOX_SIZE, KEY_WORDS = range(5)

@@ -37,7 +37,11 @@ def _matching_zones(frame: Frame) -> Iterator[I64]:
     layout, first = Layout(frame.slots[ops.SOURCE_SLOT]), frame.words[ops.SEGMENT]
     segments = range(layout.n_segments)
     for segment in reversed(segments[: first + 1]) if frame.words[ops.IS_BACKWARD] else segments[first:]:
-        yield (segment << ROW_BITS) + layout.matching_zones(frame.tests, segment)
+        zones = layout.matching_zones(frame.tests, segment)
+        if address := frame.words[ops.CHOSEN]:
+            chosen = view(address + segment * ops.SEGMENT_ZONES // 8, ops.SEGMENT_ZONES // 64)
+            zones = zones[chosen[zones >> 6] >> (zones & 63) & 1 != 0]
+        yield (segment << ROW_BITS) + zones
 
 
 def _seek(frame: Frame) -> None:
@@ -126,6 +130,16 @@ def start(memory: I64, template: I64, arguments: I64) -> int:
     words[ops.ZONE] = 0 if words[ops.IS_BACKWARD] else -1
     _seek(frame)
     return at
+
+
+@kernel
+def rewind(at: int, chosen: I64) -> None:
+    """Let a forward scan of a table, which has ended or not begun, add some zones to its results."""
+    frame = Frame(at)
+    words = frame.words
+    words[ops.CHOSEN], words[ops.SEGMENT], words[ops.ZONE] = chosen.ctypes.data, 0, -1
+    words[STATUS], words[ops.N_VISITED] = ops.READY, 0
+    _seek(frame)
 
 
 @kernel

@@ -430,6 +430,12 @@ def _source_rows(frame: Any, segment: Any) -> Any:
     return rows_of(layout, segment) if layout else arguments[ops.HELD_ROWS_SLOT]
 
 
+@inlined
+def _is_chosen(frame: Any, segment: Any, zone: Any) -> Any:
+    bit = segment * ops.SEGMENT_ZONES + zone
+    return frame[ops.CHOSEN] == 0 or words(frame[ops.CHOSEN])[bit >> 6] >> (bit & 63) & 1 != 0
+
+
 @compiled(types.void(INT))
 def _seek(at: int) -> None:
     """Move to the next zone that can match. At the end, `SEGMENT` is -1."""
@@ -444,7 +450,9 @@ def _seek(at: int) -> None:
             segment, zone = segment + step, -1
             if step < 0 <= segment:
                 zone = -(-_source_rows(frame, segment) // ZONE_ROWS)
-        elif may_match(_tests_of(frame), frame[ops.N_TESTS], segment, zone):
+        elif _is_chosen(frame, segment, zone) and may_match(
+            _tests_of(frame), frame[ops.N_TESTS], segment, zone
+        ):
             frame[ops.SEGMENT], frame[ops.ZONE] = segment, zone
             return
     frame[ops.SEGMENT] = -1
@@ -522,6 +530,15 @@ def start(memory: I64, template: I64, arguments: I64) -> int:
         frame[ops.SEGMENT], frame[ops.ZONE] = last, -(-_source_rows(frame, last) // ZONE_ROWS)
     _seek(at)
     return at  # type: ignore[no-any-return]
+
+
+@njit([types.void(INT, INT[::1])], **WITH_LOCK)
+def rewind(at: int, chosen: I64) -> None:
+    """Let a forward scan of a table, which has ended or not begun, add some zones to its results."""
+    frame = words(at)
+    frame[ops.CHOSEN], frame[ops.SEGMENT], frame[ops.ZONE] = address_of(chosen), 0, -1
+    frame[STATUS], frame[ops.N_VISITED] = ops.READY, 0
+    _seek(at)
 
 
 @njit([INT[::1](INT)], **WITH_LOCK)

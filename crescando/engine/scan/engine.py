@@ -58,6 +58,7 @@ from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.prepared import PreparedShape
+from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
@@ -126,6 +127,8 @@ _COUNTERS = (
     "operations_per_scan_last",
     "dirty_rows",
     "rows_scanned",
+    "rows_reused",
+    "reusing_reads",
     "program_reads",
     "program_declines",
     "shared_reads",
@@ -172,7 +175,13 @@ class ScanEngine(OldEngineMethods):
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables)
         resources = Resources(
-            self._evaluator, self._joins.indexes, Memos(), Buffers(), READ_BYTES_MAX, READ_BYTES_MAX
+            self._evaluator,
+            self._joins.indexes,
+            Memos(),
+            Buffers(),
+            KeptResults(),
+            READ_BYTES_MAX,
+            READ_BYTES_MAX,
         )
         self._programs = Launcher(self._tables, resources, self._counters)
 
@@ -511,6 +520,7 @@ class ScanEngine(OldEngineMethods):
         bytes_max = min(resources.bytes_max, n_bytes or resources.bytes_max)
         self._programs.resources = resources._replace(bytes_max=bytes_max, read_bytes_max=bytes_max)
         resources.buffers.bytes_max = min(resources.buffers.bytes_max, bytes_max // _BUFFERS_SHARE)
+        resources.kept.bytes_max = min(resources.kept.bytes_max, bytes_max)
 
     def use_pool(self, pool: Pool, *, keeps_join_limit: bool) -> None:
         """Reserve the memory of reads from a pool. It can replace the limit that `limit_memory` has set."""
@@ -518,6 +528,7 @@ class ScanEngine(OldEngineMethods):
         read_bytes_max = resources.read_bytes_max if keeps_join_limit else READ_BYTES_MAX
         self._programs.resources = resources._replace(pool=pool, read_bytes_max=read_bytes_max)
         self._generations.pool = pool
+        pool.add_cache(resources.kept, is_cheap=True)
         pool.add_cache(resources.buffers, is_cheap=True)
         pool.add_cache(resources.memos)
         pool.add_cache(RESULTS)
@@ -788,6 +799,7 @@ class ScanEngine(OldEngineMethods):
             + self._joins.kept_bytes
             + self._shapes.n_bytes
             + self._programs.n_bytes,
+            "kept_bytes": self._programs.resources.kept.n_bytes,
             "pinned_bytes": self._retained_bytes(pins),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),

@@ -6,7 +6,7 @@ The *route* is direct or the log. A client offers a read to the only replica whe
 The *executor* is a lookup by key, a program or a cycle. A program has the lower fixed cost and the faster
 loops. A cycle matches many reads at once, so it runs a *crowd*. It does not share their groups, however, and
 can be slower than their programs. The time of each deferred cycle is therefore compared with theirs, and
-after a loss its shapes run apart for a while.
+after a loss its shapes run apart for a while. Refreshes form no crowd, since they share kept results.
 
 A *long* read from the log is deferred, so that writes and key reads need not wait for it.
 """
@@ -22,7 +22,7 @@ from crescando.engine.scan import pacing
 from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.generations import PendingScan, reserves_keys
 from crescando.engine.scan.programs.launcher import Read
-from crescando.engine.scan.programs.prepared import FIXED_WORK, PreparedShape, names_keys
+from crescando.engine.scan.programs.prepared import FIXED_WORK, REUSING_SHARE_MIN, PreparedShape, names_keys
 from crescando.engine.scan.shapes import KnownShape, Shapes, Tables
 from crescando.engine.statement.operations import DataEntry, Operations, singles
 from crescando.engine.statement.shape import JoinShape, Kind, Shape
@@ -121,11 +121,18 @@ class Chooser:
             if reason_for_cycle(known.plan, table, is_long=is_long, is_alone=is_alone):
                 continue
             n_of_tables = n_of_tables or _reads_in_progress(list(by_shape.values()), pending)
-            if _is_crowd(known.prepared, _n_reads(own), n_of_tables[shape.table]) or are_lookups(own):
+            is_crowd = _is_crowd(known.prepared, _n_reads(own), n_of_tables[shape.table])
+            if is_crowd and not (is_long and self._are_refreshes(known, own)):
                 continue
-            if self.can_be_programs(known, own):
+            if not are_lookups(own) and self.can_be_programs(known, own):
                 found.add(key)
         return found
+
+    def _are_refreshes(self, known: KnownShape, reads: Sequence[DataEntry]) -> bool:
+        if not reads[0].shape.is_grouped:
+            return False
+        prepared = known.prepare(self._tables)
+        return prepared.is_refreshed_by(filter(prepared.is_valid, (x.parameters for x in singles(reads))))
 
     def can_be_programs(self, known: KnownShape, reads: Sequence[DataEntry]) -> bool:
         """Return whether programs support some reads of one table. Only a cycle reports invalid ones."""
@@ -175,6 +182,8 @@ def reason_for_cycle(plan: ShapePlan, table: ScanTable, *, is_long: bool, is_alo
 
 def takes_log(prepared: PreparedShape, n_waiting: int) -> bool:
     """Return whether a read should take the log, if so many of its shape that skipped it are waiting."""
+    if prepared.reusing_share > REUSING_SHARE_MIN:
+        return False
     if prepared.is_join and prepared.work > TEAM_WORK and prepared.facts.peak_bytes < TEAM_BYTES_MAX:
         return n_waiting >= TEAM
     return n_waiting > WORTH_THE_LOG and (prepared.n_apart <= 0 or not prepared.program_s)

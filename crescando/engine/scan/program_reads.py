@@ -154,6 +154,8 @@ class ProgramBatch:
         prepared = members[0].prepared
         if len(reads) < self._members_min or 0 < prepared.work * len(reads) < prepared.team_work:
             return
+        if prepared.is_refreshed_by(each.binding.parameters for each in members):
+            return
         if prepared.sharing is not None:
             differing = prepared.sharing.differing([each.binding.parameters for each in members])
             self._jobs[members[0].for_team(members, differing)] = reads
@@ -163,6 +165,8 @@ class ProgramBatch:
     def run(self, cancelled: Cancelled | None, executed: int) -> list[Results]:
         """Execute all reads in this thread, without deferring them."""
         self.start()
+        for each in self._jobs:
+            each.binding.may_wait = False
         self._position, results = executed, list[Results]()
         while self._unanswered:
             if cancelled is not None:

@@ -551,6 +551,7 @@ class Segment(SegmentData):
 
     def mark_deleted(self, rows: I64) -> None:
         """Turn live rows into tombstones."""
+        self.note_update((zones.DELETIONS,), rows)
         if self.alive is None:
             self.alive, self._sizes = np.ones(self.capacity, np.bool_), []
         elif self._is_shared(self.alive):

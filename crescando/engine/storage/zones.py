@@ -22,6 +22,9 @@ ZONE_ROWS = 1 << 12
 STRAYS_MAX = 128
 """The depth of the ends in a column with stray rows. A zone tolerates fewer than this many on each side."""
 
+DELETIONS = 1 << 32
+"""Deletions are recorded as the updates of a column with this id."""
+
 _DECODED_ZONES = 16
 """Zones that are decoded at a time, which keeps them in the cache."""
 
@@ -39,6 +42,8 @@ class Zones:
     """The known bounds of a segment's columns, and the last update of each zone."""
 
     def __init__(self) -> None:
+        self.identity = object()
+        """Stands for it without retaining its memory."""
         self._computed: dict[tuple[int, int], _Computed] = {}
         """By column and depth."""
         self._updated: dict[int, dict[int, int]] = {}

@@ -22,6 +22,8 @@ from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDeclinedError
 from crescando.engine.scan.programs.memos import Memos
+from crescando.engine.scan.programs.reuse.awaiting import ResultWait
+from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
@@ -46,6 +48,7 @@ class Resources(NamedTuple):
     indexes: KeptIndexes
     memos: Memos
     buffers: Buffers
+    kept: KeptResults
     bytes_max: int
     read_bytes_max: int
     pool: Pool = UNLIMITED
@@ -64,6 +67,7 @@ class Request(NamedTuple):
     position: int = 0
     is_final: bool = True
     first_groups: FirstGroups | None = None
+    may_reuse: bool = True
 
 
 class _Rows(NamedTuple):
@@ -84,11 +88,15 @@ class Binding:
         "_constants",
         "differing",
         "facts",
+        "has_kept_results",
         "held",
         "is_cancelled",
         "is_join",
+        "may_reuse",
+        "may_wait",
         "members",
         "n_bytes",
+        "n_reused_rows",
         "parameters",
         "peak_bytes",
         "products",
@@ -96,6 +104,7 @@ class Binding:
         "reservation",
         "resources",
         "states",
+        "wait",
     )
 
     def __init__(self, request: Request, resources: Resources, facts: Facts, *, is_join: bool) -> None:
@@ -110,6 +119,10 @@ class Binding:
         self.members: Sequence[Binding] = ()
         self.differing: frozenset[int] = _NONE
         """The parameters in which the members differ."""
+        self.may_reuse, self.has_kept_results, self.n_reused_rows = request.may_reuse, False, 0
+        self.may_wait = True
+        """Whether other reads proceed while it waits for their results."""
+        self.wait: ResultWait | None = None
         self._constants: Constants | None = None
 
     @property

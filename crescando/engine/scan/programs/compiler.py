@@ -26,7 +26,16 @@ from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
 from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable, array_slots
-from crescando.engine.scan.programs.program import Preparation, Program, ScanStage, produce
+from crescando.engine.scan.programs.program import (
+    Preparation,
+    Program,
+    ScanRunner,
+    ScanStage,
+    finished,
+    produce,
+)
+from crescando.engine.scan.programs.reuse.questions import ReusableScan, can_be_kept
+from crescando.engine.scan.programs.reuse.refresh import refreshed
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Code, ProgramScan
@@ -34,7 +43,7 @@ from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.scan.programs.totals import ProgramTotals, value_of_total
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
 from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
-from crescando.engine.statement.shape import ColumnRef, Shape, Term
+from crescando.engine.statement.shape import Aggregate, ColumnRef, Shape, Term
 from crescando.schema import DataType
 from crescando.types import REFERENCE_RANGE
 
@@ -97,7 +106,7 @@ class Compiler:
         self._comparands = Comparands(filter(None, terms), sample.parameters)
         self._preparations: list[Preparation] = []
         self._stages: list[ScanStage] = []
-        self._n_bytes = 0
+        self._n_bytes, self._can_keep = 0, False
         self._differing = frozenset(sample.facts.differing if sample.members else ())
 
     def compile(self) -> Program:
@@ -118,9 +127,14 @@ class Compiler:
             if projected.tightened is not None:
                 rows.tests.append(self._filters[root.number].test(projected.tightened, all_keys))
         last = self._assemble(rows, None if output.limit is None else output.limit.index)
+        run_last: ScanRunner = partial(finished, last)
+        if output.is_grouped:
+            run_last = self._grouping(last, rows, output.group_by, output.aggregates)
         program = Program(
             preparations=self._preparations,
             last=last,
+            run_last=run_last,
+            can_keep=self._can_keep,
             stages=self._stages,
             finish=finish,
             n_bytes=self._n_bytes,
@@ -249,11 +263,28 @@ class Compiler:
                 translator.assembler.emit(ops.ARGUMENT, value=Slots(1, partial(_firsts, parameters)))
             )
         totals = ProgramTotals(translator, grouped.keys, grouped.aggregates)
-        self._add_producer(rows, partial(_hold, totals, held, parameters))
+        code = self._assemble(rows)
+        run: ScanRunner = partial(finished, code)
+        if restriction is None:
+            run = self._grouping(code, rows, grouped.keys, grouped.aggregates)
+        self._preparations.append(partial(produce, run, partial(_hold, totals, held, parameters)))
         return held
 
+    def _grouping(
+        self, code: Code, rows: _Input, keys: Sequence[Term], aggregates: Sequence[Aggregate]
+    ) -> ScanRunner:
+        """Return the function that runs a grouping scan, with kept results if it can have them."""
+        is_plain = isinstance(rows.source, StoredTable) and not self._sample.members
+        if not (is_plain and can_be_kept(code, keys, aggregates, set(self._filters))):
+            return partial(finished, code)
+        self._can_keep, outputs = True, [*keys, *(each.term for each in aggregates)]
+        reusable = ReusableScan(
+            code, rows.relation, outputs, rows.translator.numbering, self._filters, self._sample.states
+        )
+        return partial(refreshed, reusable)
+
     def _add_producer(self, rows: _Input, finish: Callable[[ProgramScan], None]) -> None:
-        self._preparations.append(partial(produce, self._assemble(rows), finish))
+        self._preparations.append(partial(produce, partial(finished, self._assemble(rows)), finish))
 
     def _assemble(self, rows: _Input, limit: int | None = None) -> Code:
         outline, source = self._outline, rows.source

@@ -11,6 +11,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX
 from crescando.engine.kernels import program_format as ops
+from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.engine.kernels.programs import remaining
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, Assembler
 from crescando.engine.scan.programs.binding import Binding, Slots
@@ -107,15 +108,21 @@ def _merging(output: ScanOutput) -> Code:
 
 
 def _merge_lists(whole: ProgramScan, parts: list[ProgramScan], numbers: list[I64], region: int) -> None:
-    """Merge the results of a `LIST`: as bitmaps if no part has anything else, and otherwise as pairs."""
+    """Merge the results of a `LIST`: as bitmaps if the parts mostly have those, and otherwise as pairs."""
     n_groups, own = whole.frame.item(ops.N_GROUPS), list(zip(parts, numbers, strict=True))
     own = [(part, groups) for part, groups in own if len(groups)]
-    if own and all(part.extent(region + 1) >= len(groups) for part, groups in own):
-        bitmaps = [part.region(region + 1).reshape(part.extent(region + 1), -1) for part, _ in own]
-        whole.binding.charge(8 * n_groups * bitmaps[0].shape[1])
-        bits = np.zeros((n_groups, bitmaps[0].shape[1]), np.int64)
-        for bitmap, (_, groups) in zip(bitmaps, own, strict=True):
-            bits[groups] |= bitmap[: len(groups)]
+    width = max([len(part.region(region + 1)) // max(part.extent(region + 1), 1) for part in parts])
+    n_words = sum([len(part.region(region)) + len(part.region(region + 1)) for part in parts])
+    if 0 < n_groups * width <= 2 * n_words:
+        whole.binding.charge(8 * n_groups * width)
+        bits = np.zeros((n_groups, width), np.int64)
+        for part, groups in own:
+            bitmap = part.region(region + 1).reshape(-1, width)[: len(groups)]
+            bits[groups[: len(bitmap)]] |= bitmap
+            owners, values = part.region(region).reshape(-1, 2).T
+            if len(values):
+                places = groups[owners] * width + (values >> 6)
+                kernels.selected(merge_at)(bits.reshape(-1), places, 1 << (values & 63), ALL_ROWS, OR)
         whole.set_region(region + 1, bits.reshape(-1), bits.size, n_groups)
         return
     pairs = [np.zeros((0, 2), np.int64)]

@@ -10,12 +10,12 @@ from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
 from crescando.engine.scan.programs.facts import OutdatedError, ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.pages import Page
-from crescando.engine.scan.programs.prepared import PreparedShape
+from crescando.engine.scan.programs.prepared import AVERAGED, PreparedShape
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.scan.programs.states import Lease
 from crescando.engine.scan.programs.zone_totals import zone_totals
 from crescando.engine.statement.row_errors import MEMORY_DENIED, NO_MEMORY, SCAN_FAULT
-from crescando.errors import CrescandoError
+from crescando.errors import CrescandoError, QueryMemoryError
 
 _ATTEMPTS_MAX = 256
 """A read that outdates so many programs is declined. The next one continues with what it has learned."""
@@ -53,6 +53,7 @@ class Execution:
         "is_done",
         "is_prepared",
         "lease",
+        "n_scanned_rows",
         "prepared",
         "results",
         "scans",
@@ -72,14 +73,16 @@ class Execution:
         self.is_done, self.work, self._counters = False, 0, counters
         self.results: list[list[Page]] | None = None
         self.failure: str | None = None
-        self.lease = lease
+        self.lease, self.n_scanned_rows = lease, 0
         self.scans: list[ProgramScan] = []
         self._scan: ProgramScan | None = None
         self._steps: Steps[list[list[Page]]] | None = None
 
     @property
     def is_waiting(self) -> bool:
-        """Whether it cannot proceed until other queries have freed memory."""
+        """Whether it cannot proceed until other queries have freed memory, or computed its results."""
+        if (wait := self.binding.wait) is not None:
+            return not (self.binding.is_cancelled or wait.is_over())
         reservation = self.binding.reservation
         return not (reservation is None or self._scan or self.binding.is_cancelled or reservation.is_due)
 
@@ -115,8 +118,13 @@ class Execution:
             else:
                 self.prepared.work = self.work
                 self.prepared.n_apart -= 1
+                is_reusing = self.binding.n_reused_rows > self.n_scanned_rows
+                self.prepared.reusing_share += (is_reusing - self.prepared.reusing_share) / AVERAGED
             self.prepared.facts.peak_bytes = self.binding.peak_bytes or self.prepared.facts.peak_bytes
             self.prepared.has_short_steps = not self.prepared.facts.has_slow_calls
+            if self.binding.n_reused_rows:
+                self._counters["rows_reused"] += self.binding.n_reused_rows
+                self._counters["reusing_reads"] += 1
             self._counters["program_reads"] += len(stop.value)
             self._counters["operations"] += len(stop.value)
             self.end()
@@ -137,6 +145,7 @@ class Execution:
                 return
             n_visited = sum([each.frame.item(ops.N_VISITED) for each in (self._scan, *self._scan.parts)])
             self._counters["rows_scanned"] += n_visited * ops.ZONE_ROWS
+            self.n_scanned_rows += n_visited * ops.ZONE_ROWS
         if self._steps is None:
             self._steps = _steps(self.prepared, self.binding)
         self._scan, self.scans = None, []
@@ -168,6 +177,7 @@ def _unfinished(scan: ProgramScan) -> tuple[list[ProgramScan], Exception | None]
 
 def _steps(prepared: PreparedShape, binding: Binding) -> Steps[list[list[Page]]]:
     for _ in range(_ATTEMPTS_MAX):
+        binding.n_reused_rows = 0
         try:
             while binding.reservation is not None and not binding.reservation.try_again():
                 yield None
@@ -184,6 +194,13 @@ def _steps(prepared: PreparedShape, binding: Binding) -> Steps[list[list[Page]]]
             else:
                 prepared.is_supported = False
             raise
+        except (ProgramDeclinedError, QueryMemoryError, MemoryError):
+            # Kept results must not cause a refusal, so only the failure of a plain scan counts.
+            if binding.is_cancelled or not binding.has_kept_results:
+                raise
+            binding.may_reuse = binding.has_kept_results = False
+            if binding.reservation is not None:
+                binding.reservation.release()
         finally:
             binding.products, binding.held, binding.n_bytes = {}, [], 0  # The products refer to the binding.
     raise UnsupportedError

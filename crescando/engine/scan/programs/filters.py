@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -53,6 +54,15 @@ def all_keys(binding: Binding) -> tuple[int, int]:
     return KEY_MIN, KEY_MAX
 
 
+class RangeTest(NamedTuple):
+    """The test at a `position` that replaces the inequalities `terms` of a column."""
+
+    column: int
+    position: int
+    terms: list[Apply]
+    interval: Interval
+
+
 class TableFilter:
     """The predicate of a table as tests, and the conjuncts that are left, in its own column ids.
 
@@ -62,6 +72,7 @@ class TableFilter:
     def __init__(self, key: int, table: ScanTable, plan: ShapePlan | None) -> None:
         self.key, self._columns = key, sorted(table.types)
         self._tests: list[Slots] = []
+        self.ranges: list[RangeTest] = []
         self.residual: list[Term] = []
         self.tested: list[Term] = []
         """The conjuncts that the tests replace."""
@@ -80,6 +91,8 @@ class TableFilter:
                 self.tested += terms
                 strings = self._strings(path.column, kind)
                 interval = interval_of(path.comparisons, kind.scale, strings, allows_null=True)
+                if not path.is_point:
+                    self.ranges.append(RangeTest(path.column, len(self._tests), terms, interval))
                 self._tests.append(self.test(path.column, interval))
         self._n_exact = len(self._tests)
         for path in plan.column_paths if plan else ():

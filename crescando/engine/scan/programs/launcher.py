@@ -90,3 +90,4 @@ class Launcher:
         self.states.before_change()
         self.resources.buffers.clear()
         self.resources.memos.clear()
+        self.resources.kept.clear()

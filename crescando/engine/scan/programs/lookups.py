@@ -154,6 +154,11 @@ class MemoLookup:
         return plain_operand(numbers, valid, kind)
 
     @property
+    def numbers_results(self) -> bool:
+        """Whether its results are numbers that only the memo can turn into values."""
+        return self._has_codes or self._is_key
+
+    @property
     def string_column(self) -> int | None:
         """The stored string column that is its only input, if there is one."""
         operand = self._digits[0].operand

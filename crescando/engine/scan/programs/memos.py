@@ -31,6 +31,8 @@ class Memo:
     def __init__(self, size: int, width: int, kind: DataType) -> None:
         self.entries = np.zeros(size, np.int32 if width == 4 else np.int64)
         self.address = self.entries.ctypes.data
+        self.identity = object()
+        """Stands for its numbering without retaining its memory."""
         self.n_ahead, self.cursor = _AHEAD_MIN, 0
         self.n_dense = 0
         """The entries that were filled ahead of a scan which needed most of them."""

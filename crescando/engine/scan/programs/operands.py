@@ -80,6 +80,8 @@ class OperandEmitter:
         self.parts: dict[int, Part] = {}
         """By the number of the relation. -1 is the scanned table under its own column ids."""
         self._sample, self._pinned, self._comparands = sample, pinned, comparands
+        self.numbering: list[MemoLookup] = []
+        """The memos that number their results."""
         self._has_rejected = False
         self._memoized: dict[tuple[Term, bool, bool], Operand | None] = {}
         self._lookups: dict[Term, MemoLookup] = {}
@@ -556,6 +558,8 @@ class OperandEmitter:
                 )
                 found = lookup.emit(self.assembler)
                 self._lookups[term] = lookup
+                if lookup.numbers_results:
+                    self.numbering.append(lookup)
             self._memoized[term, as_units, is_key] = found
         return self._memoized[term, as_units, is_key]
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
+from typing import Any
 
+from crescando.datatypes.temporal.units import DAY
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.programs.binding import Binding
@@ -15,6 +18,7 @@ from crescando.engine.scan.programs.routes import Methods, Route, Router
 from crescando.engine.scan.programs.teams import Sharing
 from crescando.engine.scan.programs.zone_totals import needs_only_zones
 from crescando.engine.statement.relations import Relation, Stored
+from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import scalar_checker
 
@@ -28,8 +32,11 @@ Check with ``bench-dashboards``."""
 FIXED_WORK = 300_000
 """What an execution costs in Python, beyond the work that it counts. Check with ``bench-shared``."""
 
-_AVERAGED = 16
-"""The time of a shape is a moving average of about this many executions. Check with ``bench-shared``."""
+AVERAGED = 16
+"""The figures of a shape are moving averages of about this many executions. Check with ``bench-shared``."""
+
+REUSING_SHARE_MIN, _SAMPLED_READS, _TRIAL_INTERVAL_MAX = 0.1, 32, 64
+"""See `PreparedShape.is_refreshed_by`. Check with ``bench-refresh``."""
 
 _NO_JOINS = Route()
 
@@ -59,6 +66,8 @@ class PreparedShape:
         The recent time of one execution in a deferred batch, or 0 if none has been measured.
     n_apart : int
         How many more of its reads run as programs even in a crowd; see `scan.executors`.
+    reusing_share : float
+        The share of its recent executions that had most of their rows from kept results.
     """
 
     def __init__(self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable]) -> None:
@@ -82,7 +91,8 @@ class PreparedShape:
         filters = {number: TableFilter(key, tables[key], plans.get(number)) for number, key in keys.items()}
         self.outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
         self.facts, self.work, self.team_work = Facts(), 0, 0
-        self.program_s, self.n_apart = 0.0, 0
+        self.program_s, self.n_apart, self.reusing_share = 0.0, 0, 0.0
+        self._n_repetitive_crowds = self._n_trials = 0
         self.sharing = Sharing(plan) if isinstance(plan, JoinPlan) else None
         self.programs: list[Program] = []
         self.n_bytes, self.has_short_steps = 0, False
@@ -108,6 +118,29 @@ class PreparedShape:
         self.n_bytes = sum([each.n_bytes for each in self.programs])
         return program
 
+    def is_refreshed_by(self, crowd: Iterable[tuple[Any, ...]]) -> bool:
+        """Return whether reads with some parameters should share kept results instead of a team or a cycle.
+
+        Only a program can find out whether they do, so a crowd that repeats itself gets a trial at times.
+        """
+        if self.reusing_share > REUSING_SHARE_MIN:
+            return True
+        if self.work and not any(each.can_keep for each in self.programs):
+            return False
+        sample = list(islice(crowd, _SAMPLED_READS))
+        questions = {repr([_roughly(x, each[x.index]) for x in self.plan.parameters]) for each in sample}
+        if 2 * len(questions) > len(sample):
+            return False
+        self._n_repetitive_crowds += 1
+        if self._n_repetitive_crowds < min(1 << self._n_trials, _TRIAL_INTERVAL_MAX):
+            return False
+        self._n_repetitive_crowds, self._n_trials = 0, self._n_trials + 1
+        return True
+
+
+def _roughly(parameter: Parameter, value: Any) -> Any:
+    return value // DAY if parameter.type.is_timestamp and isinstance(value, int) else value
+
 
 def record_programs(executions: Sequence[tuple[PreparedShape, int]], seconds: float) -> None:
     """Divide the time of a batch of programs among its executions, by the work of each."""
@@ -115,7 +148,7 @@ def record_programs(executions: Sequence[tuple[PreparedShape, int]], seconds: fl
     for prepared, work in executions:
         own_s = seconds * (work + FIXED_WORK) / total
         mean_s = prepared.program_s or own_s
-        prepared.program_s = mean_s + (own_s - mean_s) / _AVERAGED
+        prepared.program_s = mean_s + (own_s - mean_s) / AVERAGED
 
 
 def names_keys(plan: ShapePlan, table: ScanTable) -> bool:

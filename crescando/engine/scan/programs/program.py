@@ -16,6 +16,9 @@ from crescando.engine.scan.programs.pages import Page
 from crescando.engine.scan.programs.routes import Route
 from crescando.engine.scan.programs.scans import Code, ProgramScan, Steps
 
+ScanRunner = Callable[[Binding], Steps[ProgramScan]]
+"""Runs a scan to its end."""
+
 Preparation = Callable[[Binding], Steps[None]]
 """Adds to the products of an execution."""
 
@@ -26,9 +29,9 @@ def finished(code: Code, binding: Binding) -> Steps[ProgramScan]:
     return (yield from merged(scan)) if scan.parts else scan
 
 
-def produce(code: Code, finish: Callable[[ProgramScan], None], binding: Binding) -> Steps[None]:
+def produce(run: ScanRunner, finish: Callable[[ProgramScan], None], binding: Binding) -> Steps[None]:
     """Run a scan that precedes the last, and let `finish` add its products."""
-    finish((yield from finished(code, binding)))
+    finish((yield from run(binding)))
 
 
 class ScanStage(NamedTuple):
@@ -45,6 +48,9 @@ class Program:
 
     preparations: list[Preparation]
     last: Code
+    run_last: ScanRunner
+    can_keep: bool
+    """Whether one of its scans can keep results; see `reuse`."""
     stages: list[ScanStage]
     """All its scans in their order, for EXPLAIN."""
     finish: Callable[[ProgramScan], list[list[Page]]]
@@ -91,4 +97,4 @@ class Program:
         """Return the pages of an execution's read, or those of each member of its team."""
         for prepare in self.preparations:
             yield from prepare(binding)
-        return self.finish((yield from finished(self.last, binding)))
+        return self.finish((yield from self.run_last(binding)))

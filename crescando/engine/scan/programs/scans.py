@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -12,7 +12,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.work import WORK
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.programs import start
+from crescando.engine.kernels.programs import rewind, start
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.statement.shape import Term
 
@@ -100,6 +100,7 @@ class ProgramScan:
 
     __slots__ = (
         "_arguments",
+        "_chosen",
         "_grown",
         "address",
         "binding",
@@ -121,6 +122,7 @@ class ProgramScan:
         self.parts: list[ProgramScan] = []
         self.is_part = False
         self.error: Exception | None = None
+        self._chosen: I64 | None = None
         self._grown: dict[int, I64] = {}
         if is_large := code.n_words > _FRAME_WORDS_MAX:
             binding.charge(8 * code.n_words)
@@ -129,10 +131,24 @@ class ProgramScan:
         )
         self.address: int = kernels.selected(start)(self.frame, code.template, arguments)
 
+    def twin(self) -> ProgramScan:
+        """Return a new scan with the same arguments."""
+        return ProgramScan(self.code, self.binding, self._arguments)
+
+    def set_arguments(self, slot: int, words: Sequence[int]) -> None:
+        """Replace some consecutive arguments while it is not running."""
+        first, self._arguments = self.code.template.item(ops.ARGUMENTS) + slot, self._arguments.copy()
+        self._arguments[slot : slot + len(words)] = self.frame[first : first + len(words)] = words
+
+    def rewind(self, chosen: I64) -> None:
+        """Let it add the zones of a bitmap to its results. It must be undivided, and not running."""
+        self._chosen, self.work = chosen, 0
+        kernels.selected(rewind)(self.address, chosen)
+
     def add_part(self) -> ProgramScan:
-        """Return a new part, which has the same arguments."""
-        part = ProgramScan(self.code, self.binding, self._arguments)
-        part.is_part = True
+        """Return a new part, which has the same arguments and chosen zones."""
+        part = self.twin()
+        part.is_part, part._chosen, part.frame[ops.CHOSEN] = True, self._chosen, self.frame[ops.CHOSEN]
         self.parts.append(part)
         return part
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import ref
 
 import numpy as np
@@ -41,6 +41,38 @@ class Lease:
     """Keeps states open for as long as it exists."""
 
     __slots__ = ("__weakref__",)
+
+
+class SegmentVersion(NamedTuple):
+    """The rows of a segment, and the number of updates of each column."""
+
+    n_rows: int
+    updates: Mapping[int, int]
+
+
+class StateVersion:
+    """Identifies the contents of a state without retaining them.
+
+    `segments` and `positions` are by the identity of each segment's `Zones`. `full_zones` is a set as in
+    `reuse.zone_sets`.
+    """
+
+    __slots__ = ("full_zones", "positions", "segments")
+
+    def __init__(self, segments: Iterable[Segment]) -> None:
+        self.segments = {each.zones.identity: SegmentVersion(each.n_rows, each.versions) for each in segments}
+        self.positions = {identity: position for position, identity in enumerate(self.segments)}
+        self.full_zones = 0
+        for position, each in enumerate(self.segments.values()):
+            self.full_zones |= (1 << each.n_rows // ops.ZONE_ROWS) - 1 << position * ops.SEGMENT_ZONES
+
+    def precedes(self, other: StateVersion) -> bool:
+        """Return whether one of its segments lacks a write that another version has."""
+        for identity, ours in self.segments.items():
+            theirs = other.segments.get(identity, ours)
+            if ours.n_rows < theirs.n_rows or sum(ours.updates.values()) < sum(theirs.updates.values()):
+                return True
+        return False
 
 
 class TableState(TableSnapshot):
@@ -96,6 +128,17 @@ class TableState(TableSnapshot):
             self._held += (layout,)
             self._restricted[scope] = layout.ctypes.data
         return self._restricted[scope]
+
+    @cached_property
+    def version(self) -> StateVersion:
+        """What kept results record of it."""
+        return StateVersion(self.segments)
+
+    @cached_property
+    def zone_numbers(self) -> I64:
+        """The number in `reuse.zone_sets` of each zone of `zone_map`."""
+        n_rows = np.array([each.n_rows for each in self.segments], np.int64)
+        return np.flatnonzero(np.arange(ops.SEGMENT_ZONES) * ops.ZONE_ROWS < n_rows[:, None])
 
     @cached_property
     def zone_map(self) -> ZoneMap:
