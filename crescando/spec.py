@@ -132,6 +132,8 @@ class ClusterSpec:
         the default transport, the processes of an embedded store exchange messages in memory.
     labels : mapping
         Labels of storage nodes, for placement and routing plug-ins: ``{"s1": {"region": "eu"}}``.
+    reuse : bool
+        Whether storage processes keep the partial results of grouping scans for later queries.
 
     Raises
     ------
@@ -159,6 +161,7 @@ class ClusterSpec:
     routing: Choice = "rubberband"
     placement: Choice | None = None
     labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict, hash=False)
+    reuse: bool = True
 
     def choices(self) -> dict[str, Choice]:
         """Return the selected plug-ins by kind."""
@@ -176,6 +179,8 @@ class ClusterSpec:
                 raise SpecError(f"{name} must be an integer of at least 1, not {value!r}")
         if isinstance(self.standby_routers, bool) or not self.standby_routers >= 0:
             raise SpecError(f"standby_routers must be a non-negative integer, not {self.standby_routers!r}")
+        if not isinstance(self.reuse, bool):
+            raise SpecError(f"reuse must be True or False, not {self.reuse!r}")
         if self.routers % 2 == 0:
             warnings.warn(
                 f"{self.routers} routers tolerate no more failures than {self.routers - 1}; use an odd "

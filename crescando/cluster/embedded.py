@@ -102,7 +102,9 @@ class Cluster(Administration):
             self._directory_lock = undo.enter_context(ExitStack())
             self._team = HelperPool(spec.scan_threads)  # Threads that share a scan.
             undo.callback(self._team.close, timeout_s)
-            make_engine = partial(components.make_engine, self._team, durable=path is not None)
+            make_engine = partial(
+                components.make_engine, self._team, durable=path is not None, reuse=spec.reuse
+            )
             stored = None
             if path is not None:
                 disk = self._directory_lock.enter_context(locked(path))
@@ -494,6 +496,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     timeout_s: float = 30.0,
     atomic_statements: bool = False,
     dialect: str = "crescando",
+    reuse: bool | None = None,
 ) -> Store[Cluster]:
     """Open an embedded store, which runs a whole cluster in this process.
 
@@ -524,6 +527,9 @@ def open(  # Shadows the built-in, like `gzip.open`.
         Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
     dialect : {"crescando", "postgres"}
         The dialect of SQL statements, which sessions inherit. In PostgreSQL's, every statement is atomic.
+    reuse : bool, optional
+        Whether the store keeps the partial results of grouping scans for later queries, as it does by
+        default. Overrides `spec`.
 
     Returns
     -------
@@ -537,7 +543,9 @@ def open(  # Shadows the built-in, like `gzip.open`.
         If the settings are invalid.
     """
     choices = zip(
-        (*COMPONENTS, "labels"), (transport, consensus, routing, engine, placement, labels), strict=True
+        (*COMPONENTS, "labels", "reuse"),
+        (transport, consensus, routing, engine, placement, labels, reuse),
+        strict=True,
     )
     overrides: dict[str, Any] = {name: value for name, value in choices if value is not None}
     # Checked before anything starts, because a later error would leave the cluster running.

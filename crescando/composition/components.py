@@ -103,9 +103,14 @@ class Components:
         wire.codec_for(self.consensus)  # Reports invalid declarations even if no message is ever encoded.
         return create_member(self.consensus, context)
 
-    def make_engine(self, workers: Workers, node: str, *, durable: bool = False) -> Engine:
+    def make_engine(
+        self, workers: Workers, node: str, *, durable: bool = False, reuse: bool = True
+    ) -> Engine:
         """Return an empty engine for a storage node."""
-        return create_engine(self.engine, workers, node, durable=durable)
+        engine = create_engine(self.engine, workers, node, durable=durable)
+        if not reuse and (disable_reuse := getattr(engine, "disable_reuse", None)) is not None:
+            disable_reuse()
+        return engine
 
     def make_transport(
         self,

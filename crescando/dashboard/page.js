@@ -32,6 +32,7 @@ const count = scaled(1, "");
 const rate = scaled(1, "/s");
 const bytes = scaled(1024, " B", " KiB", " MiB", " GiB", " TiB");
 const duration = scaled(1000, " µs", " ms", " s");
+const rowRate = scaled(1000, "/s", " k/s", " M/s", " G/s");
 const percent = (share) => `${count(100 * share)}%`;
 
 const UNITS = { count, rate, bytes, duration };
@@ -47,7 +48,10 @@ const FIGURES = [
   ["Direct latency", "direct_latency_us", duration, () => "mean per direct query"],
   ["Program reads", "program_reads", rate, (totals) => `declined ${rate(totals.program_declines)}`],
   ["Shared reads", "shared_reads", rate, () => "in a common scan"],
-  ["Rows scanned", "rows_scanned", scaled(1000, "/s", " k/s", " M/s", " G/s"), () => "all executors"],
+  ["Rows scanned", "rows_scanned", rowRate, () => "all executors"],
+  ["Rows reused", "rows_reused", rowRate, () => "in place of a scan"],
+  ["Reusing reads", "reusing_reads", rate, () => "that use kept results"],
+  ["Kept results", "kept_bytes", bytes, () => "all replicas"],
 ];
 const COLUMNS = [
   ["Rows", "rows", count],

@@ -27,8 +27,10 @@ _COUNTERS = (
     "program_declines",
     "shared_reads",
     "rows_scanned",
+    "rows_reused",
+    "reusing_reads",
 )
-_GAUGES = ("rows", "queued", "memory_bytes", "memory_limit", "feeds", "feed_lag")
+_GAUGES = ("rows", "queued", "memory_bytes", "memory_limit", "feeds", "feed_lag", "kept_bytes")
 
 
 class Figure(NamedTuple):

@@ -260,7 +260,9 @@ def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
     cluster = _checked("cluster", tables.get("cluster", {}), _CLUSTER)
     groups = {
         kind: _checked(
-            kind, tables.get(kind, {}), _GROUP | ({"scan_threads": int} if kind == "storages" else {})
+            kind,
+            tables.get(kind, {}),
+            _GROUP | ({"scan_threads": int, "reuse": bool} if kind == "storages" else {}),
         )
         for kind in _ROLES
     }
@@ -331,6 +333,7 @@ def _spec(
                 replication=cluster.get("replication", 3),
                 labels=tables.get("labels", {}),
                 scan_threads=groups["storages"].get("scan_threads", 1),
+                reuse=groups["storages"].get("reuse", True),
                 **parts,
             )
         except PluginError:

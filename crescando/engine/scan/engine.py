@@ -522,6 +522,10 @@ class ScanEngine(OldEngineMethods):
         resources.buffers.bytes_max = min(resources.buffers.bytes_max, bytes_max // _BUFFERS_SHARE)
         resources.kept.bytes_max = min(resources.kept.bytes_max, bytes_max)
 
+    def disable_reuse(self) -> None:
+        """Let no read keep or reuse partial results. Call this before the first read."""
+        self._programs.resources = self._programs.resources._replace(may_reuse=False)
+
     def use_pool(self, pool: Pool, *, keeps_join_limit: bool) -> None:
         """Reserve the memory of reads from a pool. It can replace the limit that `limit_memory` has set."""
         resources = self._programs.resources

@@ -206,7 +206,9 @@ class Node:
 
     def _make_engine(self) -> Engine:
         self._team = self._team or HelperPool(self.file.spec.scan_threads)
-        return self._components.make_engine(self._team, self.me.node, durable=self._startup is not None)
+        return self._components.make_engine(
+            self._team, self.me.node, durable=self._startup is not None, reuse=self.file.spec.reuse
+        )
 
     def _restart(self, reason: str) -> None:
         """Make the node exit, so that the launcher or service manager restarts it."""

@@ -73,6 +73,7 @@ def make_parser() -> argparse.ArgumentParser:
         ("--transport", "NAME", "tls", "the cluster's transport plug-in"),
     ):
         add(flag, metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})")
+    add("--no-reuse", action="store_true", help="without a URL: keep no partial results for later queries")
 
     follow.add_options(parser)
     monitoring.add_options(parser)
@@ -153,12 +154,14 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
         raise SpecError("--db is empty; give a data directory or a crescando:// URL")
     store: crescando.Store[Any]
     if "://" in args.db:
+        if args.no_reuse:
+            raise SpecError("--no-reuse does not apply to a URL; set storages.reuse in the cluster file")
         store = crescando.connect(
             args.db, tls=args.tls, client=args.client, transport=args.transport, atomic_statements=True
         )
     else:
         try:
-            store = crescando.open(args.db, atomic_statements=True)
+            store = crescando.open(args.db, atomic_statements=True, reuse=not args.no_reuse)
         except DiskError as error:
             if args.unfollow and "is in use by another store" in str(error):
                 raise SpecError(f"{args.db} is in use; stop its server before --unfollow") from None

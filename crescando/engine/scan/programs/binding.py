@@ -52,6 +52,7 @@ class Resources(NamedTuple):
     bytes_max: int
     read_bytes_max: int
     pool: Pool = UNLIMITED
+    may_reuse: bool = True
 
 
 class Request(NamedTuple):

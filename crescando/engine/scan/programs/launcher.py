@@ -40,7 +40,13 @@ class Launcher:
         # A transaction adds the rows that it has written to a read of one table, but never to a join.
         is_final = prepared.is_join and operation.scope == WHOLE_SCOPE
         request = Request(
-            operation.parameters, states, operation.scope, operation.number, operation.position, is_final
+            operation.parameters,
+            states,
+            operation.scope,
+            operation.number,
+            operation.position,
+            is_final,
+            may_reuse=self.resources.may_reuse,
         )
         return Execution(prepared, request, self.resources, lease, self._counters)
 
@@ -49,7 +55,9 @@ class Launcher:
         executions: list[Execution] = []
         for prepared, (_, parameters, first_groups) in zip(found, reads, strict=True):
             lease, states = self._open(prepared, {})
-            request = Request(parameters, states, first_groups=first_groups)
+            request = Request(
+                parameters, states, first_groups=first_groups, may_reuse=self.resources.may_reuse
+            )
             executions += (Execution(prepared, request, self.resources, lease, self._counters),)
         return executions
 
