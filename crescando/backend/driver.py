@@ -24,6 +24,7 @@ from crescando._signals import refuse_reentry
 from crescando.backend.queue import SubmissionQueue
 from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
+from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
@@ -158,6 +159,8 @@ class ClientDriver:
         for index, pending in enumerate(pendings):
             if (common or requests[index].shape).kind is _READ:
                 pending.read_since_s = now_s
+        if (observed := OBSERVED_READS.get()) is not None:
+            observed += pendings
         caller_loop = _get_running_loop() if may_defer else None
         queue = self._queue
         with self._loop.lock:

@@ -144,6 +144,9 @@ class ReplicaScan(DirectScan, gc=False, eq=False, kw_only=True):
                 totals.n_queries += 1
                 totals.n_reads += n_reads
                 totals.query_s += elapsed_s
+            for each in self.executions:
+                self.n_reused_rows += each.binding.n_reused_rows
+                self.n_scanned_rows += each.n_scanned_rows
             self.fulfil([_outcome(each.results, self.position) for each in self.executions])
             self.executions = ()
         return is_done

@@ -21,7 +21,7 @@ from crescando.client.execution.local_rows import outcome_of
 from crescando.composition.readers import DirectTotals, Readers, ReplicaScan, decline_all
 from crescando.engine.base import Engine
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import Shape
+from crescando.engine.statement.shape import JoinShape, Shape
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.routing.rubberband.config import Rubberband
@@ -104,7 +104,7 @@ class SoleReplica:
         """Take the snapshot of a scan or set its result, without notifying the waiter."""
         scan.position = Position(self._position + 1)
         shape, parameters, _ = scan.reads[0]
-        is_plain = type(shape) is Shape and not scan.reads[1:]
+        is_plain = type(shape) is not JoinShape and not scan.reads[1:]
         if is_plain and (rows := self._search(engine, shape, parameters)) is not None:
             scan.is_lookup = True
             self._totals.n_lookups += 1

@@ -89,6 +89,8 @@ class Partials(msgspec.Struct, frozen=True, array_like=True):
     part : int
     has_more : bool
         See `Rows`.
+    row_counts : tuple of int, or None
+        The rows that a program has reused and scanned. Only the last page of its result has them.
     """
 
     number: I64
@@ -100,6 +102,7 @@ class Partials(msgspec.Struct, frozen=True, array_like=True):
     states: tuple[States, ...]
     part: int = 0
     has_more: bool = False
+    row_counts: tuple[int, int] | None = None
 
     def of_read(self, index: int) -> tuple[int, tuple[Column, ...], tuple[States, ...]]:
         """Return the group count, keys and states of read `index`."""

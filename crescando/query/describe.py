@@ -15,6 +15,7 @@ from crescando.query.logical import walk
 from crescando.query.logical.plan import Output, Query
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.parser.reuse import REUSE
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
 
 ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
@@ -31,6 +32,8 @@ def describe(
     """
     if parsed.is_explain:
         return (ColumnDef("plan", DataType.STRING),)
+    if parsed.tree.key == "set" and parsed.tree.value is None:
+        return (ColumnDef(REUSE, DataType.STRING),)
     if parsed.tree.key in DEFINITIONS:
         return ()
     if parsed.tree.key not in WRITES:

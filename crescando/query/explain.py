@@ -9,6 +9,8 @@ from html import escape
 from typing import cast
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.reuse import OBSERVED_READS, row_counts
+from crescando.client.futures.pending import Pending
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
@@ -48,17 +50,29 @@ class Explain(SqlPlan):
             raise parsed.unsupported(parsed.tree, problem)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
-        plan = self._planner(PlanContext(run.dispatcher.home, self._parsed, run.catalog()))
+        # Results are kept by shape, so the plan must have the shapes of an ordinary execution.
+        context = PlanContext(run.dispatcher.home, self._parsed, run.catalog(), self.is_exact)
+        plan = self._planner(context).guard_names()
+        reads: list[Pending] = []
         token = EXPLAINING.set(self._parsed)
+        observing = OBSERVED_READS.set(reads if self._parsed.is_analyze else None)
         try:
             lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
             declined = declined_paths(plan, run, params)
         finally:
+            OBSERVED_READS.reset(observing)
             EXPLAINING.reset(token)
         figures = [each for each in lines if each.startswith(("Remainder: ", "Ran: ", "Total: "))]
-        lines = [*lines[: len(lines) - len(figures)], *declined, *figures]
+        lines = [*lines[: len(lines) - len(figures)], *declined, *_rows_line(reads), *figures]
         page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
         return _PlanLines(Position(0), Position(0), page)
+
+
+def _rows_line(reads: list[Pending]) -> list[str]:
+    """Return the line with the reused and scanned rows, unless no program has reported any."""
+    counts = list(row_counts(reads))
+    n_reused, n_scanned = sum(n for n, _ in counts), sum(n for _, n in counts)
+    return [f"Rows: {n_reused:,} reused, {n_scanned:,} scanned"] if n_reused or n_scanned else []
 
 
 def _analyzed(plan: SqlPlan, run: StatementRun, params: Params) -> list[str]:

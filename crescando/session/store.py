@@ -208,6 +208,20 @@ class Session:
         """The settings of this session's row locks, which can be changed in place."""
         return self._dispatcher.locking
 
+    @property
+    def reuse(self) -> bool:
+        """Whether this session's queries keep and reuse partial results, if the store does.
+
+        An assignment has the effect of ``SET crescando.reuse``.
+        """
+        return self._dispatcher.reuse.is_on
+
+    @reuse.setter
+    def reuse(self, is_on: bool) -> None:
+        if not isinstance(is_on, bool):
+            raise SpecError(f"reuse must be True or False, not {is_on!r}")
+        self._dispatcher.reuse.is_on = is_on
+
     def advisory_locks(self) -> AdvisoryLocks:
         """Return a new holder of locks on keys of your choice, which exclude all clients of the cluster.
 

@@ -9,6 +9,7 @@ from functools import partial
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import outcome_of
+from crescando.client.execution.reuse import without_reuse
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import hash_row
@@ -81,6 +82,8 @@ class Sender:
         if not requests:  # The transaction's own rows can answer a read, and a batch must not be empty.
             return []
         self.check_running()
+        if not self.home.reuse.is_on:
+            requests = without_reuse(requests)
         if (snapshot := self.snapshot) is not None:
             pendings = self._send_with(snapshot, requests)
         else:

@@ -25,12 +25,16 @@ class DirectScan(Pending, gc=False, eq=False, kw_only=True):
         Why a program has declined a read that it had begun.
     n_bytes : int
         The most memory that its programs have reserved.
+    n_reused_rows, n_scanned_rows : int
+        The rows that kept results have covered, and those that its programs have scanned.
     """
 
     is_cancelled: bool = False
     is_lookup: bool = False
     failure: str | None = None
     n_bytes: int = 0
+    n_reused_rows: int = 0
+    n_scanned_rows: int = 0
 
     def check_memory(self) -> None:
         """Raise if it was refused for a lack of memory, which the log's path would have too."""

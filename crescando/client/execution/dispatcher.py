@@ -37,6 +37,7 @@ from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
+from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
 from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.pending import Pending
@@ -271,6 +272,11 @@ class Dispatcher:
         return LockSettings()
 
     @cached_property
+    def reuse(self) -> ReuseSetting:
+        """Whether the session's reads may keep and reuse partial results."""
+        return ReuseSetting() if self.home is self else self.home.reuse
+
+    @cached_property
     def unordered(self) -> Dispatcher:
         """A dispatcher of the session whose operations never wait behind its all-or-nothing writes.
 
@@ -362,6 +368,8 @@ class Dispatcher:
         self.check_usable()
         if any(map(_has_rules, [requests[0]] if isinstance(requests, RequestBatch) else requests)):
             return self._send_with_rules(requests, sources, inputs)
+        if not self.reuse.is_on:
+            requests = without_reuse(requests)
         operations: list[OperationFuture] = []
         for span in yielding_slices(len(requests)):
             sent = list(map(SentOperation, sources[span], inputs[span], repeat(self)))
@@ -389,6 +397,8 @@ class Dispatcher:
 
     def resend(self, request: Request, pending: Pending) -> None:
         """Pass one operation to the backend, or to `order` if it may have to observe rules."""
+        if not self.reuse.is_on:
+            (request,) = without_reuse((request,))
         if _has_rules(request):
             self.order.submit(request, pending)
         else:
@@ -410,6 +420,8 @@ class Dispatcher:
                 sent.number, sent.source, sent.inputs = self.backend.take_number(), None, None
                 sent.fulfil(outcome)
                 return sent
+            if not self.reuse.is_on:
+                (request,) = without_reuse((request,))
         elif _has_rules(request):
             sent.shape = request.shape
             self.order.submit(request, sent)
@@ -438,11 +450,15 @@ class Dispatcher:
         """If it `reads_replica`, start reads there; return None if they must be sent."""
         if self._is_closed or self._generation != _forks.generation:
             return None
+        if not self.reuse.is_on:
+            reads = [(shape_without_reuse(shape), parameters, first) for shape, parameters, first in reads]
         return self.backend.scan_now(reads, self.party is None)
 
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""
         self.check_usable()
+        if not self.reuse.is_on:
+            requests = without_reuse(requests)
         return ConsistentReads(self.backend, requests, self.sessions)
 
     def track(self, handle: V) -> V:
@@ -487,7 +503,7 @@ class _Unordered(Dispatcher):
         super().__init__(session.backend, session.timeout_s)
         self._session, self.statements, self.lock = session, session.statements, session.lock
         self.unread, self.renewals, self.locking = session.unread, session.renewals, session.locking
-        self.party, self.sessions = session.party, session.sessions
+        self.party, self.sessions, self.reuse = session.party, session.sessions, session.reuse
 
     @property
     def root(self) -> Dispatcher:

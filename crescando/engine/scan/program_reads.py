@@ -15,8 +15,9 @@ from operator import attrgetter
 from typing import NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 
-from crescando.engine.base import Cancelled, Lane, Results
+from crescando.engine.base import Cancelled, Lane, Partials, Results
 from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.generations import CycleRun, ReadIds, Runner
@@ -212,7 +213,11 @@ class ProgramBatch:
                 if read.is_cancelled:
                     continue
                 if execution.results is not None:
-                    for page in execution.results[number]:
+                    *pages, last = execution.results[number]
+                    if type(last) is Partials:
+                        counts = execution.binding.n_reused_rows, execution.n_scanned_rows
+                        last = replace(last, row_counts=counts)
+                    for page in *pages, last:
                         self._builder.add(read.operation.sender, page)
                     self._forget(read)
                 elif execution is not read.execution:  # Only the members that fail alone may fail.

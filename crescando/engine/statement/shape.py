@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from enum import Enum
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 import msgspec
 import numpy as np
@@ -185,6 +185,9 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
     returning: tuple[Returned, ...] = ()
     names: int = 0
 
+    may_reuse: ClassVar[bool] = True
+    """Whether a read may keep and reuse partial results. Only subclasses encode it."""
+
     @property
     def is_grouped(self) -> bool:
         """Whether a read returns groups or aggregates instead of rows."""
@@ -235,11 +238,17 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
             raise msgspec.DecodeError(
                 f"a statement can have at most {SHAPE_BYTES_MAX} bytes, not {len(data)}"
             )
-        return (_JOIN_DECODER if data.startswith(_JOIN_HEADER) else _SHAPE_DECODER).decode(data)
+        return _SUBCLASS_DECODERS.get(data[:1], _SHAPE_DECODER).decode(data)
 
     def digest(self) -> bytes:
         """Return the shape's id: the 128-bit digest of its canonical encoding."""
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
+
+
+class NoReuseShape(Shape, frozen=True, array_like=True):
+    """A read of one table from a session that has switched off reuse."""
+
+    may_reuse: bool = False  # type: ignore[misc]
 
 
 class JoinShape(Shape, frozen=True, array_like=True):
@@ -266,6 +275,7 @@ class JoinShape(Shape, frozen=True, array_like=True):
     tables: tuple[int, ...] = ()
     copies: tuple[int, ...] = ()
     floats: bool = False
+    may_reuse: bool = True  # type: ignore[misc]
 
 
 class FirstGroups(NamedTuple):
@@ -522,9 +532,12 @@ def _accept_array(_type: Any, value: Any) -> Any:
 
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array, order="deterministic")
 _SHAPE_DECODER = msgspec.msgpack.Decoder(Shape)
-_JOIN_DECODER = msgspec.msgpack.Decoder(JoinShape)
-_JOIN_HEADER = _ENCODER.encode([None] * len(JoinShape.__struct_fields__))[:3]
-"""A join is recognized by its number of fields, so that all other shapes keep their encoding."""
+_SUBCLASS_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Shape]] = {
+    _ENCODER.encode([None] * len(each.__struct_fields__))[:1]: msgspec.msgpack.Decoder(each)
+    for each in (NoReuseShape, JoinShape)
+}
+"""A subclass is recognized by its number of fields, so that stored shapes keep their encoding. The first byte
+has that number up to 15, and only a join has more."""
 _CONSTANTS_DECODER = msgspec.msgpack.Decoder(tuple[Any, ...], ext_hook=_decode_array)
 _COLUMNS_DECODER = msgspec.msgpack.Decoder(tuple[Column, ...], ext_hook=_decode_array, dec_hook=_accept_array)
 

@@ -6,8 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from crescando.catalog.names import namespace_of
+from crescando.client.data.answer import Answer
 from crescando.client.execution import temporary
 from crescando.expressions.binder.template import Params
+from crescando.expressions.values.columns import string_column
 from crescando.query import views
 from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, sequences, user_types
 from crescando.query.ddl.access import set_access
@@ -18,8 +20,10 @@ from crescando.query.ddl.locks import lock_tables
 from crescando.query.ddl.qualifiers import with_stored_names
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
+from crescando.sql.parser.reuse import REUSE
 from crescando.sql.tree import Node, Parsed
+from crescando.types import Position
 
 
 def _view_columns(node: Node) -> list[views.ViewColumn]:
@@ -84,7 +88,7 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
 
 
 class Definition(SqlPlan):
-    """A statement that is neither a change nor CREATE TABLE has no effect."""
+    """A statement that is neither a change nor CREATE TABLE has no effect, except on ``crescando.reuse``."""
 
     def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
@@ -92,8 +96,10 @@ class Definition(SqlPlan):
         self._context, self._key = context, context.parsed.tree.key
         self.is_write = self._key in _CHANGES or self._key == "create table"
 
-    def run(self, run: StatementRun, params: Params) -> None:
+    def run(self, run: StatementRun, params: Params) -> Answer | None:
         values = self.values(params)
+        if self._key == "set" and self.parsed.tree.name == REUSE:
+            return _set_or_show_reuse(run, self.parsed.tree.value)
         if self._key == "lock table":
             lock_tables(run, self.parsed)
         parsed = with_stored_names(run, self._context.parsed)
@@ -107,10 +113,21 @@ class Definition(SqlPlan):
         finally:
             if namespace.is_temporary:
                 temporary.register(run.dispatcher, namespace)
+        return None
+
+
+def _set_or_show_reuse(run: StatementRun, is_on: bool | None) -> Answer | None:
+    setting = run.dispatcher.reuse
+    if is_on is not None:
+        setting.is_on = is_on
+        return None
+    value = string_column(DataType.STRING, ["on" if setting.is_on else "off"], None)
+    return Answer.of(Position(0), (REUSE,), [value])
 
 
 def plan_ddl(context: PlanContext) -> SqlPlan:
     """Plan one of the `DEFINITIONS`."""
-    if context.parsed.tree.key in ("set", "pragma"):
+    tree = context.parsed.tree
+    if tree.key in ("set", "pragma") and isinstance(tree.value, list):  # `read_reuse` checks its own value.
         ignored.require_harmless(context.parsed)
     return Definition(context)

@@ -14,6 +14,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.direct import DirectScan
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, _Handle
+from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps, block
 from crescando.errors import ReadCancelledError
@@ -42,6 +43,8 @@ def begin_directly(plan: SqlPlan, session: Dispatcher, params: Any) -> tuple[Dir
 
 def wait_for(run: StatementRun, scan: DirectScan) -> Sequence[ReadOutcome] | None:
     """Block until a scan is done, and return its result."""
+    if (observed := OBSERVED_READS.get()) is not None:
+        observed.append(scan)
     if not scan._is_done and not block(run.track(scan), run.left_s):
         raise run.expired()
     if scan.is_cancelled:

@@ -43,6 +43,7 @@ from crescando.sql.clock import Clock, carried
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
+from crescando.sql.parser.reuse import REUSE
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
@@ -62,7 +63,11 @@ def command_of(text: str) -> Control | SetClock | str | None:
     if not isinstance(text, str):
         raise StatementError(f"a statement must be a str, not {type(text).__name__}")
     first = next(scan(text, POSTGRES), None)
-    if first is None or first.kind != "word" or first.value not in _COMMANDS:
+    if first is None or first.kind != "word":
+        return None
+    if first.value == "show" and REUSE in text.lower():
+        return text[first.start :]
+    if first.value not in _COMMANDS:
         return None
     # Leading comments are dropped, because the store's do not nest.
     return parse_control(text, POSTGRES) or parse_setting(text) or text[first.start :]
@@ -192,7 +197,9 @@ class PostgresExecutor:
     def describe(self, text: str, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""
         self._executor.dispatcher.check_usable()
-        if command_of(text) is not None:
+        if isinstance(command := command_of(text), str) and REUSE in command.lower():
+            return self._executor.describe(command, given)
+        if command is not None:
             return Description((), ())
         n_given = max(
             (int(each.value[:9]) for each in scan(text, POSTGRES) if each.kind == "parameter"), default=0

@@ -38,7 +38,7 @@ class DraftDispatcher(Dispatcher):
         super().__init__(cast("Backend", _DraftBackend(session.unordered.backend, draft)), session.timeout_s)
         self._session, self.draft = session, draft
         self.order, self.locking, self.unread = session.order, session.locking, session.unread
-        self.current_values = session.current_values
+        self.current_values, self.reuse = session.current_values, session.reuse
 
     @property
     def root(self) -> Dispatcher:

@@ -46,17 +46,20 @@ class Launcher:
             operation.number,
             operation.position,
             is_final,
-            may_reuse=self.resources.may_reuse,
+            may_reuse=self.resources.may_reuse and operation.shape.may_reuse,
         )
         return Execution(prepared, request, self.resources, lease, self._counters)
 
     def begin_whole(self, found: Sequence[PreparedShape], reads: Sequence[Read]) -> list[Execution]:
         """Begin some valid reads of whole tables that have no log position."""
         executions: list[Execution] = []
-        for prepared, (_, parameters, first_groups) in zip(found, reads, strict=True):
+        for prepared, (shape, parameters, first_groups) in zip(found, reads, strict=True):
             lease, states = self._open(prepared, {})
             request = Request(
-                parameters, states, first_groups=first_groups, may_reuse=self.resources.may_reuse
+                parameters,
+                states,
+                first_groups=first_groups,
+                may_reuse=self.resources.may_reuse and shape.may_reuse,
             )
             executions += (Execution(prepared, request, self.resources, lease, self._counters),)
         return executions

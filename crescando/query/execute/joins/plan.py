@@ -9,7 +9,9 @@ from typing import Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.waiting import wait
+from crescando.engine.guard import call_with
 from crescando.errors import (
     PluginError,
     ReadFailedError,
@@ -145,7 +147,9 @@ class SharedJoin(SqlPlan):
 def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:
     """Return the lines of EXPLAIN for a join, or raise one of `FALLBACK_ERRORS`."""
     counting = JoinStatistics().sizes(Reader(run.dispatcher.home.unordered), template.schemas.values())
-    bound, parameters, _ = template.bind(values, wait(counting, run.left_s, what="EXPLAIN"))
+    # These reads are not part of the execution that ANALYZE reports.
+    sizes = call_with(OBSERVED_READS, None, lambda: wait(counting, run.left_s, what="EXPLAIN"))
+    bound, parameters, _ = template.bind(values, sizes)
     steps = _describe(template.query, "Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
     lines = ["Shared join at one log position (native, shared scan)", *indented(list(steps))]
     if EXPLAINING.get().is_verbose:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.reuse import without_reuse
 from crescando.client.execution.stamps import new_nonce
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
@@ -22,7 +23,7 @@ class Reader:
     def __init__(
         self, dispatcher: Dispatcher, snapshot: Snapshot | None = None, *, floats: bool = False
     ) -> None:
-        self.floats = floats
+        self.floats, self.may_reuse = floats, dispatcher.reuse.is_on
         self._dispatcher, self.backend, self._snapshot = dispatcher, dispatcher.backend, snapshot
         self._owns_snapshot = False
         self._sent: Sequence[Pending] = ()
@@ -41,6 +42,8 @@ class Reader:
 
     def send(self, requests: Sequence[Request]) -> Sequence[Pending]:
         """Send reads as one batch."""
+        if not self.may_reuse:
+            requests = without_reuse(requests)
         sent = [Pending(is_concurrent=True) for _ in requests]
         if sent:
             (self._snapshot.submit if self._snapshot else self.backend.submit_batch)(requests, sent)

@@ -26,6 +26,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import _Handle
 from crescando.client.execution.merge import Finish
+from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
@@ -185,6 +186,8 @@ class JoinScheduler:
         """Execute a join in storage. If that fails, return None or raise one of `FALLBACK_ERRORS`."""
         run.check(is_change=False)
         if dispatcher.home is dispatcher:
+            if OBSERVED_READS.get() is not None:  # A shared round has the reads of other statements too.
+                return self._run_alone(run, statement, Reader(dispatcher, floats=True))
             return self._run_shared(run, statement)
         if isinstance(dispatcher, PinnedDispatcher):
             return self._run_alone(run, statement, Reader(dispatcher.home.unordered, dispatcher.snapshot))
@@ -265,12 +268,14 @@ class JoinScheduler:
         self, dispatcher: Dispatcher, statement: JoinStatement, fallback: Callable[[], Any]
     ) -> tuple[_Lane, JoinHandle]:
         # A session with undecided writes has a backend of its own, which holds its reads.
-        key = statement.template.outline, id(dispatcher.backend)
+        may_reuse = dispatcher.reuse.is_on
+        key = statement.template.outline, id(dispatcher.backend), may_reuse
         lane = self._lanes.get(key) or self._lanes.setdefault(key, _Lane(key, dispatcher.backend.call_later))
         if lane.collecting is None:
             # A round must outlive the subsession of its first statement.
             root = dispatcher.root.unordered
             reader = Reader(root if root.backend is dispatcher.backend else dispatcher, floats=True)
+            reader.may_reuse = may_reuse
             lane.collecting = JoinRound(reader, self._statistics, partial(self._end, lane))
             if not lane.n_expected:
                 self._start_later(

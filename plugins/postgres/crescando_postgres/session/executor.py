@@ -77,7 +77,7 @@ class Executor:
         self._locking, self._runner = store.locking, store.sql_runner()
         self.locks = AdvisoryLocks(store, self._warn)
         self.interrupts = Interrupts()
-        self.settings = Settings(user, is_read_only, self._warn, store.locking)
+        self.settings = Settings(user, is_read_only, self._warn, store)
         self.guard = Guard(store, shared.lease.store, self.settings)
         self.planner = Planner(store, shared, self.interrupts, self.settings)
         self.transaction = Transaction(

@@ -166,6 +166,7 @@ _SETTINGS = {
         _Setting("bytea_output", "hex", _one_of("hex"), "hex"),
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
         _Setting("crescando.ddl_commits", "off", boolean),
+        _Setting("crescando.reuse", "on", boolean),
         _Setting(LOCK_IDLE_TIMEOUT, "10s", duration),
         _Setting(MAX_LAG, "0", duration),
         _Setting("DateStyle", "ISO, MDY", _date_style, "ISO with MDY, DMY or YMD"),
@@ -226,9 +227,9 @@ class Settings:
     """The settings of one session, by name in lower case. Changes are undone with their transaction."""
 
     def __init__(
-        self, user: str, is_read_only: bool, warn: Callable[[PgError], None], locking: crescando.LockSettings
+        self, user: str, is_read_only: bool, warn: Callable[[PgError], None], store: crescando.Session
     ) -> None:
-        self._locking, self.clock = locking, Clock()
+        self._store, self._locking, self.clock = store, store.locking, Clock()
         self.path = SearchPath(user=user)
         self.login = 0
         """The OID of `user`, or 0 for a built-in login. `path` has the current role."""
@@ -283,6 +284,7 @@ class Settings:
             for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT, MAX_LAG)
         )
         self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
+        self._store.reuse = self.get("crescando.reuse") == "on"
         self.zone = zones.setting_of(self.get("timezone"))
         user = self.session_user if (role := self.get("role")) == "none" else role
         path = SearchPath(
