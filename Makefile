@@ -164,6 +164,10 @@ bench-dashboards: kernels ## A shuffled mix of dashboard statements on a live fo
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.dashboards $(BENCH)
 
+bench-refresh: kernels ## Viewers refresh one dashboard on a live follower at two sizes, against DuckDB and the source
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres matplotlib
+	$(BIN)/python -m benchmarks.refresh $(BENCH)
+
 bench-clusters: kernels ## CPU time per statement while a cluster grows to four nodes (BENCH=dashboards or tenants)
 	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.dashboards.clusters $(or $(BENCH),dashboards)

@@ -14,6 +14,7 @@ import pyarrow as pa
 import crescando
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import markdown, progress
+from benchmarks.reuse import without_reuse
 from crescando.errors import ConstraintError
 
 BATCH_ROWS, CUSTOMERS = 1_000, 10_000
@@ -47,7 +48,7 @@ def is_refused(table: Any, rows: pa.Table) -> bool:
 def measure(n_rows: int, code_type: str, storages: int, n_batches: int) -> dict[str, float]:
     """Return the median seconds per batch on each table. Both take the same batches, in alternating order."""
     times: dict[str, list[float]] = {name: [] for name in CLAUSES}
-    with crescando.open(storages=storages, timeout_s=600) as store:
+    with crescando.open(storages=storages, timeout_s=600, **without_reuse()) as store:
         store.sql("CREATE TABLE customers (id BIGINT PRIMARY KEY)")
         store.table("customers").insert({"id": np.arange(CUSTOMERS)}).result()
         for name, (unique, references) in CLAUSES.items():

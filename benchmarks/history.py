@@ -15,6 +15,7 @@ import numpy as np
 import crescando
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import markdown, progress
+from benchmarks.reuse import without_reuse
 
 DAY_ROWS, PARENT_ROWS, LOAD_ROWS = 2_700, 4, 1 << 19
 LATE_SHARE, LATE_DAYS, STRAY_SHARE = 0.01, 30, 0.001
@@ -79,7 +80,7 @@ def measure(n_rows: int, n_reads: int) -> dict[tuple[str, bool], float]:
     random, times = Random(0), dict[tuple[str, bool], list[float]]()
     names = list(reads(random, n_rows))
     history = History(n_rows + n_reads * len(names))
-    with crescando.open(dialect="postgres", timeout_s=600) as store:
+    with crescando.open(dialect="postgres", timeout_s=600, **without_reuse()) as store:
         store.sql("CREATE TABLE events (id bigint PRIMARY KEY, parent bigint, at timestamp, millis integer)")
         table = store.table("events")
         for start in range(0, n_rows, LOAD_ROWS):

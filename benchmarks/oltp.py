@@ -24,6 +24,7 @@ from benchmarks.kernels import wait_for_kernels
 from benchmarks.peers.databases.postgres_server import PostgresServer, program_folder
 from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import markdown, progress
+from benchmarks.reuse import no_reuse_flag
 
 ON_DISK = 1 << 60
 """A size that no memory file system has."""
@@ -71,7 +72,7 @@ def crescando_server() -> Iterator[Server]:
     server = Server(free_ports(1)[0], "crescando", "crescando")
     with closing(Group("crescando", ON_DISK)) as group:
         options = "--db", str(group.folder / "db"), "--listen", f"{HOST}:{server.port}"
-        command = [sys.executable, "-m", "crescando_postgres", *options]
+        command = [sys.executable, "-m", "crescando_postgres", no_reuse_flag(), *options]
         group.start("server", command, environment={"CRESCANDO_PASSWORD": PASSWORD})
         group.wait_until(server.answers, "answer of the server", 120)
         yield server

@@ -26,6 +26,7 @@ import crescando
 from benchmarks.application.systems import Outcomes, open_store
 from benchmarks.application.workloads import MIX, WORKLOADS, Call, Statement, flights
 from benchmarks.kernels import wait_for_kernels
+from benchmarks.reuse import without_reuse
 
 Times = dict[str, list[float]]
 
@@ -108,7 +109,7 @@ def checksum(link: Any) -> Any:
 
 def load_crescando(path: Path, target: str) -> tuple[float, Any]:
     """Return the seconds until the load is committed, and the table's checksum."""
-    with crescando.open(target) as store, duckdb.connect() as link:
+    with crescando.open(target, **without_reuse()) as store, duckdb.connect() as link:
         began = time.perf_counter()
         crescando.load_file(store, path, "flights")
         took = time.perf_counter() - began
@@ -149,7 +150,7 @@ def resident(field: str) -> int:
 def load_memory(path: Path, sample: Path) -> tuple[int, int, int]:
     """Return the rows loaded, the table's bytes and the peak growth of resident memory."""
     wait_for_kernels()
-    with crescando.open() as store:
+    with crescando.open(**without_reuse()) as store:
         crescando.load_file(store, sample, "sample")  # Imports the readers.
         store.drop_table("sample")
         pa.default_memory_pool().release_unused()

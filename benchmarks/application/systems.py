@@ -20,6 +20,7 @@ import pyarrow as pa
 
 import crescando
 from benchmarks.application.workloads import FOUR_INDEXES, MIX, OUTPUT, WORKLOADS, Call, Statement, flights
+from benchmarks.reuse import no_reuse_setting, without_reuse
 from crescando import agg
 from crescando.engine import kernels
 from crescando.warming import warm_kernels
@@ -135,9 +136,10 @@ def open_store(name: str, data: pa.Table, stack: ExitStack) -> tuple[Run, Any]:
     if name == "tls":
         from crescando.testing.acceptance import launched
 
-        store = stack.enter_context(launched(stack.enter_context(tempfile.TemporaryDirectory()), CLUSTER))
+        folder = stack.enter_context(tempfile.TemporaryDirectory())
+        store = stack.enter_context(launched(folder, CLUSTER + no_reuse_setting("storages.")))
     else:
-        store = stack.enter_context(crescando.open())
+        store = stack.enter_context(crescando.open(**without_reuse()))
     table = store.create_table("flights", like=data, primary_key="id")
     for start in range(0, len(data), 1 << 19):
         table.insert(data.slice(start, 1 << 19)).result()

@@ -13,6 +13,7 @@ from typing import Any
 import crescando
 from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import ROOT, progress
+from benchmarks.reuse import no_reuse_setting
 from crescando.certificates import Authority
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.warming import compiling
@@ -51,7 +52,8 @@ class Cluster:
         (folder / "cluster.toml").write_text(
             f"[cluster]\nname = 'bench'\nreplication = {replication}\nrestart = false\n"
             f"certificates = '{folder}/certs'\n"
-            f"[routers]\ncount = {ROUTERS}\n[storages]\ncount = {storages}\n[supers]\ncount = 1\n"
+            f"[routers]\ncount = {ROUTERS}\n[storages]\ncount = {storages}\n{no_reuse_setting()}"
+            "[supers]\ncount = 1\n"
             "[addresses]\n" + "".join(f"{node} = '{address}'\n" for node, address in addresses.items())
         )
         self.certificate = Authority.create(folder / "certs", cluster="bench").issue("client/admin")

@@ -33,6 +33,7 @@ from benchmarks.mixes import whole_decks
 from benchmarks.oltp import ON_DISK
 from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import machine, markdown, out_path, progress
+from benchmarks.reuse import no_reuse_setting
 from benchmarks.tenants import load as tenants
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 
@@ -63,7 +64,8 @@ class Cluster:
         }
         self.url = f"crescando://{addresses['r1']}"
         lines = ["[cluster]", "replication = 1", "data_dir = 'data'"]
-        lines += [f"[{role}]\ncount = 1" for role in ("routers", "storages", "supers")]
+        lines += [f"[{role}]\ncount = 1" for role in ("routers", "supers")]
+        lines += ["[storages]", "count = 1", no_reuse_setting()]
         # With more busy processes than cores, a pause is no sign of a failure.
         lines += ["[supervision]", "suspicion_s = 60.0", "[addresses]"]
         lines += [f"{node} = '{address}'" for node, address in addresses.items()]

@@ -24,6 +24,7 @@ from benchmarks.dashboards.shop import COLUMNS, Shop
 from benchmarks.dashboards.writes import RATE
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import markdown, progress
+from benchmarks.reuse import without_reuse
 from crescando.errors import CrescandoError
 from crescando.runtime.interpreter import share_heap
 
@@ -112,7 +113,7 @@ class _Load:
 
 def measure(shop: Shop, n_clients: int, seconds: float) -> str:
     """Return the report."""
-    with crescando.open(dialect="postgres", timeout_s=600) as store:
+    with crescando.open(dialect="postgres", timeout_s=600, **without_reuse()) as store:
         _load(store, shop)
         idle = f"The idle store takes {memory(os.getpid())['resident_mb']:,.0f} MB."
         progress(idle)

@@ -183,13 +183,20 @@ class Systems:
 
 
 @contextmanager
-def loaded(workload: Workload, n_storages: int = 1, locale: str = "C") -> Iterator[Systems]:
-    """Start the three systems with the workload's rows."""
+def loaded(
+    workload: Workload,
+    n_storages: int = 1,
+    locale: str = "C",
+    *,
+    options: Sequence[str] = (),
+    reuse: bool = False,
+) -> Iterator[Systems]:
+    """Start the three systems with the workload's rows. `options` and `reuse` apply to the follower."""
     progress(f"loading {sum(workload.tables.sizes.values()):,} rows")
     with duckdb.connect() as link, running_source(locale) as source:
         workload.tables.generate(link)
         copy_tables(link, source.link, workload.columns)
-        with serving(source, n_storages) as follower:
+        with serving(source, n_storages, options=options, reuse=reuse) as follower:
             duck.prepare(link)
             for index in workload.indexes:
                 source.link.execute(f"CREATE INDEX ON {index}")

@@ -24,6 +24,7 @@ import pyarrow as pa
 
 import crescando
 from benchmarks.peers.databases.postgres_server import PostgresServer, unavailable
+from benchmarks.reuse import without_reuse
 from crescando import agg
 from crescando.warming import warm_kernels
 
@@ -34,7 +35,7 @@ STRIDE = 7919
 def store_rate(path: Path | None, seconds: float) -> float:
     """Return acknowledged single-row updates per second."""
     rows = {"k": np.arange(KEYS), "n": np.zeros(KEYS, np.int64)}
-    with crescando.open(path) as store:
+    with crescando.open(path, **without_reuse()) as store:
         table = store.create_table("t", like=rows, primary_key="k")
         table.insert(rows).result()
         update, waiting = table.prepare_update("k = ?", "n = n + 1"), deque[crescando.WriteHandle]()
@@ -112,7 +113,7 @@ def warm() -> None:
 def fill(path: Path, n: int, times: int) -> float:
     """Insert `times` batches of `n` rows; return the seconds that the inserts took."""
     took_s = 0.0
-    with crescando.open(path, timeout_s=600) as store:
+    with crescando.open(path, timeout_s=600, **without_reuse()) as store:
         table = store.create_table("t", like=rows_from(0, 1), primary_key="k")
         for index in range(times):
             rows = rows_from(index * n, n)
@@ -126,7 +127,7 @@ def reopen(path: Path) -> tuple[float, float]:
     """Return the seconds until the first answer, and the peak of added memory over the store's bytes."""
     Path("/proc/self/clear_refs").write_text("5")  # Resets the peak.
     before, began = _resident("VmRSS"), time.perf_counter()
-    with crescando.open(path) as store:
+    with crescando.open(path, **without_reuse()) as store:
         assert store.table("t").count("k = 5") == 1
         took_s, peak = time.perf_counter() - began, _resident("VmHWM") - before
         return took_s, peak / sum(each.get("bytes", 0) for each in store.cluster.statistics().values())

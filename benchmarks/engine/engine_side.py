@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from benchmarks.reuse import announce
 from benchmarks.tickets.work import (
     OUTPUTS,
     Changes,
@@ -72,6 +73,8 @@ class EngineSide:
         bounds[0] = -1
         self.arcs = tuple(KeyRange(low + 1, high) for low, high in pairwise(bounds))
         self.engine = ScanEngine(workers=HelperPool(threads))
+        self.engine.disable_reuse()
+        announce()
         self.engine.set_ranges(self.arcs)
         self.engine.create_table(self.schema)
         for piece in slices_of(table, 1 << 20):

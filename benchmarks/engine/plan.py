@@ -11,6 +11,7 @@ import pyarrow as pa
 from benchmarks.engine.engine_side import EngineSide
 from benchmarks.peers.databases.base import Rival
 from benchmarks.report import progress
+from benchmarks.reuse import without_reuse
 from benchmarks.tickets.generate import tickets
 from benchmarks.tickets.work import Draw
 
@@ -112,7 +113,7 @@ class Stock:
             import crescando
 
             progress(f"loading {self.plan.rows:,} rows into an embedded store")
-            self._store = crescando.open(timeout_s=600)
+            self._store = crescando.open(timeout_s=600, **without_reuse())
             self._store.create_table("tickets", like=self.table, primary_key="ticket_id")
             self._store.table("tickets").insert(self.table).result()
             _settle()

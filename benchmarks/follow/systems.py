@@ -5,7 +5,7 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import count
@@ -17,6 +17,7 @@ from benchmarks.oltp import ON_DISK
 from benchmarks.peers.databases.postgres_server import SETTINGS, PostgresServer
 from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.peers.result import PeerError
+from benchmarks.reuse import no_reuse_flag
 
 TIMEOUT_S = 180
 
@@ -93,29 +94,36 @@ def running_source(locale: str = "C") -> Iterator[Source]:
 
 
 @contextmanager
-def serving(source: Source | None = None, n_storages: int = 1) -> Iterator[Served]:
+def serving(
+    source: Source | None = None, n_storages: int = 1, *, options: Sequence[str] = (), reuse: bool = False
+) -> Iterator[Served]:
     """Serve an empty directory, which follows `source` if there is one."""
     program = (
         ["crescando_postgres"] if n_storages == 1 else ["benchmarks.follow.partitioned", str(n_storages)]
     )
-    with closing(Group("follower", ON_DISK)) as group, server_in(group, "server", program, source) as served:
+    with (
+        closing(Group("follower", ON_DISK)) as group,
+        server_in(group, "server", [*program, *options], source, reuse=reuse) as served,
+    ):
         yield served
 
 
 @contextmanager
-def restarted(follower: Served, source: Source, module: str) -> Iterator[Served]:
-    """Kill a follower, and let another program with the same options follow in its directory."""
+def restarted(follower: Served, source: Source, *program: str, reuse: bool = False) -> Iterator[Served]:
+    """Kill a follower, and let another program follow in its directory."""
     follower.group.kill("server")
-    with server_in(follower.group, "restarted", [module], source) as served:
+    with server_in(follower.group, "restarted", list(program), source, reuse=reuse) as served:
         yield served
 
 
 @contextmanager
 def server_in(
-    group: Group, name: str, program: list[str], source: Source | None, db: str = "db"
+    group: Group, name: str, program: list[str], source: Source | None, db: str = "db", *, reuse: bool = False
 ) -> Iterator[Served]:
     """Start a server on a directory of the group, or on the cluster with this URL."""
     command = [sys.executable, "-m", *program, f"--db={db}", f"--listen={HOST}:0"]
+    if not reuse and "://" not in db:  # A cluster has the setting in its file.
+        command.append(no_reuse_flag())
     if source:
         command += ["--follow", source.url, "--publication=everything"]
     environment = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}

@@ -17,6 +17,7 @@ from benchmarks.functions.calls import calls
 from benchmarks.functions.cliffs import CLIFFS, FOR_DUCKDB
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import machine, markdown, out_path, progress
+from benchmarks.reuse import without_reuse
 from crescando.errors import CrescandoError, DeadlineError
 
 SECTIONS = "cliffs", "mix", "few", "many"
@@ -128,7 +129,10 @@ def main(arguments: Sequence[str] | None = None) -> dict[str, Any]:
     results: dict[str, Any] = {"machine": machine(), "duckdb": duckdb.__version__, "rows": options.rows}
     for section in options.only:
         table = section if section in ("few", "many") else "hits"
-        with crescando.open(dialect="postgres", timeout_s=600) as store, duckdb.connect() as link:
+        with (
+            crescando.open(dialect="postgres", timeout_s=600, **without_reuse()) as store,
+            duckdb.connect() as link,
+        ):
             progress(section)
             link.execute("SET enable_progress_bar = false; SET TimeZone = 'UTC'")
             rows.load(store, link, table, options.rows * (3 if table == "hits" else 1))

@@ -21,6 +21,7 @@ from benchmarks.joins.data import Schema, generate
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.mixes import Mix, Rates, mix_table
 from benchmarks.report import machine, markdown, out_path, progress
+from benchmarks.reuse import without_reuse
 from benchmarks.shared.__main__ import duckdb_rate, store_rate
 from benchmarks.shared.workloads import Call
 
@@ -125,7 +126,7 @@ def run_random(folder: Path, scale: float, seconds: float) -> dict[str, Rates]:
     schema, queries = ad_hoc.generate(folder, scale), [partial(ad_hoc.query, days=x) for x in ad_hoc.PERIODS]
     with (
         duckdb.connect(config={"threads": os.cpu_count() or 1}) as link,
-        crescando.open(timeout_s=600) as store,
+        crescando.open(timeout_s=600, **without_reuse()) as store,
     ):
         progress(f"random joins, scale {scale:g}")
         link.execute("SET enable_progress_bar = false")
@@ -147,7 +148,7 @@ def run_schema(name: str, schema: Schema, scale: float, options: argparse.Namesp
     with duckdb.connect(config={"threads": os.cpu_count() or 1}) as link:
         link.execute("SET enable_progress_bar = false")
         schema.load_duckdb(link)
-        with crescando.open(timeout_s=600) as store:
+        with crescando.open(timeout_s=600, **without_reuse()) as store:
             progress(f"{name}, scale {scale:g}")
             schema.load(store, link)
             found[name] = measure(store, link, queries, seconds, peer)
@@ -159,7 +160,7 @@ def run_schema(name: str, schema: Schema, scale: float, options: argparse.Namesp
             if name == "star" and is_main and "updates" in options.only:
                 found["updates"] = with_updates(store, queries, scale, seconds, peer)
         if name == "star" and is_main and "three" in options.only:
-            with crescando.open(storages=3, timeout_s=600) as store:
+            with crescando.open(storages=3, timeout_s=600, **without_reuse()) as store:
                 progress("star, three storage processes")
                 schema.load(store, link)
                 found["three"] = measure(store, link, queries, seconds, peer)

@@ -19,6 +19,7 @@ import crescando
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.mixes import Mix, mix_table
 from benchmarks.report import machine, out_path, progress
+from benchmarks.reuse import without_reuse
 from benchmarks.shared.events import KINDS, events
 from benchmarks.shared.pgbench import pgbench_unavailable
 from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, Call, Dataset, check, dataset
@@ -123,7 +124,10 @@ def measure(
     """Load a dataset into both systems and run the selected sections."""
     found: dict[str, Any] = {"rows": len(data.large), "kinds": {}, "answers": {}}
     clients_of = {kind: min(clients, 64) if kind in JOINS else clients for kind in kinds}
-    with crescando.open(dialect=data.dialect) as store, duckdb.connect(config={"threads": 2}) as link:
+    with (
+        crescando.open(dialect=data.dialect, **without_reuse()) as store,
+        duckdb.connect(config={"threads": 2}) as link,
+    ):
         data.load(store)
         data.load_duckdb(link)
         link.execute("CHECKPOINT")

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 import crescando
 from benchmarks.kernels import wait_for_kernels
+from benchmarks.reuse import without_reuse
 from benchmarks.shared.workloads import JOINS, SINGLE, Call, dataset
 
 
@@ -52,7 +53,7 @@ def main() -> None:
     args = parser.parse_args()
     wait_for_kernels()
     data = dataset("flights", args.copies)
-    with crescando.open() as small, crescando.open() as large:
+    with crescando.open(**without_reuse()) as small, crescando.open(**without_reuse()) as large:
         for store, times in ((small, 1), (large, 10)):
             data.load(store, times)
             store.sql(f"SELECT id FROM {data.name} WHERE id = -1")  # Builds the key locators.

@@ -15,6 +15,7 @@ import psycopg
 
 from benchmarks.peers.processes import HOST, Group
 from benchmarks.report import markdown
+from benchmarks.reuse import no_reuse_flag
 from benchmarks.shared.pgbench import STATEMENTS, inline, pgbench_rate
 from benchmarks.shared.workloads import Call, Dataset, check
 
@@ -44,7 +45,14 @@ def idle_megabytes(n_connections: int) -> float:
     """Return the growth of a server's resident memory with connections that have each run one query."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 2 * n_connections)), hard))
-    command = [sys.executable, "-m", "crescando_postgres", "--db=:memory:", f"--listen={HOST}:0"]
+    command = [
+        sys.executable,
+        "-m",
+        "crescando_postgres",
+        "--db=:memory:",
+        f"--listen={HOST}:0",
+        no_reuse_flag(),
+    ]
     # Loading the compiled kernels in the background would count as growth.
     environment = {
         "CRESCANDO_KERNELS": "numpy",

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 import crescando
+from benchmarks.reuse import without_reuse
 from benchmarks.transactions.bank import OPENING_BALANCE, Size, create_accounts
 
 MOVE = "UPDATE accounts SET balance = balance + CASE WHEN id = ? THEN 1 ELSE -1 END WHERE id IN (?, ?)"
@@ -74,7 +75,7 @@ def _compare(name: str, store: Any, body: Any, write: Callable[[], object], size
 
 def compare(size: Size) -> None:
     """Print the rates and aborts of both kinds of transaction, and verify their results."""
-    with crescando.open() as store:
+    with crescando.open(**without_reuse()) as store:
         writer, rng = store.session("writer"), np.random.default_rng(0)
         create_accounts(store, size)
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import crescando
 from benchmarks.kernels import wait_for_kernels
+from benchmarks.reuse import without_reuse
 from benchmarks.transactions.bank import (
     OPENING_BALANCE,
     TIMEOUT_S,
@@ -66,7 +67,10 @@ def apply(mirror: Mirror, batch: Any) -> None:
 
 def subscriptions(size: Size) -> None:
     """Print the write rate without subscriptions and with one per branch."""
-    with tempfile.TemporaryDirectory() as folder, crescando.open(timeout_s=TIMEOUT_S) as store:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        crescando.open(timeout_s=TIMEOUT_S, **without_reuse()) as store,
+    ):
         writer = Writer(create_accounts(store, size), size.accounts)
         certs = certificates(folder)
         url = store.serve(tls=certs)
@@ -147,7 +151,7 @@ def stopped_reader(size: Size) -> None:
 
 def _stop_reading(pipe: Connection, size: Size) -> None:
     wait_for_kernels()
-    with crescando.open(timeout_s=TIMEOUT_S) as store:
+    with crescando.open(timeout_s=TIMEOUT_S, **without_reuse()) as store:
         writer = Writer(create_accounts(store, size), HOT_KEYS)
         writer.run(size.seconds)
         mirror: Mirror = {}

@@ -23,6 +23,7 @@ import crescando
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.peers.databases.postgres_server import PostgresServer, unavailable
 from benchmarks.peers.processes import HOST, free_ports
+from benchmarks.reuse import without_reuse
 from benchmarks.transactions.bank import (
     OPENING_BALANCE,
     TIMEOUT_S,
@@ -160,7 +161,7 @@ def _enable_tls(admin: Any, pem: Path) -> None:
 
 def _serve(pipe: Connection, path: Path, certs: Path) -> None:
     wait_for_kernels()
-    with crescando.open(path, sync="fsync") as store:
+    with crescando.open(path, sync="fsync", **without_reuse()) as store:
         pipe.send(store.serve(tls=certs))
         pipe.poll(None)
 
@@ -178,7 +179,7 @@ async def _compare(size: Size, over_tls: bool) -> None:
             url = stack.enter_context(child(_serve, path, certs)).recv()
             store = crescando.connect(url, tls=certs, timeout_s=TIMEOUT_S)
         else:
-            store = crescando.open(path, sync="fsync", timeout_s=TIMEOUT_S)
+            store = crescando.open(path, sync="fsync", timeout_s=TIMEOUT_S, **without_reuse())
         banks = [crescando_bank(stack.enter_context(store), size)]
         if reason := unavailable():
             print(f"PostgreSQL is skipped: {reason}")

@@ -1,0 +1,1 @@
+"""Viewers refresh a dashboard on a follower while its source is written."""
