@@ -401,7 +401,12 @@ class ScanEngine(OldEngineMethods):
         if reads:
             is_alone = not operations[1:] and type(reads[0]) is Operation
             as_programs = self._chooser.program_shapes(
-                reads, self._generations.pending, self._are_lookups, defers=defers, is_alone=is_alone
+                reads,
+                self._generations.pending,
+                self._are_lookups,
+                may_reuse=self._programs.resources.may_reuse,
+                defers=defers,
+                is_alone=is_alone,
             )
         if not as_programs:
             return self._execute_plain(operations, cancelled, defers=defers) if operations else []

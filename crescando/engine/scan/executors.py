@@ -101,6 +101,7 @@ class Chooser:
         *,
         defers: bool,
         is_alone: bool,
+        may_reuse: bool,
     ) -> set[int]:
         """Return the ids of the shapes whose reads in a batch from the log run as programs."""
         found, by_shape = set[int](), dict[int, list[DataEntry]]()
@@ -122,17 +123,19 @@ class Chooser:
                 continue
             n_of_tables = n_of_tables or _reads_in_progress(list(by_shape.values()), pending)
             is_crowd = _is_crowd(known.prepared, _n_reads(own), n_of_tables[shape.table])
-            if is_crowd and not (is_long and self._are_refreshes(known, own)):
+            if is_crowd and not (may_reuse and is_long and self._are_refreshes(known, own)):
                 continue
             if not are_lookups(own) and self.can_be_programs(known, own):
                 found.add(key)
         return found
 
     def _are_refreshes(self, known: KnownShape, reads: Sequence[DataEntry]) -> bool:
-        if not reads[0].shape.is_grouped:
+        shape = reads[0].shape
+        if not (shape.is_grouped and shape.may_reuse):
             return False
         prepared = known.prepare(self._tables)
-        return prepared.is_refreshed_by(filter(prepared.is_valid, (x.parameters for x in singles(reads))))
+        crowd = filter(prepared.is_valid, (each.parameters for each in singles(reads)))
+        return prepared.is_refreshed_by(crowd, self._tables[shape.table].n_stored)
 
     def can_be_programs(self, known: KnownShape, reads: Sequence[DataEntry]) -> bool:
         """Return whether programs support some reads of one table. Only a cycle reports invalid ones."""

@@ -155,7 +155,9 @@ class ProgramBatch:
         prepared = members[0].prepared
         if len(reads) < self._members_min or 0 < prepared.work * len(reads) < prepared.team_work:
             return
-        if prepared.is_refreshed_by(each.binding.parameters for each in members):
+        first = members[0].binding
+        n_rows = max([each.n_rows for each in first.states.values()])
+        if first.may_reuse and prepared.is_refreshed_by((x.binding.parameters for x in members), n_rows):
             return
         if prepared.sharing is not None:
             differing = prepared.sharing.differing([each.binding.parameters for each in members])

@@ -58,6 +58,8 @@ class Facts:
         The origins of the columns of documents that get no memos, since a scan has needed few of them.
     dense : set of Term
         The expressions that get memos even so, since they are needed for most documents.
+    is_refreshed : bool
+        Whether its executions mostly reuse kept results, so that they look up few rows.
     has_slow_calls : bool
         Whether the evaluator has called Python for many values of one tile.
     peak_bytes : int
@@ -81,6 +83,7 @@ class Facts:
     large_memos: Counter[Term] = field(default_factory=Counter)
     skipped: set[tuple[int, int]] = field(default_factory=set)
     dense: set[Term] = field(default_factory=set)
+    is_refreshed: bool = False
     has_slow_calls: bool = False
     peak_bytes: int = 0
     sparse: set[int] = field(default_factory=set)

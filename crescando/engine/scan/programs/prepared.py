@@ -8,12 +8,14 @@ from typing import Any
 
 from crescando.datatypes.temporal.units import DAY
 from crescando.engine.join_plan import JoinPlan
+from crescando.engine.kernels.program_format import ZONE_ROWS
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.compiler import Compiler, Outline
 from crescando.engine.scan.programs.facts import Facts
 from crescando.engine.scan.programs.filters import TableFilter
 from crescando.engine.scan.programs.program import Program
+from crescando.engine.scan.programs.reuse.refresh import ZONES_MIN
 from crescando.engine.scan.programs.routes import Methods, Route, Router
 from crescando.engine.scan.programs.teams import Sharing
 from crescando.engine.scan.programs.zone_totals import needs_only_zones
@@ -102,6 +104,10 @@ class PreparedShape:
         """Return the program for an execution."""
         route, outline = _NO_JOINS, self.outline
         if len(outline.filters) > 1:
+            # Another route discards the kept results, so the choice must not oscillate.
+            self.facts.is_refreshed = self.reusing_share > (
+                REUSING_SHARE_MIN if self.facts.is_refreshed else 0.5
+            )
             route = Router(outline.methods, outline.filters, binding).route(outline.root)
         known = self.programs
         for program in known:
@@ -118,13 +124,16 @@ class PreparedShape:
         self.n_bytes = sum([each.n_bytes for each in self.programs])
         return program
 
-    def is_refreshed_by(self, crowd: Iterable[tuple[Any, ...]]) -> bool:
+    def is_refreshed_by(self, crowd: Iterable[tuple[Any, ...]], n_rows: int) -> bool:
         """Return whether reads with some parameters should share kept results instead of a team or a cycle.
 
         Only a program can find out whether they do, so a crowd that repeats itself gets a trial at times.
+        `n_rows` is the size of its largest table.
         """
         if self.reusing_share > REUSING_SHARE_MIN:
             return True
+        if n_rows < ZONES_MIN * ZONE_ROWS:
+            return False
         if self.work and not any(each.can_keep for each in self.programs):
             return False
         sample = list(islice(crowd, _SAMPLED_READS))

@@ -18,6 +18,10 @@ Check with ``bench-joins``."""
 SCAN_COST = 100_000
 """The fixed cost of a scan. All costs are in roughly nanoseconds. Check with ``bench-joins``."""
 
+REFRESHED_ROWS_MAX = 1 << 16
+"""A refresh looks up few keys, so it avoids a scan of a joined table that keeps more rows.
+Check with ``bench-refresh``."""
+
 _TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
 """The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held.
 Check with ``bench-joins``."""
@@ -99,6 +103,7 @@ class Router:
 
     def __init__(self, methods: Methods, filters: Mapping[int, TableFilter], binding: Binding) -> None:
         self._methods, self._unindexed = methods, binding.facts.unindexed
+        self._is_refreshed = binding.facts.is_refreshed and binding.may_reuse
         self._sizes: dict[int, tuple[int, int, float]] = {}
         """By table: its rows, those in the zones that its tests select, and those that pass its filter."""
         self._shares: dict[int, float] = {}
@@ -166,7 +171,7 @@ class Router:
             evaluating = self._n_variants.get(number, 0) * (n_rows - n_selected)
             is_cheaper = not is_filtered or _IN_PLACE * n_rows + evaluating < scanning
             if (
-                is_cheaper
+                (is_cheaper or (self._is_refreshed and n_passing > REFRESHED_ROWS_MAX))
                 and n_stored
                 and number in self._methods.key_columns
                 and number not in self._unindexed

@@ -14,6 +14,7 @@ from crescando.engine.scan.executors import Chooser
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.scan.programs import batches, division
 from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.routes import Router
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import singles
@@ -124,7 +125,7 @@ class Recorded:
     def in_teams(self, **options):
         """Return the answers, and the size of each team that has a result."""
         self.engine._forget_programs()  # The work of earlier executions may prevent a team.
-        with formed_teams() as formed:
+        with formed_teams() as formed, patch.object(PreparedShape, "is_refreshed_by", lambda *_: False):
             answers = self.answers(**options)
         return answers, [len(each.results) for each in formed if each.results is not None]
 

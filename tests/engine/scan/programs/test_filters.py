@@ -21,7 +21,7 @@ def store():
     )
     numbers = pa.array(rng.integers(0, 1_000, N_ROWS), mask=rng.random(N_ROWS) < 0.1)
     rows = pa.table({"id": np.arange(N_ROWS), "name": names, "n": numbers})
-    with using("numba"), crescando.open(timeout_s=120) as opened:
+    with using("numba"), crescando.open(timeout_s=120, reuse=False) as opened:
         opened.create_table("t", like=rows, primary_key="id").insert(rows).result()
         opened.sql("DELETE FROM t WHERE id % 97 = 0")
         yield opened

@@ -1,8 +1,8 @@
 """Find the zones of a scanned table that may contribute differently in two states of the tables.
 
-A zone has changed if it has lost a row, or a column that the scan reads was updated in it. It has also
-changed if the bounds of its probes include the key of a joined row that is new or has changed. Whatever
-cannot be traced in this way changes all zones. Either state may be the older one.
+A zone has changed if it has lost a row, a column that the scan reads was updated in it, or a moving bound has
+passed one of its rows. It has also changed if the bounds of its probes include the key of a joined row that
+is new or has changed. Whatever cannot be traced changes all zones. Either state may be the older one.
 """
 
 from __future__ import annotations
@@ -36,23 +36,30 @@ class JoinLink(NamedTuple):
     key: int
 
 
+class MovingBound(NamedTuple):
+    """An inequality between a column and a parameter that is not part of the question."""
+
+    column: int
+    parameter: int
+
+
 class SourceTable(NamedTuple):
     """A stored relation on which a scan depends. The first is the scanned one, and has no `links`.
 
-    `state` is the key of its state, and `period` the column whose bounds may differ between executions.
+    `state` is the key of its state.
     """
 
     state: int
     columns: frozenset[int]
-    period: int | None
+    bounds: tuple[MovingBound, ...]
     links: tuple[JoinLink, ...]
 
 
 class Basis(NamedTuple):
-    """What an execution reads: the version of each source, and the period of each joined one."""
+    """What an execution reads: the version of each source, and the values of its moving bounds."""
 
     versions: tuple[StateVersion, ...]
-    periods: tuple[Bounds | None, ...]
+    bounds: tuple[tuple[int | None, ...], ...]
 
     def precedes(self, other: Basis) -> bool:
         """Return whether it lacks a write that another has seen."""
@@ -78,7 +85,7 @@ class ZoneChanges:
         self._sources, self._then, self._now, self._binding = sources, then, now, binding
         self._states = [binding.states[each.state] for each in sources]
         try:
-            self.zones = self._written() | self._rejoined()
+            self.zones = self._written() | self._crossed_zones() | self._rejoined()
         except _UntracedError:
             self.zones = ALL_ZONES
 
@@ -150,17 +157,24 @@ class ZoneChanges:
                 found.append(_ChangedRows(segment, slice(theirs.n_rows, ours.n_rows)))
         return found
 
+    def _crossed(self, number: int) -> list[dict[int, list[Bounds]]]:
+        """Return the values that each moving bound of a source has passed, by its column."""
+        found, then, now = [], self._then.bounds[number], self._now.bounds[number]
+        for bound, old, new in zip(self._sources[number].bounds, then, now, strict=True):
+            if old != new:
+                if old is None or new is None:
+                    raise _UntracedError
+                found.append({bound.column: [(min(old, new), max(old, new))]})
+        return found
+
+    def _crossed_zones(self) -> ZoneSet:
+        found = 0
+        for each in self._crossed(0):
+            found |= zone_set(_zones_within(self._states[0], each))
+        return found
+
     def _crossed_rows(self, number: int) -> list[_ChangedRows]:
-        """Return the rows of a joined table that a bound of its period has passed."""
-        then, now, column = (
-            self._then.periods[number],
-            self._now.periods[number],
-            self._sources[number].period,
-        )
-        if then is None or now is None or column is None or then == now:
-            return []
-        passed = [(min(a, b), max(a, b)) for a, b in zip(then, now, strict=True) if a != b]
-        return _rows_within(self._states[number], {column: passed})
+        return [rows for each in self._crossed(number) for rows in _rows_within(self._states[number], each)]
 
     def _key_bounds(self, number: int, link: JoinLink, changed: Sequence[_ChangedRows]) -> list[Bounds]:
         """Return intervals that include the keys of some rows, in the numbers of the probing column."""

@@ -1,7 +1,7 @@
 """Decide which scans can keep results, and derive the key under which they do.
 
-A *question* is a scan's code with everything that an execution binds, apart from the rows and the *periods*.
-The period of a table is the interval of one of its columns, usually a time, which moves between refreshes.
+A *question* is a scan's code with everything that an execution binds, apart from the rows and what moves
+between refreshes: the *period*, which is the range of one column of the scanned table, and any `MovingBound`.
 Settings such as the time zone reach storage as constants or operators, so they need no place of their own.
 """
 
@@ -15,24 +15,24 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.engine.join_plan import columns_in, indexes_in, terms_below
+from crescando.engine.join_plan import columns_in, terms_below
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.filters import RangeTest, TableFilter
 from crescando.engine.scan.programs.lookups import MemoLookup
-from crescando.engine.scan.programs.reuse.changes import Basis, Bounds, JoinLink, SourceTable
+from crescando.engine.scan.programs.reuse.changes import Basis, Bounds, JoinLink, MovingBound, SourceTable
 from crescando.engine.scan.programs.routes import stored_column
 from crescando.engine.scan.programs.scans import Code
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.statement.functions import AGGREGATES, DISTINCT_SUMS
 from crescando.engine.statement.relations import Relation, RelationJoin, split_id
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
+from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 
 STEP_ZONES = 4
 """The bounds of a period are rounded to about so many zones. Check with ``bench-refresh``."""
 
-_JOINED_STEPS = 32
-"""The period of a joined table is another question after this fraction of its column's range.
+_BOUND_STEPS = 16
+"""A moving bound makes another question after this fraction of its column's range.
 Check with ``bench-refresh``."""
 
 UNBOUNDED: Bounds = KEY_MIN, KEY_MAX
@@ -56,54 +56,104 @@ class ReusableScan:
         self.code, self._numbering, self._identity = code, numbering, object()
         self.is_short: bool | None = None
         """Whether all its executions have done too little work to be worth a key; None before the first."""
-        stored = [each.number for each in relation.walk() if each.number in filters]
-        self._periods = [_period(filters[x], states[filters[x].key]) for x in stored]
-        self._steps: dict[int, int] = {}
-        used = list(map(split_id, columns_in([*terms_below(relation), *outputs])))
-        links, fixed = _links(relation, stored), [*outputs]
+        tables = {x.number: states[filters[x.number].key] for x in relation.walk() if x.number in filters}
+        self._period = period = _period(filters[relation.number], tables[relation.number])
+        self._steps: dict[tuple[int, int, bool], int] = {}
+        uses = _ParameterUses(tables)
+        uses.add(outputs)
         for each in relation.walk():
-            fixed += (replace(each, where=None) if each.number in filters else each).terms()
-        self.sources: list[SourceTable] = []
-        for number, period in zip(stored, self._periods, strict=True):
-            own, columns = filters[number], frozenset([column for x, column in used if x == number])
-            fixed += [*own.residual, *(x for x in own.tested if period is None or x not in period.terms)]
-            column = None if period is None else period.column
-            self.sources.append(SourceTable(own.key, columns, column, links.get(number, ())))
-        self._parameters = indexes_in(fixed)
+            uses.add((replace(each, where=None) if each.number in tables else each).terms())
+        for number in tables:
+            own, of_period = filters[number], period.terms if period and number == relation.number else []
+            uses.add([*own.residual, *(each for each in own.tested if each not in of_period)], number)
+        self._parameters = sorted(uses.fixed)
+        used = list(map(split_id, columns_in([*terms_below(relation), *outputs])))
+        links = _links(relation, list(tables))
+        self.sources = [
+            SourceTable(
+                state=filters[number].key,
+                columns=frozenset([column for owner, column in used if owner == number]),
+                bounds=tuple(sorted(uses.moving[number])),
+                links=links.get(number, ()),
+            )
+            for number in tables
+        ]
+        self.period_column = None if period is None else period.column
         self.period_slot: int | None = None
-        """The first of the two arguments that have the period of the scanned table."""
-        if (period := self._periods[0]) is not None:
+        """The first of the two arguments that have the period."""
+        if period is not None:
             n_later = code.template.item(ops.N_TESTS) - period.position
             self.period_slot = code.template.item(ops.N_ARGUMENTS) - n_later * ops.TEST_WORDS + ops.LOW
 
     def basis(self, binding: Binding) -> Basis:
         """Return what an execution reads."""
-        periods = [None if each is None else each.interval(binding) for each in self._periods[1:]]
-        return Basis(tuple([binding.states[each.state].version for each in self.sources]), (None, *periods))
+        bounds = [tuple([binding.parameters[x.parameter] for x in each.bounds]) for each in self.sources]
+        return Basis(tuple([binding.states[each.state].version for each in self.sources]), tuple(bounds))
 
     def key(self, binding: Binding, basis: Basis) -> Hashable:
         """Return the question of an execution whose scan has been bound."""
         # The encoding distinguishes the two zeros of a float.
         constants = sha256(msgspec.msgpack.encode([binding.parameters[x] for x in self._parameters])).digest()
         memos = [binding.products[each].identity for each in self._numbering]
-        # Distant periods of a joined table would only invalidate each other's results.
-        coarse = [x // self.step(binding, n) for n, period in enumerate(basis.periods) for x in period or ()]
+        # Distant values of a moving bound would only invalidate each other's results.
+        coarse = [
+            value and value // self._step(binding, source, bound.column, is_period=False)
+            for source, values in zip(self.sources, basis.bounds, strict=True)
+            for bound, value in zip(source.bounds, values, strict=True)
+        ]
         return self._identity, constants, binding.request.scope, tuple(memos), tuple(coarse)
 
     def period(self, binding: Binding) -> Bounds:
-        """Return that of the scanned table."""
-        return UNBOUNDED if self._periods[0] is None else self._periods[0].interval(binding)
+        """Return the exact period of an execution."""
+        return UNBOUNDED if self._period is None else self._period.interval(binding)
 
-    def step(self, binding: Binding, number: int = 0) -> int:
-        """Return the power of two to which the period of a source is rounded."""
-        if number not in self._steps:
-            source, width = self.sources[number], 0
-            if source.period is not None:
-                state = binding.states[source.state]
-                n_steps = _JOINED_STEPS if number else max(len(state.zone_numbers) // STEP_ZONES, 1)
-                width = _usual_range(state, source.period) // n_steps
-            self._steps.setdefault(number, 1 << max(width.bit_length() - 1, 0))
-        return self._steps[number]
+    def step(self, binding: Binding) -> int:
+        """Return the power of two to which the period is rounded. It never changes."""
+        column = self.period_column
+        return 1 if column is None else self._step(binding, self.sources[0], column, is_period=True)
+
+    def _step(self, binding: Binding, source: SourceTable, column: int, *, is_period: bool) -> int:
+        if (name := (source.state, column, is_period)) not in self._steps:
+            state = binding.states[source.state]
+            n_steps = max(len(state.zone_numbers) // STEP_ZONES, 1) if is_period else _BOUND_STEPS
+            width = max(_usual_range(state, column) // n_steps, 1)
+            self._steps.setdefault(name, 1 << width.bit_length() - 1)
+        return self._steps[name]
+
+
+class _ParameterUses:
+    """Separates the moving bounds of each stored relation from the parameters that have any other use."""
+
+    def __init__(self, tables: Mapping[int, TableState]) -> None:
+        self._tables = tables
+        self.moving: dict[int, set[MovingBound]] = {number: set() for number in tables}
+        self.fixed: set[int] = set()
+
+    def add(self, terms: Sequence[Term | None], owner: int | None = None) -> None:
+        """Note some expressions. With an `owner`, they have the column ids of its table."""
+        pending = list(terms)
+        while pending:
+            term = pending.pop()
+            if isinstance(term, Parameter):
+                self.fixed.add(term.index)
+            elif isinstance(term, Apply) and not self._adds_bound(term, owner):
+                pending += term.args
+
+    def _adds_bound(self, term: Apply, owner: int | None) -> bool:
+        if term.op not in ("<", "<=", ">", ">="):
+            return False
+        stored, constant = term.args if isinstance(term.args[0], ColumnRef) else term.args[::-1]
+        if not (isinstance(stored, ColumnRef) and isinstance(constant, Parameter)):
+            return False
+        number, column = split_id(stored.column) if owner is None else (owner, stored.column)
+        if number not in self._tables:
+            return False
+        is_time = stored.type.is_timestamp and constant.type is stored.type
+        is_serial = stored.type.is_integer and constant.type.is_integer and self._tables[number].zones(column)
+        if not (is_time or is_serial):
+            return False
+        self.moving[number].add(MovingBound(column, constant.index))
+        return True
 
 
 def can_be_kept(code: Code, keys: Sequence[Term], aggregates: Sequence[Aggregate], stored: set[int]) -> bool:

@@ -277,7 +277,7 @@ class Refresh:
                     break
                 scan = groups.restore(self._original.twin())
             own, numbers, extent = numbers[:n_zones], numbers[n_zones:], UNBOUNDED
-            if (column := self._reusable.sources[0].period) is not None:
+            if (column := self._reusable.period_column) is not None:
                 lows, highs = self._state.zone_map.bounds(column)[
                     :, self._state.zone_numbers.searchsorted(own)
                 ]

@@ -1,0 +1,163 @@
+"""With default thresholds, refreshes scan little, share one computation, and stay within their memory."""
+
+import itertools
+from unittest.mock import patch
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+import crescando
+from crescando.engine.scan.programs.batches import advance
+from crescando.engine.scan.programs.reuse import awaiting, refresh
+from crescando.errors import QueryMemoryError
+from crescando.memory.pool import POOL
+from tests.composition.direct_scans import through_the_log
+from tests.engine.compiled import using
+from tests.engine.scan.programs.harness import Recorded, formed_teams, rows_of, spy
+
+N_ROWS = 600_000
+NUMBERS = itertools.count(1)
+STAR = "SELECT region, sum(total) FROM sales JOIN buyers b ON b.id = buyer WHERE {} GROUP BY 1 ORDER BY 1"
+TOTALS = "SELECT buyer % 5, sum(total) FROM sales WHERE {} GROUP BY 1 ORDER BY 1"
+
+
+@pytest.fixture(scope="module")
+def store():
+    ids = np.arange(N_ROWS)
+    sales = {"id": ids, "sold": pa.array(ids * 60_000_000, pa.timestamp("us")), "buyer": ids * 7 % 999}
+    tables = {
+        "sales": pa.table(sales | {"total": ids % 97, "note": ids % 2}),
+        "buyers": pa.table({"id": ids[:999], "region": ids[:999] % 9, "visits": ids[:999]}),
+    }
+    with using("numba"), crescando.open(dialect="postgres") as store:
+        for name, rows in tables.items():
+            store.create_table(name, like=rows, primary_key="id").insert(rows).result()
+        yield store
+
+
+@pytest.fixture
+def engine(store):
+    engine = Recorded(store, [TOTALS.format("true")]).engine
+    engine._forget_programs()
+    return engine
+
+
+def moved(query):
+    return query.format(f"sold >= '{np.datetime64('1970-01-09T00:00:00') + next(NUMBERS)}'")
+
+
+def scanned(store, engine, query):
+    n_before = engine.statistics()["rows_scanned"]
+    store.sql(moved(query))
+    return engine.statistics()["rows_scanned"] - n_before
+
+
+def begun(store, engine, n_reads):
+    """Return the executions of a question that has been asked once."""
+    (read,) = Recorded(store, [moved(TOTALS)]).reads
+    reads = [(read.shape, read.parameters, None)] * n_reads
+    return engine._programs.begin_whole(engine._chooser.direct(reads), reads)
+
+
+def finish(executions):
+    for _ in range(2 * awaiting.POLLS_MAX):
+        advance(executions, 1_000_000)
+    return [sorted(rows_of(each.results[0][0])) for each in executions]
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "INSERT INTO sales VALUES (1000000 + {n}, '1970-02-01', 1, 1, 1)",
+        "UPDATE sales SET total = total + 1 WHERE id = 590000 - {n}",
+        "UPDATE sales SET note = {n} WHERE id % 5000 = 0",
+        "DELETE FROM sales WHERE id = 300000 + {n}",
+        "INSERT INTO buyers VALUES (1000 + {n}, 1, 1)",
+        "UPDATE buyers SET visits = {n}",
+    ],
+)
+def test_an_ordinary_write_invalidates_little(store, engine, write):
+    counts = []
+    for _ in range(6):
+        store.sql(write.format(n=next(NUMBERS)))
+        counts.append(scanned(store, engine, STAR))
+
+    assert min(counts[:2]) > 0.9 * N_ROWS
+    assert max(counts[2:]) < 0.2 * N_ROWS
+
+
+def test_new_questions_keep_nothing(store, engine):
+    for number in range(5):
+        store.sql(TOTALS.format(f"total <> {number}"))
+
+    assert engine.statistics()["kept_bytes"] == 0
+
+
+def test_results_that_never_last_are_rarely_computed(store, engine):
+    with spy(refresh.Refresh, "_keep") as kept:
+        for number in range(40):
+            store.sql(f"UPDATE buyers SET region = {number % 2} WHERE id = 1")
+            store.sql(moved(STAR))
+
+    assert 1 <= kept.call_count <= 4
+
+
+def test_concurrent_reads_await_one_computation(store, engine):
+    executions = begun(store, engine, 8)
+
+    answers = finish(executions)
+
+    assert answers == answers[:1] * 8
+    assert sum(each.n_scanned_rows for each in executions) < 1.5 * N_ROWS
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_a_wait_ends_if_the_computation_does_not_proceed(store, engine, is_cancelled):
+    computing, waiting = begun(store, engine, 2)
+    advance([computing, waiting], 100_000)
+    assert waiting.is_waiting
+
+    if is_cancelled:
+        computing.cancel()
+
+    assert waiting.is_waiting != is_cancelled
+    assert len(finish([waiting])[0]) == 5
+    computing.end()
+
+
+@pytest.mark.parametrize("query", [TOTALS, STAR])
+def test_refreshes_from_the_log_form_no_crowd(store, engine, query):
+    with through_the_log():
+        for _ in range(4):
+            n_before = engine.statistics()["reusing_reads"]
+            with formed_teams() as teams:
+                for each in [store.sql_nowait(moved(query)) for _ in range(32)]:
+                    each.result()
+
+    assert (engine.statistics()["reusing_reads"] - n_before, teams) == (32, [])
+
+
+def test_the_least_recently_used_results_are_evicted(store, engine, monkeypatch):
+    first, second, third = (TOTALS.format(f"{{}} AND total <> {number}") for number in range(3))
+    for query in first, first, second, second, first:
+        store.sql(moved(query))
+    limit = engine.statistics()["kept_bytes"]
+    monkeypatch.setattr(engine._programs.resources.kept, "bytes_max", limit)
+
+    for query in third, third:
+        store.sql(moved(query))
+
+    assert 0 < engine.statistics()["kept_bytes"] <= limit
+    assert [scanned(store, engine, x) < N_ROWS / 5 for x in (first, third, second)] == [True, True, False]
+    POOL.trim()
+    assert engine.statistics()["kept_bytes"] == 0
+
+
+def test_a_read_without_memory_for_its_results_scans_its_rows(store, engine):
+    expected = store.sql(query := moved(STAR)).rows()
+
+    with patch.object(refresh, "SavedGroups", side_effect=QueryMemoryError("no room")) as saved:
+        assert store.sql(query).rows() == expected
+
+    assert saved.call_count == 1
