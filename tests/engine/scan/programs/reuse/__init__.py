@@ -1,0 +1,1 @@
+"""Compare refreshes with scans that reuse nothing."""
