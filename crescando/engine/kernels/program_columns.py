@@ -136,7 +136,7 @@ class Layout:
             if low > high:
                 matches[:] = False
             elif test[ops.ZONES]:
-                address, n_zones, depth = view(test[ops.ZONES] + 24 * segment, 3).tolist()
+                address, n_zones, depth = view(test[ops.ZONES] + 8 * ops.ENDS_WORDS * segment, 3).tolist()
                 n_zones = min(n_zones, len(matches))
                 ends = view(address, n_zones * 2 * depth).reshape(n_zones, 2 * depth)
                 matches[:n_zones] &= _may_contain(ends, low, high)

@@ -302,12 +302,20 @@ def load_validity(into: int, n: int, layout: int, column: int, at: int, is_sourc
 
 
 @inlined
-def _ends_of(zones: Any, segment: Any, zone: Any) -> Any:
-    """Return the address and the depth of a zone's ends; the address is 0 if it has none."""
-    if not zones:
-        return 0, 0
-    own = words(zones + 24 * segment)
-    return (own[0] + 16 * own[2] * zone if zone < own[1] else 0), own[2]
+def _ends_of(test: Any, segment: Any) -> Any:
+    return words(test[ops.ZONES] + 8 * ops.ENDS_WORDS * segment)
+
+
+@compiled(INT(INT, INT, INT))
+def first_candidate(tests: int, n_tests: int, segment: int) -> int:
+    """Return the first zone that the bounds of its whole segment do not exclude."""
+    for number in range(n_tests):
+        test = words(tests + 8 * ops.TEST_WORDS * number)
+        if test[ops.ZONES] and not test[ops.IS_ALTERNATIVE]:
+            own = _ends_of(test, segment)
+            if test[ops.HIGH] < own[ops.LEAST_END] or test[ops.LOW] > own[ops.GREATEST_END]:
+                return own[ops.N_ZONES]  # type: ignore[no-any-return]
+    return 0
 
 
 @inlined
@@ -324,12 +332,16 @@ def _may_have_member(test: Any, least: Any, greatest: Any) -> Any:
 def _relation(test: Any, segment: Any, zone: Any) -> Any:
     """Return where a zone lies relative to the interval of a test."""
     low, high = test[ops.LOW], test[ops.HIGH]
-    address, depth = _ends_of(test[ops.ZONES], segment, zone)
     if low > high:
         return OUTSIDE
-    if not address:
+    own = _ends_of(test, segment)
+    if not test[ops.ZONES] or zone >= own[ops.N_ZONES]:
         return STRADDLING
-    ends = words(address)
+    # Deep ends are far apart in memory, so this saves two cache misses.
+    depth = own[ops.ENDS_DEPTH]
+    if depth > 1 and not test[ops.MEMBERS] and low <= own[ops.LEAST_END] and own[ops.GREATEST_END] <= high:
+        return INSIDE
+    ends = words(own[ops.ENDS] + 16 * depth * zone)
     if high < ends[0] or low > ends[2 * depth - 1]:
         return OUTSIDE
     if test[ops.MEMBERS] and not _may_have_member(test, max(ends[0], low), min(ends[2 * depth - 1], high)):
@@ -592,7 +604,8 @@ def estimate(layout: int, tests: I64) -> tuple[int, int]:
     for is_sampling in range(2):
         step = max(n_zones // _SAMPLED_ZONES, 1)
         for segment in range(words(layout)[ops.N_SEGMENTS]):
-            for first in range(0, rows_of(layout, segment), ZONE_ROWS):
+            start = first_candidate(at, n_tests, segment) * ZONE_ROWS
+            for first in range(start, rows_of(layout, segment), ZONE_ROWS):
                 if not may_match(at, n_tests, segment, first // ZONE_ROWS):
                     continue
                 size = min(rows_of(layout, segment) - first, ZONE_ROWS)

@@ -25,12 +25,15 @@ PADDING = 72
 # is the number of rows, and `STATE` is the number of exceptions.
 N_SEGMENTS, SEGMENT_WORDS, LAYOUT_WORDS = range(3)
 
-# A *test* of the source: a column's index and a closed interval. `ZONES` is 0, or the address of three words
-# for each segment: the address of its `storage.zones` ends, their number of zones, and their depth.
+# A *test* of the source: a column's index and a closed interval. `ZONES` is 0, or the address of
+# `ENDS_WORDS` words for each segment.
 # `MEMBERS` is 0, or the address of a bitmap of the wanted keys from `LOW` on, with a spare bit at the end.
 # The instructions must reject the other keys too, so the kernel uses it only while its counts show a gain.
 # A row need pass only one of the tests that have `IS_ALTERNATIVE` set. Instructions must repeat those too.
 COLUMN, LOW, HIGH, ZONES, MEMBERS, N_TESTED, N_PASSED, IS_ALTERNATIVE, TEST_WORDS = range(9)
+
+# The address of a segment's `storage.zones` ends, their number of zones, their depth, and bounds on them all.
+ENDS, N_ZONES, ENDS_DEPTH, LEAST_END, GREATEST_END, ENDS_WORDS = range(6)
 
 NO_COLUMN = -1
 """The `COLUMN` of a test that an execution does not use. Any other test rejects NULL."""

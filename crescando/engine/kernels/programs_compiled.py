@@ -23,6 +23,7 @@ from crescando.engine.kernels.comparing import NAN_KEY
 from crescando.engine.kernels.jit import compiled, inlined
 from crescando.engine.kernels.program_columns_compiled import (
     WITH_LOCK,
+    first_candidate,
     has_tombstones,
     is_live,
     list_members,
@@ -444,6 +445,8 @@ def _seek(at: int) -> None:
     n_segments, step = words(layout)[ops.N_SEGMENTS] if layout else 1, -1 if frame[ops.IS_BACKWARD] else 1
     while 0 <= segment < n_segments:
         zone += step
+        if zone == 0 and step > 0:
+            zone = first_candidate(_tests_of(frame), frame[ops.N_TESTS], segment)
         if (segment << ROW_BITS) + zone >= frame[ops.END]:
             break
         if zone < 0 or zone * ZONE_ROWS >= _source_rows(frame, segment):

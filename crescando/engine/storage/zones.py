@@ -35,7 +35,7 @@ class _Computed:
     n_rows: int
     ends: I64
     keys: range | None = None
-    """From the least key of all zones to the greatest, once a search has needed that."""
+    """From the least key of all zones to the greatest, once that has been needed."""
 
 
 class Zones:
@@ -76,10 +76,16 @@ class Zones:
         known = self._computed.get((column, 1))
         if known is None or known.version != version or known.n_rows < n_rows:
             return False
+        return key not in self.extent(column, 1, known.ends)
+
+    def extent(self, column: int, depth: int, ends: I64) -> range:
+        """Return a range that includes some result of `ends`."""
+        known = self._computed.get((column, depth))
+        if known is None or not (ends is known.ends or ends.base is known.ends):
+            return _extent(ends)
         if known.keys is None:
-            lows, highs = known.ends.T
-            known.keys = range(int(lows.min(initial=KEY_MAX)), int(highs.max(initial=KEY_MIN)) + 1)
-        return key not in known.keys
+            known.keys = _extent(known.ends)
+        return known.keys
 
     def tracks_strays(self, column: int) -> bool:
         """Return whether a scan has asked for the ends of depth `STRAYS_MAX`."""
@@ -109,6 +115,10 @@ class Zones:
         if version >= known.version and n_rows >= known.n_rows:
             self._computed[column, depth] = _Computed(version, n_rows, found)
         return found
+
+
+def _extent(ends: I64) -> range:
+    return range(int(ends[:, 0].min(initial=KEY_MAX)), int(ends[:, -1].max(initial=KEY_MIN)) + 1)
 
 
 def _runs(zones: Iterable[int]) -> list[tuple[int, int]]:

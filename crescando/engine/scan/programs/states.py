@@ -168,7 +168,8 @@ class TableState(TableSnapshot):
                 ends = each.zones.ends(
                     column, depth, version, each.data[column], each.valid.get(column), n_rows
                 )
-                words += ends.ctypes.data, n_rows // ops.ZONE_ROWS, depth
+                extent = each.zones.extent(column, depth, ends)
+                words += ends.ctypes.data, n_rows // ops.ZONE_ROWS, depth, extent.start, extent.stop - 1
                 self._held += (ends,)
             self._held += (array := np.array(words, np.int64),)
             address = array.ctypes.data

@@ -28,7 +28,7 @@ from crescando.engine.statement.functions import AGGREGATES, DISTINCT_SUMS
 from crescando.engine.statement.relations import Relation, RelationJoin, split_id
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 
-STEP_ZONES = 4
+STEP_ZONES = 2
 """The bounds of a period are rounded to about so many zones. Check with ``bench-refresh``."""
 
 _BOUND_STEPS = 16
@@ -200,6 +200,7 @@ def _links(root: Relation, stored: list[int]) -> dict[int, tuple[JoinLink, ...]]
             if isinstance(term, ColumnRef):
                 probe = stored_column(relations[split_id(term.column)[0]], term)
                 key = stored_column(join.relation, joined)
+                # The plan has checked `can_be_keys`, so only a scale can make their numbers differ.
                 if probe and key and probe.type.scale == key.type.scale:
                     owner, column = split_id(probe.column)
                     found.append(JoinLink(stored.index(owner), column, split_id(key.column)[1]))

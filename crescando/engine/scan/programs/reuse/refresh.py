@@ -250,7 +250,9 @@ class Refresh:
         question, missing, half = self._question, selected & ~covered, selected.bit_count() // 2
         since = question.quiet_since
         changing = ALL_ZONES if since is None else self._changes_since(since).zones
-        changing = with_neighbours(changing, NEIGHBOURS)
+        # Writes that have stayed within one zone are not expected to spread.
+        changing &= selected
+        changing = with_neighbours(changing, min(NEIGHBOURS, changing.bit_count() - 1))
         is_widespread = (changing & selected).bit_count() > half
         if is_addition or is_widespread:
             question.quiet_since = self._basis

@@ -58,6 +58,9 @@ _SALES = Feature(
         "sum(DISTINCT s.qty)",
         "sum(s.qty) FILTER (WHERE s.kind = {n})",
         "bool_or(s.qty > 90)",
+        "sum(s.qty) FILTER (WHERE s.at >= {high})",
+        "count(CASE WHEN {low} > s.at THEN s.tag END)",
+        "sum(s.kind) FILTER (WHERE s.id < 20000 + {n})",
         "stddev(s.qty)",
     ),
 )

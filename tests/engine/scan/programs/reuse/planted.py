@@ -120,6 +120,10 @@ def without_indirect_changes():
     return patch.object(changes, "_rows_within", lambda *_: [])
 
 
+def without_moving_bounds():
+    return patch.object(ZoneChanges, "_crossed_zones", lambda *_: 0)
+
+
 def without_joined_periods():
     return patch.object(ZoneChanges, "_crossed_rows", lambda *_: [])
 

@@ -189,6 +189,10 @@ CASES = {
     "string key": (after(SHOPS + "h.batch = s.batch", NEW_SHOP), planted.without_translated_strings),
     "computed key": (after(SHOPS + "h.id = s.ord / 64", NEW_SHOP), planted.without_untraced_changes),
     "NULL in NOT IN": (null_in_not_in, planted.without_untraced_changes),
+    "moving bound": (
+        another(*(f"SELECT count(*) FILTER (WHERE at < {time_of(x)}) FROM sales" for x in (20_000, 20_016))),
+        planted.without_moving_bounds,
+    ),
     "start of a joined period": (moved_joined_bound(">="), planted.without_joined_periods),
     "end of a joined period": (moved_joined_bound("<"), planted.without_joined_periods),
 }
