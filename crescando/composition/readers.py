@@ -41,9 +41,9 @@ INLINE_WORK = 1_000_000
 """What a scan may use in the caller's thread, which can be a server's event loop.
 Check with ``bench-dashboards``."""
 
-INLINE_SCANS = 8
-"""Of the scans that a cycle has held up, so many have their first slice in the store's loop.
-Check with ``bench-dashboards``."""
+INLINE_SCANS, INLINE_LONG_SCANS = 64, 8
+"""Of the scans that a cycle has held up, so many have their first slice in the store's loop, unless so many
+have needed more. Threads would mostly contend for the interpreter lock. Set by ``bench-refresh``."""
 
 FIRST_WORK, SLICE_WORK, BATCH_WORK = 1_000_000, 4_000_000, 8_000_000
 """The least and the most that a slice gives one scan, and the most that it gives all.
@@ -239,7 +239,12 @@ class Readers:
 
     def resume(self, scans: Sequence[ReplicaScan]) -> None:
         """Like `run`, for scans that have waited for their snapshot. It notifies their waiters."""
-        ended = [each for each in scans[:INLINE_SCANS] if not each._is_done and self._ends_inline(each)]
+        ended, n_long = list[ReplicaScan](), 0
+        for each in scans[:INLINE_SCANS]:
+            if not each._is_done and self._ends_inline(each):
+                ended += (each,)
+            elif (n_long := n_long + 1) == INLINE_LONG_SCANS:
+                break
         if rest := [each for each in scans if each.executions]:
             self.submit(rest)
         Pending.notify_all(ended)
