@@ -270,18 +270,21 @@ class ScanEngine(OldEngineMethods):
         table = self._tables[version.schema.id] = version.snapshot.table
         self._ranges, self._versions.stamps[version.schema.id] = table.ranges, version.stamp
 
-    def _before_change(self, tables: Iterable[int] | None = None) -> None:
+    def _before_change(self, table: int | None = None) -> None:
         """Prepare deferred reads and pins for a change that is not an ordinary write."""
-        self._settle_reads()
-        self._versions.before_change(tables)
+        self._settle_reads(table)
+        self._versions.before_change(None if table is None else (table,))
 
-    def _settle_reads(self) -> None:
-        """Assign every deferred read its state, and drop the programs."""
+    def _settle_reads(self, table: int | None = None) -> None:
+        """Assign every deferred read its state, and drop the programs of a table or of all."""
         for each in self._generations.pending:
             if isinstance(each, ProgramBatch):
                 each.anchor()
         self._generations.close_all()
-        self._forget_programs()
+        if table is not None and self._shapes.forget_programs_of(table):
+            self._programs.forget_table(table)
+        else:
+            self._forget_programs()
 
     def _forget_programs(self) -> None:
         self._shapes.forget_programs()
@@ -300,14 +303,14 @@ class ScanEngine(OldEngineMethods):
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
-        self._before_change((table,))
+        self._before_change(table)
         self._joins.forget()
         self._tables.pop(table, None)
         self._samples.pop(table, None)
 
     def alter_table(self, schema: TableSchema) -> None:
         """Apply a new schema to a table; see `Engine.alter_table`."""
-        self._before_change((schema.id,))
+        self._before_change(schema.id)
         self._samples.pop(schema.id, None)
         self._tables[schema.id].alter(schema, self._main_table(schema.id))
 

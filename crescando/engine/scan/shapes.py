@@ -108,6 +108,14 @@ class Shapes:
         for each in list(self._entries.values()):
             each.prepared = None
 
+    def forget_programs_of(self, table: int) -> bool:
+        """Drop those that read a table, and return whether any others remain."""
+        entries = list(self._entries.values())
+        for each in entries:
+            if table in dict(each.versions):
+                each.prepared = None
+        return any(each.prepared for each in entries)
+
     def _find_equal(self, shape: Shape, tables: Tables) -> KnownShape:
         if isinstance(shape, JoinShape):
             encoded, used = replace(shape, floats=False).encode(), shape.tables

@@ -96,6 +96,14 @@ class Launcher:
             states[key] = state
         return lease, states
 
+    def forget_table(self, table: int) -> None:
+        """Like `forget`, but the other tables keep their results, and the memos on which those depend."""
+        self.states.before_change()
+        self.resources.buffers.clear()
+        self.resources.kept.forget(table)
+        if table in self._tables:
+            self.resources.memos.forget({each.lineage for each in self._tables[table].dictionaries.values()})
+
     def forget(self) -> None:
         """Drop everything that depends on the schemas, or that only saves time."""
         self.states.before_change()

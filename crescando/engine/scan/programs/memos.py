@@ -10,7 +10,7 @@ from operator import attrgetter
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value, new_dictionary, recode
@@ -68,7 +68,7 @@ class Memos:
     """The memos of an engine. Any thread may use them."""
 
     def __init__(self) -> None:
-        self.known: dict[Hashable, Memo] = {}
+        self.known: dict[tuple[Hashable, ...], Memo] = {}
 
     @property
     def n_bytes(self) -> int:
@@ -78,6 +78,10 @@ class Memos:
     def clear(self) -> None:
         """Free those that no execution uses."""
         self.known = {}
+
+    def forget(self, lineages: set[Lineage]) -> None:
+        """Free those of the strings of some dictionaries."""
+        self.known = {key: memo for key, memo in self.known.copy().items() if lineages.isdisjoint(key)}
 
     def trim(self) -> None:
         """Evict the oldest memos that exceed the limits."""

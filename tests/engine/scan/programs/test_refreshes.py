@@ -87,6 +87,30 @@ def test_an_ordinary_write_invalidates_little(store, engine, write):
     assert max(counts[2:]) < 0.2 * N_ROWS
 
 
+def test_only_ddl_on_its_own_tables_discards_a_result(store, engine):
+    query = STAR.replace("region", "date_trunc('month', sold)")
+    for statement in moved(query), moved(query), "CREATE TABLE other (n int)", "DROP TABLE other":
+        store.sql(statement)
+    assert scanned(store, engine, query) < 0.2 * N_ROWS
+
+    store.sql(moved(TOTALS))
+    store.sql("ALTER TABLE buyers RENAME region TO area")
+    store.sql("ALTER TABLE buyers RENAME area TO region")
+
+    assert engine.statistics()["kept_bytes"] == 0
+
+
+def test_a_transaction_that_writes_leaves_the_results_of_others(store, engine):
+    for _ in range(2):
+        store.sql(moved(STAR))
+
+    with store.begin() as transaction:
+        transaction.sql("UPDATE sales SET total = 1 WHERE id = 100000")
+        transaction.sql(moved(STAR))
+
+        assert scanned(store, engine, STAR) < 0.2 * N_ROWS
+
+
 def test_new_questions_keep_nothing(store, engine):
     for number in range(5):
         store.sql(TOTALS.format(f"total <> {number}"))

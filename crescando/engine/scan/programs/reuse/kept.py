@@ -85,6 +85,7 @@ class Question:
         How many more executions keep nothing.
     """
 
+    tables: frozenset[int]
     runs: tuple[KeptRun, ...] = ()
     totals: dict[Bounds, KeptTotal] = field(default_factory=dict)
     asked: tuple[Bounds, ...] = ()
@@ -117,8 +118,8 @@ class KeptResults:
         """The memory of the results."""
         return sum(self._sizes.copy().values())
 
-    def question(self, key: Hashable) -> Question:
-        """Return a question, which may be new."""
+    def question(self, key: Hashable, tables: frozenset[int]) -> Question:
+        """Return a question about some tables, which may be new."""
         for queue in self._answered, self._asked:
             try:
                 queue.move_to_end(key)
@@ -128,7 +129,7 @@ class KeptResults:
         if len(queue) >= QUESTIONS_MAX:
             with suppress(KeyError):
                 queue.popitem(last=False)
-        return queue.setdefault(key, Question())
+        return queue.setdefault(key, Question(tables))
 
     def admit(self, key: Hashable, question: Question, pool: Pool) -> bool:
         """Make room for the current results of a question; if they alone are too large, return False."""
@@ -147,6 +148,13 @@ class KeptResults:
             while n_bytes > limit:
                 n_bytes -= sizes.pop(answered.popitem(last=False)[0], 0)
         return fits
+
+    def forget(self, table: int) -> None:
+        """Free the results that depend on a table."""
+        for key in self._sizes.copy():
+            if (question := self._answered.get(key)) is None or table in question.tables:
+                self._answered.pop(key, None)
+                self._sizes.pop(key, None)
 
     def clear(self) -> None:
         """Free all that no execution uses."""

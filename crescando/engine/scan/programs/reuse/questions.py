@@ -78,6 +78,8 @@ class ReusableScan:
             )
             for number in tables
         ]
+        self.tables = frozenset([each.table for each in relation.walk()])
+        self._copies = [each.state for each in self.sources if each.state < 0]
         self.period_column = None if period is None else period.column
         self.period_slot: int | None = None
         """The first of the two arguments that have the period."""
@@ -101,7 +103,9 @@ class ReusableScan:
             for source, values in zip(self.sources, basis.bounds, strict=True)
             for bound, value in zip(source.bounds, values, strict=True)
         ]
-        return self._identity, constants, binding.request.scope, tuple(memos), tuple(coarse)
+        # So would the copies of a table that different clients have sent.
+        copies = tuple([binding.states[each].version for each in self._copies])
+        return self._identity, constants, binding.request.scope, tuple(memos), tuple(coarse), copies
 
     def period(self, binding: Binding) -> Bounds:
         """Return the exact period of an execution."""

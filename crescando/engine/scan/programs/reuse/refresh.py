@@ -89,7 +89,7 @@ class Refresh:
         binding = self._binding
         self._state, self._basis = binding.states[reusable.sources[0].state], reusable.basis(binding)
         self._key = reusable.key(binding, self._basis)
-        self._question = binding.resources.kept.question(self._key)
+        self._question = binding.resources.kept.question(self._key, reusable.tables)
         self._period, self._step = reusable.period(binding), reusable.step(binding)
         (low, high), step = self._period, self._step
         self._rounded = -(-low // step) * step, (high + 1) // step * step - 1
