@@ -73,8 +73,11 @@ class Pool(Protocol):
         """Return an empty reservation, which is released when it is no longer referenced."""
         ...
 
-    def add_cache(self, cache: Cache, *, is_cheap: bool = False) -> None:
-        """Clear a cache before a query is refused or, if it `is_cheap` to fill, before one waits."""
+    def add_cache(self, cache: Cache, *, is_cheap: bool = False, is_lasting: bool = False) -> None:
+        """Clear a cache before a query is refused or, if it `is_cheap` to fill, before one waits.
+
+        Unless it `is_lasting`, a cheap one is also cleared after a large query has failed.
+        """
         ...
 
     def available_bytes(self) -> int:
@@ -94,7 +97,7 @@ class _Unlimited:
     def reservation(self) -> Reservation:
         return self
 
-    def add_cache(self, cache: Cache, *, is_cheap: bool = False) -> None:
+    def add_cache(self, cache: Cache, *, is_cheap: bool = False, is_lasting: bool = False) -> None:
         pass
 
     def available_bytes(self) -> int:

@@ -25,7 +25,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager
 from math import inf
 from typing import NamedTuple
@@ -190,6 +190,7 @@ class MemoryPool:
     ) -> None:
         self._measure, self._clock, self._has_thread = measure, clock, has_thread
         self._caches: weakref.WeakKeyDictionary[Cache, bool] = weakref.WeakKeyDictionary()
+        self._lasting: weakref.WeakSet[Cache] = weakref.WeakSet()
         self._tickets = itertools.count()
         self._reset()
 
@@ -211,10 +212,12 @@ class MemoryPool:
         """See `Pool.reservation`. That of a write is not revocable, since nothing can stop the write."""
         return PoolReservation(self, next(self._tickets), is_revocable)
 
-    def add_cache(self, cache: Cache, *, is_cheap: bool = False) -> None:
+    def add_cache(self, cache: Cache, *, is_cheap: bool = False, is_lasting: bool = False) -> None:
         """See `Pool.add_cache`."""
         with self._lock:
             self._caches[cache] = is_cheap
+            if is_lasting:
+                self._lasting.add(cache)
 
     def pause(self) -> None:
         """See `Pool.pause`."""
@@ -304,7 +307,7 @@ class MemoryPool:
             if -inf < self._cleanup_s <= now_s and not running:  # Running queries trim when they need to.
                 self._cleanup_s = -inf
                 self._collect()
-                self._trim(is_thorough=False)
+                self._trim(is_thorough=False, spared=self._lasting)
             limit, free = self._measure()
             if (victim := self._backstop.victim(running, free - _margin(limit) // 4, now_s)) is None:
                 return bool(running) or self._cleanup_s > -inf
@@ -486,12 +489,12 @@ class MemoryPool:
             gc.collect()  # The traceback of a failed query can keep its arrays in a cycle.
             self._collected_s = self._clock()
 
-    def _trim(self, *, is_thorough: bool) -> None:
+    def _trim(self, *, is_thorough: bool, spared: Container[Cache] = ()) -> None:
         # A collection stops all threads, the backstop too, while DuckDB would go on allocating.
         if is_thorough and not any(each.stop for each in self._entries.copy().values()):
             self._collect()
         for cache, is_cheap in list(self._caches.items()):
-            if is_cheap or is_thorough:
+            if (is_cheap or is_thorough) and cache not in spared:
                 cache.clear()
         heap.trim()
         self._trimmed_s = self._clock()

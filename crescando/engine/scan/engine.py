@@ -540,7 +540,7 @@ class ScanEngine(OldEngineMethods):
         read_bytes_max = resources.read_bytes_max if keeps_join_limit else READ_BYTES_MAX
         self._programs.resources = resources._replace(pool=pool, read_bytes_max=read_bytes_max)
         self._generations.pool = pool
-        pool.add_cache(resources.kept, is_cheap=True)
+        pool.add_cache(resources.kept, is_cheap=True, is_lasting=True)
         pool.add_cache(resources.buffers, is_cheap=True)
         pool.add_cache(resources.memos)
         pool.add_cache(RESULTS)

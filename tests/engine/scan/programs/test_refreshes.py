@@ -111,6 +111,16 @@ def test_a_transaction_that_writes_leaves_the_results_of_others(store, engine):
         assert scanned(store, engine, STAR) < 0.2 * N_ROWS
 
 
+def test_the_cleanup_after_a_failed_query_spares_the_results(store, engine):
+    for _ in range(2):
+        store.sql(moved(STAR))
+
+    POOL._cleanup_s = 0.0
+    POOL.inspect()
+
+    assert engine.statistics()["kept_bytes"] > 0
+
+
 def test_new_questions_keep_nothing(store, engine):
     for number in range(5):
         store.sql(TOTALS.format(f"total <> {number}"))
