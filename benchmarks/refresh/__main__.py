@@ -19,7 +19,7 @@ from benchmarks.shared.pgbench import pgbench_unavailable
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.refresh", description=__doc__)
     add = parser.add_argument
-    add("--rows", type=int, nargs="+", default=[1_000_000, 8_000_000], help="the sizes of the history")
+    add("--rows", type=int, nargs="+", default=[2_000_000, 16_000_000], help="the sizes of the history")
     add("--seconds", type=int, default=8, help="how long a run begins new refreshes")
     add("--viewers", type=int, nargs="+", default=[1, 64])
     add("--quick", action="store_true", help="default to 200,000 and 800,000 rows, and 2 seconds")
