@@ -104,6 +104,7 @@ def test_one_process_answers_for_one_tenant_or_for_reference_tables(query):
 @pytest.mark.parametrize("query", [shop.LOCAL[0], shop.LOCAL[5], "SELECT good, sum(n) FROM lines GROUP BY 1"])
 def test_each_range_is_scanned_once(oracle, query):
     def scanned(store):
+        store.reuse = False
         store.sql("ALTER TABLE lines DROP CONSTRAINT lines_good_fkey")
         store.sql(
             "INSERT INTO lines SELECT g % 997, g, 0, g % 50, g % 9 FROM generate_series(3000, 299999) g"

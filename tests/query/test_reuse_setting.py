@@ -91,6 +91,17 @@ def test_the_switch_and_the_counts_cross_the_network(tmp_path):
                 assert bool(explained_rows(remote, query)[0]) == is_on
 
 
+def test_clients_with_their_own_copies_of_a_table_both_reuse(tmp_path):
+    Authority.create(certs := tmp_path / "certs", cluster="served")
+    with filled(storages=2) as store, crescando.connect(store.serve(tls=certs), tls=certs) as remote:
+        for client in (store, remote) * 4:
+            client.sql(JOIN)
+
+        for client in store, remote:
+            n_reused, n_scanned = explained_rows(client, JOIN)
+            assert n_reused > n_scanned
+
+
 def test_a_store_without_reuse_keeps_nothing():
     with filled(reuse=False) as store:
         for query in (GROUPS, JOIN) * 3:
