@@ -37,7 +37,7 @@ class SavedGroups:
         self._regions = [(number, x.copy(), extent) for number, (x, extent) in regions.items() if len(x)]
 
     def restore(self, scan: ProgramScan) -> ProgramScan:
-        """Give them to a scan that has not begun, and return it."""
+        """Copy the groups into a scan that has not started, and return that scan."""
         frame = scan.frame
         frame[ops.N_GROUPS], frame[ops.N_NUMBERED] = self._n_groups, self._n_rows
         frame[ops.KEYS : ops.KEYS + len(self._key_bounds)] = self._key_bounds
