@@ -85,7 +85,9 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
     `role` is the OID of `user`, who owns new objects; it is 0 for a built-in login.
     `database_id` distinguishes the database from a later one of its name; it is -1 for a built-in one.
     `alias` is the name of a source, if the session has connected to the followed tables by it.
-    `date_order` is that of its ``DateStyle``.
+    `date_order` is that of its ``DateStyle``, and `escapes_bytes` whether its ``bytea_output`` is ``escape``.
+    `ignored` names the settings that would have another value on the source, which the store cannot apply.
+    `exposed` has the values of the settings that the source's views have read; see `reader_values`.
     """
 
     database: str = DATABASE
@@ -96,6 +98,9 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
     database_id: int = -1
     alias: str = ""
     date_order: str = "MDY"
+    escapes_bytes: bool = False
+    ignored: tuple[str, ...] = ()
+    exposed: tuple[tuple[str, str | None], ...] = ()
 
     def with_setting(self, setting: str) -> SearchPath:
         """Return the path for a value of ``search_path``."""

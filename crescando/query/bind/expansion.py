@@ -14,6 +14,7 @@ from crescando.catalog.sources import READERS_ZONE
 from crescando.client.execution.dispatcher import Catalog
 from crescando.query.logical.errors import NESTING_MAX, ViewError, naming_errors
 from crescando.schema import TableSchema
+from crescando.sql.bytea_output import with_session_output
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse
 from crescando.sql.postgres import zones
@@ -85,4 +86,4 @@ def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalo
     """
     inner = ViewCatalog(view, catalog)
     with naming_errors(view):
-        yield _parse(_in_session_zone(view.view)), inner
+        yield _parse(with_session_output(_in_session_zone(view.view))), inner

@@ -163,7 +163,7 @@ _SETTINGS = {
         *(_Setting(name, "0", duration) for name in (*_IDLE_TIMEOUTS, "lock_timeout", "statement_timeout")),
         _Setting("application_name", "", lambda value: re.sub(r"[^ -~]", "?", value[:63])),
         _Setting("array_nulls", "on", _always("on"), "on"),
-        _Setting("bytea_output", "hex", _one_of("hex"), "hex"),
+        _Setting("bytea_output", "hex", _one_of("hex", "escape")),
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
         _Setting("crescando.ddl_commits", "off", boolean),
         _Setting("crescando.reuse", "on", boolean),
@@ -296,6 +296,7 @@ class Settings:
             self.path.database_id,
             self.path.alias,
             self.get("datestyle").removeprefix("ISO, "),
+            escapes_bytes="bytea_output" in state.current and state.current["bytea_output"] == "escape",
         )
         self.path = path.with_setting(self.get("search_path"))
         self.clock = self.clock._replace(zone=self.zone, path=self.path)
