@@ -64,8 +64,7 @@ def make_parser() -> argparse.ArgumentParser:
     add(
         "--db",
         metavar="TARGET",
-        required=True,
-        help="a data directory (created if missing), a crescando:// URL or :memory:",
+        help="a data directory (created if missing), a crescando:// URL or :memory:; required unless --check",
     )
     for flag, metavar, default, meaning in (
         ("--tls", "PATH", "certs", "the client's credentials file or its directory"),
@@ -245,7 +244,10 @@ def _run(args: argparse.Namespace, following: follow.Following) -> None:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the server until SIGINT, SIGTERM or the end of its store, and return the exit status."""
-    args = make_parser().parse_args(argv)
+    parser = make_parser()
+    args = parser.parse_args(argv)
+    if args.db is None and not args.check:
+        parser.error("the following arguments are required: --db")
     share_heap()
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     # The command itself reports a failed disk, without the stack of the process that noticed it.
@@ -254,6 +256,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     )
     try:
         host_memory.check_settings()
+        if args.check:
+            return 0 if follow.check(args) else 1
         following = follow.Following(args)
         if args.verify:
             return 0 if _verify(args, following) else 1

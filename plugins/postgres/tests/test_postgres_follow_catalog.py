@@ -52,7 +52,10 @@ def random_members(rng, names):
 
 def listed(connection):
     found = {}
-    for (row,) in connection.execute("SELECT to_json(t) FROM pg_publication_tables t"):
+    # The view also lists unlogged partitions, whose changes are never sent.
+    query = """SELECT to_json(t) FROM pg_publication_tables t
+        JOIN pg_class ON oid = format('%I.%I', schemaname, tablename)::regclass WHERE relpersistence = 'p'"""
+    for (row,) in connection.execute(query):
         # Some versions list a generated column although they do not send it.
         columns = [each for each in row.get("attnames", ["id", "v"]) if each != "twice"]
         found[f"{row['schemaname']}.{row['tablename']}"] = columns, row.get("rowfilter")

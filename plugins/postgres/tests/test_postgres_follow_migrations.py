@@ -211,7 +211,7 @@ def test_a_temporary_view_blocks_no_migration(pair):
         pair.change("ALTER TABLE t DROP v", "t")
 
 
-def test_changes_that_the_log_omits_are_copied_or_refused(pair):
+def test_changes_that_the_log_omits_are_copied(pair):
     pair.start(
         f"""{PARTED}; CREATE TYPE size AS (w int); CREATE TABLE boxes AS SELECT row(1)::size;
         CREATE TABLE hits (id int NOT NULL) PARTITION BY RANGE (id);
@@ -222,8 +222,6 @@ def test_changes_that_the_log_omits_are_copied_or_refused(pair):
     pair.check()
     pair.change("ALTER TYPE size ADD ATTRIBUTE h int", "boxes")
     pair.change("ALTER TABLE ONLY hits ADD PRIMARY KEY (id); INSERT INTO hits VALUES (1)", "hits")
-    pair.source.execute("ALTER TABLE low SET UNLOGGED")
-    pair.blocked("sales has an unlogged")
 
 
 def test_recopy_leaves_the_slot_of_another_store_alone(pair, source_server):

@@ -227,7 +227,9 @@ def _followers(session: SessionState) -> Iterator[Row]:
 def _omissions(session: SessionState) -> Iterator[Row]:
     is_trusted = roles_of(session.store.schemas()).may_see(session.path.user, USER)
     for each in statuses(session.backends.store):
-        for kind, name, reason in (*(("changes", *x) for x in each.table_problems.items()), *each.omissions):
+        problems = [("changes", *x) for x in each.table_problems.items()]
+        problems += [("replica identity", *x) for x in each.identity_problems.items()]
+        for kind, name, reason in (*problems, *each.omissions):
             shown = reason if is_trusted else _HIDDEN
             yield {"publication": each.publication, "kind": kind, "name": name, "reason": shown}
 

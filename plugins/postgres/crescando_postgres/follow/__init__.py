@@ -3,14 +3,28 @@
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from crescando_postgres.follow.preflight.report import Report
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.status import Omission, Status
 
 if TYPE_CHECKING:
     from crescando_postgres.follow.follower import Follower, unfollow
+    from crescando_postgres.follow.preflight.inspection import check
     from crescando_postgres.follow.verification import Comparison, verify
 
-__all__ = ["Comparison", "FollowError", "Follower", "Omission", "Status", "unfollow", "verify"]
+__all__ = [
+    "Comparison",
+    "FollowError",
+    "Follower",
+    "Omission",
+    "Report",
+    "Status",
+    "check",
+    "unfollow",
+    "verify",
+]
+
+_MODULES = {"Comparison": "verification", "verify": "verification", "check": "preflight.inspection"}
 
 
 def __getattr__(name: str) -> Any:
@@ -21,5 +35,5 @@ def __getattr__(name: str) -> Any:
         import_module("psycopg")
     except ImportError:
         raise FollowError("following needs psycopg; run pip install 'psycopg[binary]>=3.2'") from None
-    module = "verification" if name in ("Comparison", "verify") else "follower"
+    module = _MODULES.get(name, "follower")
     return getattr(import_module(f"{__name__}.{module}"), name)

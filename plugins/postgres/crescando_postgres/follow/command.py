@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import NoReturn
 
 import crescando
+from crescando import warming
 from crescando.errors import SpecError
 from crescando_postgres import follow
 from crescando_postgres.passwords import Password
@@ -36,6 +38,11 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--follow", metavar="URL", help="copy tables from this database, and keep them current")
     add("--publication", metavar="NAME", help="the source's publication that lists the tables")
     add(
+        "--check",
+        action="store_true",
+        help="change nothing: report on the source, print the SQL for a safe publication, and exit",
+    )
+    add(
         "--source-password-file",
         metavar="FILE",
         help=f"the source's password (default: ${PASSWORD_VARIABLE})",
@@ -61,6 +68,17 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--verify", action="store_true", help="compare the tables with the source; exit with 1 if one differs"
     )
     add("--unfollow", action="store_true", help="drop the slot, make the tables writable, and exit")
+
+
+def check(args: argparse.Namespace) -> bool:
+    """Serve ``--check``, and return whether the source has passed."""
+    if args.follow is None or args.verify or args.unfollow:
+        raise SpecError("--check needs --follow URL, and excludes --verify and --unfollow")
+    os.environ[warming.VARIABLE] = "numpy"  # The scratch store would start a compiler, which writes a cache.
+    password = Password(args.source_password_file, PASSWORD_VARIABLE).current
+    report = follow.check(args.follow, args.publication, password=password, as_text=args.as_text or ())
+    print(report)
+    return report.has_passed
 
 
 class Following:

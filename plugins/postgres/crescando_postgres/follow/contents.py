@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import NamedTuple
 
 from crescando_postgres.follow.driver import Link
@@ -20,7 +21,11 @@ class Contents(NamedTuple):
 
 def read_contents(link: Link, publication: str) -> Contents:
     """Return the present contents of a publication."""
-    definitions = read_definitions(link, publication)
+    return contents_of(read_definitions(link, publication))
+
+
+def contents_of(definitions: Collection[Table]) -> Contents:
+    """Return the contents for a result of `read_definitions`."""
     members = {each.oid: each for each in definitions if each.is_member}
     parents = [each for each in definitions if each.is_partitioned and not each.is_member]
     tables, omissions = merge_partitions(members, parents)

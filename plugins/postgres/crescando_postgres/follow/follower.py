@@ -6,7 +6,7 @@ import dataclasses
 import logging
 import re
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from contextlib import closing
 from time import monotonic
 from typing import NoReturn, Self
@@ -33,11 +33,13 @@ from crescando_postgres.follow.problems import (
     is_transient,
     retry_delay_s,
 )
+from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import Note
 from crescando_postgres.follow.replication import Replication
 from crescando_postgres.follow.source import Options, Slot
 from crescando_postgres.follow.source_settings import read_settings
 from crescando_postgres.follow.status import Status, running
+from crescando_postgres.follow.stream import Stream
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError
 from crescando_postgres.follow.timelines import has_forked, read_timelines
 from crescando_postgres.follow.tracker import Tracker
@@ -124,20 +126,26 @@ class Follower:
         if note is None:
             self._register()
         self._tracker.activate(mirror_times(store).get(publication))
-        running[self._tracker.status] = store
+        running[self._status] = store
         self._thread = threading.Thread(target=self._run, name="crescando-follow", daemon=True)
         self._thread.start()
 
     @property
     def status(self) -> Status:
         """The state, the lag and any problem."""
-        status, tables = self._tracker.status(), self._store.schemas().values()
+        status, tables = self._status(), self._store.schemas().values()
         own = [each for each in tables if each.followed == status.publication and each.is_listed]
         placements = {each.name: each.placement for each in own if not each.view}
         for partition, table in self._tracker.partitions.items():
             if table in placements:
                 placements[partition] = placements[table]
         return dataclasses.replace(status, placements=placements)
+
+    def _status(self) -> Status:
+        """Return the status without the placements, which need the store's catalog."""
+        status = self._tracker.status()
+        problems = {} if status.state == "standby" else self._mapper.identities.current
+        return dataclasses.replace(status, identity_problems=problems)
 
     def wait(self, timeout: float | None = None) -> None:
         """Wait until this follower has applied all that the source has durably committed by now.
@@ -181,15 +189,7 @@ class Follower:
             return
         if is_taken and not owns_slot:
             raise slot.taken(is_first_start=True)
-        if unknown := options.as_text - {
-            f"{name}.{each.name}"
-            for table in tables
-            for name in table.qualified_names
-            for each in table.columns
-        }:
-            raise FollowError(
-                f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN"
-            )
+        check_as_text(options.as_text, tables)
         self._mapper.advice.check(tables)
         # A backup of an earlier release has a partitioned table as a view, which the copy replaces.
         own_view = SOURCE_VIEW, options.publication
@@ -221,11 +221,14 @@ class Follower:
                     tracker.wake.wait(delay_s)
                     tracker.wake.clear()
         finally:
-            del running[tracker.status]
+            del running[self._status]
             tracker.close()
 
     def _attempt(self) -> NoReturn:
-        with Link(self._options.address, self._stop) as link:
+        with (
+            Link(self._options.address, self._stop) as link,
+            closing(Stream(link, self._options, self._stop)) as stream,
+        ):
             link.end_survivors()
             while not Slot(link, self._options.slot).try_lock():
                 self._has_slot = False
@@ -235,6 +238,8 @@ class Follower:
             source.check_settings(link)
             if problem := lacks_standby(link):
                 self._mapper.notice(problem)
+            with Link(self._options.address, self._stop, is_replication=True) as other:
+                timelines = read_timelines(other)
             suspects: set[int] = set()
             wait_s: int | None = COPY_WAIT_S
             failed: TableError | None = None
@@ -242,7 +247,7 @@ class Follower:
             while True:
                 position = self._tracker.position
                 try:
-                    self._replicate(poller, turns, suspects, wait_s, failed)
+                    self._replicate(poller, stream, timelines, turns, suspects, wait_s, failed)
                 except TableError as error:
                     suspects, wait_s, failed = set(), COPY_WAIT_S, error
                 except OutdatedError as error:
@@ -270,7 +275,14 @@ class Follower:
         return followed_note(self._store, options.publication)
 
     def _replicate(
-        self, poller: Poller, turns: Turns, suspects: set[int], wait_s: int | None, failed: TableError | None
+        self,
+        poller: Poller,
+        stream: Stream,
+        timelines: list[tuple[int, int]],
+        turns: Turns,
+        suspects: set[int],
+        wait_s: int | None,
+        failed: TableError | None,
     ) -> NoReturn:
         options, link = self._options, poller.link
         note = _note(self._store, options.publication) or self._register_again(link)
@@ -286,8 +298,6 @@ class Follower:
         if identity != note.source:
             self._mapper.notice(f"if the former source still runs, {source.left_behind(options.slot)}")
         self._source, self._has_slot = identity, True
-        with Link(options.address, self._stop, is_replication=True) as other:
-            timelines = read_timelines(other)
         with closing(Mirror(self._store, options.publication, convert_changed)) as mirror:
             end, note = source.probe(link)[0], Note.decode(mirror.note)
             mirror.note = replace(note, timelines=timelines).encode()
@@ -309,8 +319,10 @@ class Follower:
             if loss and not options.may_recopy:
                 raise loss
             is_new = bool(loss) or not is_resumed
-            self._warn_of_advice(link)
-            replication = Replication(mirror, self._mapper, poller, turns, options, self._tracker, self._stop)
+            self._warn_of_advice(poller)
+            replication = Replication(
+                mirror, self._mapper, poller, turns, options, self._tracker, self._stop, stream
+            )
             is_full, self._is_full = self._is_full, False
             if is_full:
                 replication.make_room(needs_slot=is_new)
@@ -324,11 +336,11 @@ class Follower:
                     raise cannot_resume(str(error)) from None
                 raise OutdatedError(*Note.decode(mirror.note).tables) from None
 
-    def _warn_of_advice(self, link: Link) -> None:
+    def _warn_of_advice(self, poller: Poller) -> None:
         """After the first start, advice that no longer fits the source must not stop the follower."""
         if self._mapper.advice != Advice():
             try:
-                self._mapper.advice.check(describe(link, self._options.publication).values())
+                self._mapper.advice.check(poller.tables().values())
             except TransientError:
                 raise
             except FollowError as error:
@@ -375,12 +387,24 @@ def _listed(names: Iterable[str]) -> tuple[str, ...]:
     return (names,) if isinstance(names, str) else tuple(names)
 
 
-def _note(store: crescando.Session, publication: str) -> Note | None:
+def check_as_text(as_text: Set[str], tables: Iterable[Table]) -> None:
+    """Raise `FollowError` unless the tables have all of these columns."""
+    known = {f"{name}.{x.name}" for table in tables for name in table.qualified_names for x in table.columns}
+    if unknown := as_text - known:
+        raise FollowError(f"--as-text {min(unknown)} names no published column; write SCHEMA.TABLE.COLUMN")
+
+
+def check_name(publication: str) -> None:
+    """Raise `FollowError` unless a string can be the name of a publication."""
     if (
         not (publication.isprintable() and 0 < len(publication.encode()) <= _NAME_BYTES)
         or "://" in publication
     ):
         raise FollowError(f"the publication must be a name of 1 to {_NAME_BYTES} bytes")
+
+
+def _note(store: crescando.Session, publication: str) -> Note | None:
+    check_name(publication)
     state = mirrors(store).get(publication)
     return Note.decode(state.note) if state and state.note else None
 

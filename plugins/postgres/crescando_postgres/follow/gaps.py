@@ -29,11 +29,11 @@ class Gaps:
         self.since = inf
         self.refreshed: set[int] = set()
 
-    def await_partitions(self, new: Iterable[Table]) -> None:
+    def await_partitions(self, new: Iterable[Table], relations: Mapping[int, Relation] | None = None) -> None:
         """Mark the parents of the partitions among some new tables."""
         oids = {each.oid for each in new if each.links}
         if not oids <= self._awaited:
-            self._mark(self._of_parents(read_relations(self._link), oids))
+            self._mark(self._of_parents(relations or read_relations(self._link), oids))
         self._awaited = oids
 
     def update(
@@ -43,8 +43,7 @@ class Gaps:
         gaps: dict[str, Gap | None] = dict.fromkeys(self._entries.views())
         gaps |= self._of_parents(relations, new)
         for table in tables:
-            reason = "lacks the rows of its child tables; combine them in a view"
-            gaps[table.stored_name] = Gap(reason, 0) if table.has_children else None
+            gaps[table.stored_name] = Gap(table.gap, 0) if table.gap else None
             if table.oid in self.refreshed:
                 gaps[table.stored_name] = Gap("is behind its source until its refresh is copied", time())
         names = {each.stored_name for each in relations.values()}
@@ -75,7 +74,7 @@ class Gaps:
         for name, gap in gaps.items():
             if name in catalog:
                 old = gap_of(catalog[name])
-                new = gap._replace(since=old.since) if gap and old else gap
+                new = gap._replace(since=old.since) if gap and old and gap.since and old.since else gap
                 if new != old:
                     with suppress(RefusedError):  # The next update tries again.
                         self._entries.set_gap(name, new)

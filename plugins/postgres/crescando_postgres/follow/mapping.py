@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from crescando import ColumnDef, DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import COLLATION, RESTORED, SOURCE_DESCRIPTION, SOURCE_VIEW, Namespace
-from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS
+from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Gap, with_gap
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PRECISION_MAX
@@ -22,6 +22,7 @@ from crescando.sql.postgres.types import WITH_PRECISION, Type
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.collations import Collations
 from crescando_postgres.follow.description import PARTITIONED
+from crescando_postgres.follow.identities import IdentityWarnings
 from crescando_postgres.follow.placement import Advice
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Base, Column, Enum, Table
@@ -55,6 +56,7 @@ class Mapper:
         """The tables from a backup that may be replaced."""
         self._noticed: set[str] = set()
         self.collations = Collations()
+        self.identities = IdentityWarnings()
 
     def is_text(self, table: Table, column: Column) -> bool:
         """Return whether the user has asked for a column as text."""
@@ -140,8 +142,6 @@ class Mapper:
 
     def table(self, table: Table) -> TableSchema:
         """Return a table without constraints other than its key, since the source enforces them."""
-        if table.has_children:
-            self.notice(f"table {table} lacks the rows of its child tables; combine them in a view")
         columns = tuple(self.column(table, each) for each in table.columns)
         described = [(SOURCE_DESCRIPTION, PARTITIONED)] if table.is_partitioned else []
         schema = TableSchema(
@@ -151,6 +151,9 @@ class Mapper:
             table.key,
             options=((COLLATION, self.collations.name(table.collation)), *described),
         )
+        if table.gap:
+            self.notice(f"table {table} {table.gap}")
+            schema = with_gap(schema, Gap(table.gap, 0))
         return self.advice.placed(
             schema,
             table,

@@ -43,6 +43,10 @@ def merge_partitions(
 def _obstacle(parent: Table, leaves: Sequence[Table]) -> str:
     if parent.has_opaque_bounds:
         return "the store cannot compute its partition key"
+    if parent.absent:
+        return f"it {parent.gap}"
+    if parent.own_generations:
+        return f'a partition has its own expression for column "{parent.own_generations[0].column}"'
     names = {each.name for each in parent.columns}
     for leaf in leaves:
         if leaf.filter_oid is not None or {each.name for each in leaf.columns} != names:
@@ -66,6 +70,7 @@ def _merged(parent: Table, leaves: Sequence[Table]) -> Table:
         columns=tuple(replace(each, missing=missing.get(each.name)) for each in parent.columns),
         membership=parent.membership + "".join(memberships),
         leaf_keys=(),
+        identities=tuple(each for leaf in leaves for each in leaf.identities),
         partitions=tuple(_partition(parent, each) for each in leaves),
     )
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from crescando_postgres.copy.tables import quoted_names
+from crescando.catalog.constraints import quoted
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.problems import LockedError
 from crescando_postgres.follow.publication import HAS_OPAQUE_KEY, HASHED_FORMS, Table
@@ -56,23 +56,52 @@ def _descendants(
     for child in children:
         bounds = [each.bound for each in children] if child.is_default else [child.bound]
         own = digest(version, parent.oid, bounds)
-        yield child, own
+        yield child, digest(own, child.generated) if child.generated else own
         yield from _descendants(child, own, relations)
 
 
 def partition_query(link: Link, partition: Relation, table: Relation, columns: Collection[str]) -> str:
     """Return the query of a partition's view. It briefly locks the partition, or raises `LockedError`."""
+    outputs, condition = (
+        select_list(link, partition, table, columns),
+        partition_condition(link, partition.oid),
+    )
+    return f"SELECT {outputs} FROM {table.sql} WHERE {condition}"
+
+
+def select_list(link: Link, named: Relation, stored: Relation, columns: Collection[str]) -> str:
+    """Return the outputs with which a partition reads its ancestor's rows, or an ancestor its partition's.
+
+    A virtual generated column has the expression of the table that a query names, wherever the row is.
+    """
+    outputs = {name: quoted(name) for name in columns}
+    if named.generated:
+        rows = link.run(f"""
+            WITH own AS (
+                SELECT attrelid, attname, pg_get_expr(adbin, adrelid) AS expression,
+                    format_type(atttypid, atttypmod) AS type_name
+                FROM pg_attribute JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+                WHERE attrelid IN ({named.oid}, {stored.oid}) AND attgenerated = 'v')
+            SELECT attname, named.expression, named.type_name FROM own named JOIN own other USING (attname)
+            WHERE named.attrelid = {named.oid} AND named.expression <> other.expression""")
+        for name, expression, type_name in rows:
+            outputs[name] = f"CAST({expression} AS {type_name}) AS {quoted(name)}"
+    return ", ".join(outputs[name] for name in columns)
+
+
+def partition_condition(link: Link, oid: int) -> str:
+    """Return a partition's constraint for the store. It briefly locks the table, or raises `LockedError`."""
     rows = link.run(f"""
         SELECT coalesce(pg_get_partition_constraintdef(oid), 'true'), {_HASH_KEYS}, {_IMPLIED_COLLATIONS}
-        FROM pg_class c WHERE oid = {partition.oid} AND relispartition""")
+        FROM pg_class c WHERE oid = {oid} AND relispartition""")
     if not rows:
-        raise LockedError(f"partition {partition} is being removed on the source")
+        raise LockedError("a partition is being removed on the source")
     [[condition, hash_keys, collations]] = rows
     for collation in msgspec.json.decode(collations, type=list[str]):
         condition = re.sub(rf" COLLATE {re.escape(collation)}(?![\w.])", "", condition)
     for parent, key in msgspec.json.decode(hash_keys, type=dict[int, list[tuple[str, str]]]).items():
         condition = _with_own_hash(condition, parent, key)
-    return f"SELECT {quoted_names(list(columns))} FROM {table.sql} WHERE {condition}"
+    return condition
 
 
 def _with_own_hash(condition: str, parent: int, key: Sequence[tuple[str, str]]) -> str:

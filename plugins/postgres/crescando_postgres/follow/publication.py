@@ -6,14 +6,18 @@ The query locks no user table. It therefore avoids ``pg_publication_tables``, ``
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import msgspec
 from msgspec import Struct
 
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import Namespace
 from crescando.sql.printer import quoted as literal
+from crescando_postgres.follow.absences import IS_ABSENT, Absence, lacking
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.equality import IS_INEXACT
+from crescando_postgres.follow.identities import Identity, identities_query
 from crescando_postgres.follow.problems import FollowError
 
 
@@ -92,6 +96,40 @@ class Partition(Struct, frozen=True):
     has_identity_index: bool
 
 
+class KeyPart(Struct, frozen=True, array_like=True):
+    """A column or an expression of a partition key; see `bounds`.
+
+    Attributes
+    ----------
+    partitions : tuple of int
+        Those whose constraints depend on it, at any depth.
+    compared_type : str
+        The type of its operator class, if that is the built-in default.
+    columns, nodes, functions : tuple of str
+        What it consists of. An expression counts with all expressions of its key.
+    has_known_collation : bool
+        Whether it has no collation, that of its columns, or "C" in code point order.
+    is_ordered_by_locale : bool
+        Whether its bounds are ranges under a collation, other than "C" in code point order.
+    """
+
+    partitions: tuple[int, ...]
+    compared_type: str
+    columns: tuple[str, ...]
+    nodes: tuple[str, ...]
+    functions: tuple[str, ...]
+    has_known_collation: bool
+    is_ordered_by_locale: bool
+
+
+class OwnGeneration(Struct, frozen=True, array_like=True):
+    """A partition that stores an unpublished column with another expression than its ancestor's."""
+
+    column: str
+    partition: int
+    digest: str
+
+
 class Table(Struct, frozen=True):
     """A published table.
 
@@ -132,6 +170,12 @@ class Table(Struct, frozen=True):
         view's row of ``pg_class``.
     reads : tuple
         What a materialized view reads at any depth: the OID and the name of a table, and a column or "".
+    absent : tuple of Absence
+        Its unlogged and foreign partitions, which `links` and `files` omit.
+    key_parts : tuple of KeyPart
+        Those of a partitioned table, of its ancestors and of its partitions.
+    identities : tuple of Identity
+        Its own, or those of the partitions whose changes it takes.
     """
 
     oid: int
@@ -151,7 +195,6 @@ class Table(Struct, frozen=True):
     has_children: bool
     collation: Collation | None = None
     prints_dollars: bool = True
-    has_unlogged_partition: bool = False
     has_identity_index: bool = False
     generated_collations: tuple[tuple[str, Collation], ...] = ()
     root: int = 0
@@ -164,6 +207,10 @@ class Table(Struct, frozen=True):
     refresh: str = ""
     is_populated: bool = True
     reads: tuple[tuple[int, str, str], ...] = ()
+    absent: tuple[Absence, ...] = ()
+    key_parts: tuple[KeyPart, ...] = ()
+    own_generations: tuple[OwnGeneration, ...] = ()
+    identities: tuple[Identity, ...] = ()
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -203,6 +250,13 @@ class Table(Struct, frozen=True):
         """The primary key in the store."""
         return self.index if {each.name for each in self.columns}.issuperset(self.index) else ()
 
+    @property
+    def gap(self) -> str:
+        """Why its copy always lacks rows that its name has on the source, or an empty string."""
+        if self.has_children:
+            return "lacks the rows of its child tables; combine them in a view"
+        return lacking(self.absent)
+
     def check(self) -> None:
         """Raise unless the table can be copied and followed."""
         if not self.columns:
@@ -216,11 +270,6 @@ class Table(Struct, frozen=True):
             raise FollowError(
                 f"row security hides rows of table {self} from the source's user; "
                 "run ALTER ROLE ... BYPASSRLS, and restrict the rows in the publication"
-            )
-        if self.has_unlogged_partition:
-            raise FollowError(
-                f"table {self} has an unlogged or foreign partition, whose changes are not published; "
-                "run ALTER TABLE ... SET LOGGED on it, or set publish_via_partition_root = false"
             )
         if any(each and set(each) != set(self.key) for each in self.leaf_keys):
             raise FollowError(
@@ -299,13 +348,18 @@ _LINEAGE = """ARRAY(
         WHERE c.relispartition AND NOT inhdetachpending)
     SELECT relid FROM up)"""
 
-_TREE = """ARRAY(
-    WITH RECURSIVE down (relid, kind) AS (
-        SELECT c.oid, c.relkind UNION ALL
-        SELECT inhrelid, (SELECT relkind FROM pg_class WHERE oid = inhrelid)
-        FROM down, LATERAL (SELECT * FROM pg_inherits WHERE inhparent = relid OFFSET 0) i
-        WHERE kind = 'p' AND NOT inhdetachpending)
-    SELECT relid FROM down)"""
+_DOWN = f"""
+    WITH RECURSIVE down (relid, kind, is_absent) AS (
+        SELECT c.oid, c.relkind, false UNION ALL
+        SELECT inhrelid, relkind, {IS_ABSENT}
+        FROM down, LATERAL (SELECT * FROM pg_inherits WHERE inhparent = relid OFFSET 0) i,
+            LATERAL (SELECT relkind, relpersistence FROM pg_class WHERE oid = inhrelid OFFSET 0) child
+        WHERE kind = 'p' AND NOT inhdetachpending)"""
+
+_TREE = f"ARRAY({_DOWN} SELECT relid FROM down WHERE NOT is_absent)"
+
+_ABSENT = f"""ARRAY({_DOWN}
+    SELECT json_build_array(relid::regclass::text, kind = 'f') FROM down WHERE is_absent ORDER BY relid)"""
 
 _FIRST_USER_OID = 16384
 
@@ -357,6 +411,49 @@ HAS_OPAQUE_KEY = f"""(
                 OR typcategory = 'S' AND getdatabaseencoding() NOT IN ('UTF8', 'SQL_ASCII')))))"""
 """Whether a row of ``pg_partitioned_table`` needs a function or a COLLATE clause that the store lacks."""
 
+# The collation 950 is "C". A reference to a whole row has the number 0, and so an empty name.
+_KEY_PARTS = f"""ARRAY(
+    SELECT json_build_array(
+        (SELECT ARRAY(SELECT unnest(({_TREE})[2:])::int8 ORDER BY 1) FROM pg_class c WHERE oid = partrelid),
+        coalesce((
+            SELECT typname FROM pg_opclass o JOIN pg_type t ON t.oid = opcintype
+            WHERE o.oid = class AND opcdefault AND class < {_FIRST_USER_OID}), ''),
+        names,
+        ARRAY(SELECT m[1] FROM regexp_matches(expressions, '[{{]([A-Z]+)', 'g') m),
+        ARRAY(
+            SELECT (SELECT CASE WHEN oid < {_FIRST_USER_OID} THEN prosrc ELSE '' END
+                FROM pg_proc WHERE oid = m[1]::oid)
+            FROM regexp_matches(expressions, 'funcid ([0-9]+)', 'g') m),
+        own = 0 OR own = ALL (collations) OR is_plain AND NOT EXISTS (
+            SELECT FROM pg_collation WHERE oid = ANY (collations) AND NOT collisdeterministic),
+        partstrat = 'r' AND own <> 0 AND NOT is_plain)
+    FROM pg_partitioned_table,
+        unnest(partattrs::int2[], partclass::oid[], partcollation::oid[])
+            WITH ORDINALITY k (number, class, own, place),
+        LATERAL (
+            SELECT CASE number WHEN 0 THEN partexprs::text END AS expressions,
+                own = 950 AND getdatabaseencoding() IN ('UTF8', 'LATIN1', 'SQL_ASCII') AS is_plain) part,
+        LATERAL (
+            SELECT coalesce(array_agg(DISTINCT coalesce(attname, '')), '{{}}') AS names,
+                array_remove(coalesce(array_agg(coalesce(attcollation, 0)), '{{}}'), 0::oid) AS collations
+            FROM (
+                SELECT number WHERE number <> 0 UNION ALL
+                SELECT m[1]::int2 FROM regexp_matches(expressions, ':varattno ([0-9]+)', 'g') m) u (used)
+                LEFT JOIN pg_attribute ON attrelid = partrelid AND attnum = used) inputs
+    WHERE c.relkind = 'p' AND partrelid = ANY (lineage || tree) ORDER BY partrelid, place)"""
+
+
+def _generation(table: str) -> str:
+    """Return a digest of the expression of a table's column a.attname, whatever the numbers of its inputs."""
+    return f"""coalesce((
+        SELECT hashtextextended(concat(
+            regexp_replace(adbin::text, ':(location|varattno|varattnosyn) -?[0-9]+', '', 'g'),
+            ARRAY(
+                SELECT (SELECT attname FROM pg_attribute WHERE attrelid = adrelid AND attnum = m[1]::int2)
+                FROM regexp_matches(adbin::text, ':varattno (-?[0-9]+)', 'g') m)), 0)::text
+        FROM pg_attribute g JOIN pg_attrdef ON (adrelid, adnum) = (g.attrelid, g.attnum)
+        WHERE g.attrelid = {table} AND g.attname = a.attname AND g.attgenerated <> ''), '')"""
+
 
 def _members(schemas: str, via_root: str = "p.pubviaroot") -> str:
     """Return a query for the OIDs under which the publication p, with these schemas, sends changes."""
@@ -382,7 +479,8 @@ def _members(schemas: str, via_root: str = "p.pubviaroot") -> str:
         WHERE NOT {via_root} AND (SELECT relkind FROM pg_class WHERE oid = leaf) <> 'p'"""
 
 
-def _query(version: int, publication: str) -> str:
+def _query(version: int, publications: str, oids: Collection[int] | None = None) -> str:
+    chosen = "true" if oids is None else f"c.oid = ANY (ARRAY{sorted(oids)}::oid[])"
     has_filters = version >= 15
     schemas, is_sent = "ARRAY[]::oid[]", "a.attgenerated = ''"
     if has_filters:
@@ -425,8 +523,17 @@ def _query(version: int, publication: str) -> str:
             'has_children', c.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid),
             'collation', {_DEFAULT_COLLATION},
             'prints_dollars', '-1234.5'::numeric::money::text = '-$1,234.50',
-            'has_unlogged_partition', EXISTS (
-                SELECT FROM pg_class WHERE oid = ANY (tree[2:]) AND (relpersistence <> 'p' OR relkind = 'f')),
+            'absent', {_ABSENT}, 'key_parts', {_KEY_PARTS},
+            'own_generations', ARRAY(
+                SELECT json_build_array(attname, leaf::int8, {_generation("leaf")})
+                FROM unnest(tree[2:]) leaf, {attributes} AND attgenerated = 's' AND NOT ({is_sent})
+                    AND c.relkind = 'p' AND (SELECT relkind FROM pg_class WHERE oid = leaf) = 'r'
+                    AND {_generation("leaf")} <> {_generation("c.oid")}
+                ORDER BY attnum, leaf),
+            'identities', CASE WHEN c.oid = ANY (members) THEN (
+                SELECT {identities_query(version, _INDEX)}
+                FROM (SELECT) one LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid)
+                ELSE '{{}}' END,
             'root', lineage[cardinality(lineage)]::int8,
             'has_identity_index', c.relreplident = 'i',
             'is_member', c.oid = ANY (members),
@@ -440,7 +547,7 @@ def _query(version: int, publication: str) -> str:
             'refresh', CASE c.relkind WHEN 'm' THEN c.xmin::text ELSE '' END,
             'is_populated', c.relispopulated, 'reads', {_READS},
             'has_policy', row_security_active(c.oid))
-        FROM pg_publication p
+        FROM ({publications}) p
             CROSS JOIN LATERAL (
                 SELECT ARRAY({_members(schemas)}) AS members, ARRAY({_members(schemas, "true")}) AS roots
                 OFFSET 0) published
@@ -452,7 +559,7 @@ def _query(version: int, publication: str) -> str:
             LEFT JOIN pg_publication_rel r
                 ON r.prpubid = p.oid AND r.prrelid = c.oid AND c.relnamespace <> ALL ({schemas}),
             LATERAL (SELECT {_LINEAGE} AS lineage, {_TREE} AS tree OFFSET 0) family
-        WHERE p.pubname = {literal(publication)} ORDER BY c.oid"""
+        WHERE {chosen} ORDER BY c.oid"""
 
 
 def read_domains(link: Link) -> list[tuple[str, str, Base]]:
@@ -466,21 +573,54 @@ def read_domains(link: Link) -> list[tuple[str, str, Base]]:
     return msgspec.json.decode(found, type=list[tuple[str, str, Base]])
 
 
-def read_definitions(link: Link, publication: str) -> list[Table]:
-    """Return the members of a publication, and the other relations that can be stored for it."""
-    # With one snapshot, a publication that is being replaced is not taken for an empty one.
-    [[is_complete, tables]] = link.run_when_unlocked(f"""
-        SELECT (SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM pg_publication
-            WHERE pubname = {literal(publication)}), to_json(ARRAY({_query(link.version, publication)}))""")
+def _row_of(publication: str) -> str:
+    return f"SELECT xmin, * FROM pg_publication WHERE pubname = {literal(publication)}"
+
+
+def _is_complete(publication: str) -> str:
+    return f"(SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate FROM ({_row_of(publication)}) p)"
+
+
+def _problem(publication: str, is_complete: str) -> str:
     name = quoted(publication)
     if not is_complete:
-        raise FollowError(
+        return (
             f"the source database has no publication {name}; "
-            f"run CREATE PUBLICATION {name} FOR TABLE ... there"
+            f"run CREATE PUBLICATION {name} there, with the SQL that --check prints"
         )
     if is_complete != "t":
-        raise FollowError(
-            f"publication {name} omits some kinds of changes; "
-            f"run ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, truncate')"
+        return (
+            f"publication {name} omits some kinds of changes; once --check finds all replica identities "
+            f"usable, run ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, truncate')"
         )
+    return ""
+
+
+def publication_problem(link: Link, publication: str) -> str:
+    """Return why `read_definitions` refuses a publication, or an empty string."""
+    return _problem(publication, link.run(f"SELECT {_is_complete(publication)}")[0][0])
+
+
+def read_definitions(link: Link, publication: str, oids: Collection[int] | None = None) -> list[Table]:
+    """Return the members of a publication and the other relations that can be stored for it, or some."""
+    # With one snapshot, a publication that is being replaced is not taken for an empty one.
+    query = _query(link.version, _row_of(publication), oids)
+    [[is_complete, tables]] = link.run_when_unlocked(
+        f"SELECT {_is_complete(publication)}, to_json(ARRAY({query}))"
+    )
+    if problem := _problem(publication, is_complete):
+        raise FollowError(problem)
+    return msgspec.json.decode(tables, type=list[Table])
+
+
+def read_assumed(link: Link, publication: str | None, *, has_generated: bool = False) -> list[Table]:
+    """Like `read_definitions`, as if the publication had all kinds of changes.
+
+    None stands for a publication of all tables, with their stored generated columns if it ``has_generated``.
+    """
+    of_all_tables = f"""
+        SELECT 0::oid AS oid, 0 AS xmin, true AS puballtables, false AS pubviaroot,
+            '{"s" if has_generated else "n"}'::"char" AS pubgencols"""
+    query = _query(link.version, of_all_tables if publication is None else _row_of(publication))
+    [[tables]] = link.run_when_unlocked(f"SELECT to_json(ARRAY({query}))")
     return msgspec.json.decode(tables, type=list[Table])

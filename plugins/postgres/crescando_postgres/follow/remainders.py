@@ -42,6 +42,9 @@ def remainder_of(
     attached = {each.oid for each in table.partitions if not old_links.issuperset(each.links)}
     kept = {oid for oid, file in files.items() if file == old_files.get(oid) and oid not in attached}
     removed = [oid for oid, file in tree.files if file and oid not in kept]
+    # The view of a partition that was attached again may already have its new bounds.
+    if not set(tree.exact).issuperset(removed) or not attached.isdisjoint(removed):
+        return None
     # The view of a default partition may already have followed its new siblings.
     if any(oid in tree.defaults or oid not in views or _is_suspended(views[oid]) for oid in removed):
         return None

@@ -93,7 +93,8 @@ def copy_tables(
                         _fill(link, table, target, partitions.get(table.oid), tracker, advance)
                         del problems[table.oid]
                     except (FollowError, MemoryFullError) as error:
-                        if options.stops_all or isinstance(error, TransientError):
+                        is_optional = table.is_materialized and isinstance(error, MemoryFullError)
+                        if (options.stops_all and not is_optional) or isinstance(error, TransientError):
                             raise
                         problems[table.oid] = explained(error)
                         _abandon(link)
@@ -179,7 +180,11 @@ def _lock(link: Link, tables: Sequence[Table]) -> None:
     lockable = {int(oid) for [oid] in rows}
     locks = [f"LOCK {_relation(each)} IN ACCESS SHARE MODE NOWAIT" for each in tables if each.oid in lockable]
     # Only a query locks indexes, or a table on which the user has just column privileges.
-    locks += [f"SELECT FROM {_relation(each)} LIMIT 0" for each in tables]
+    for table in tables:
+        # A query of its parent would open a foreign partition, whose server may be unreachable.
+        has_foreign = any(each.is_foreign for each in table.absent)
+        relations = _readable_leaves(link, table) if has_foreign else [_relation(table)]
+        locks += [f"SELECT FROM {each} LIMIT 0" for each in relations]
     link.run("SAVEPOINT unlocked")
     try:
         link.run_when_unlocked(";".join([*locks, "SAVEPOINT copying"]), undo="ROLLBACK TO unlocked")
@@ -194,6 +199,33 @@ def _oids(tables: Sequence[Table]) -> str:
 def _relation(table: Table) -> str:
     """A table that inherits from another is published by itself."""
     return table.sql if table.is_partitioned else f"ONLY {table.sql}"
+
+
+def _leaves(table: Table) -> list[int]:
+    return [oid for oid, file in table.files if file]
+
+
+def _readable_leaves(link: Link, table: Table) -> list[str]:
+    """Return what to read instead of a table that has `absent` partitions, if the source's user may."""
+    if not table.absent:
+        return []
+    rows = link.run(f"""
+        SELECT oid::regclass FROM pg_class WHERE oid = ANY (ARRAY{_leaves(table)}::oid[])
+            AND has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE')
+            AND NOT row_security_active(oid)""")
+    return [f"ONLY {table.sql}", *(name for [name] in rows)] if len(rows) == len(_leaves(table)) else []
+
+
+def rows_query(
+    link: Link, table: Table, outputs: str, partitions: Collection[int] | None = None, sampling: str = ""
+) -> str:
+    """Return the query for a table's published rows, or for those of some partitions."""
+    condition, leaves = _condition(link, table, partitions), _readable_leaves(link, table)
+    if table.absent and not leaves:
+        condition = f"({condition}) AND ({_condition(link, table, _leaves(table))})"
+    return " UNION ALL ".join(
+        f"SELECT {outputs} FROM {each} {sampling} WHERE {condition}" for each in leaves or [_relation(table)]
+    )
 
 
 def _condition(link: Link, table: Table, partitions: Collection[int] | None) -> str:
@@ -214,10 +246,10 @@ def _condition(link: Link, table: Table, partitions: Collection[int] | None) -> 
 def _read(
     link: Link, table: Table, columns: Sequence[crescando.ColumnDef], partitions: Collection[int] | None
 ) -> Iterator[pa.Table]:
-    names, condition = [each.name for each in columns], _condition(link, table, partitions)
-    link.run(f"COPY (SELECT {quoted_names(names)} FROM {_relation(table)} WHERE {condition}) TO STDOUT")
+    names = [each.name for each in columns]
     lines, data = splitter(TEXT_FORMAT, names), bytearray()
     try:
+        link.run(f"COPY ({rows_query(link, table, quoted_names(names), partitions)}) TO STDOUT")
         while link.is_copying:
             data += b"".join(link.receive(BLOCK_BYTES // 16))
             if len(data) >= BLOCK_BYTES or not link.is_copying:

@@ -46,6 +46,9 @@ class Status:
         The other objects of the source that do not arrive, or arrive in part.
     placements : mapping of str to str
         For each followed table, ``reference`` or how it is partitioned.
+    identity_problems : mapping of str to str
+        The cause and the fix for each published table on which the source refuses UPDATE and DELETE, by its
+        qualified name there. Its copy is current nevertheless.
     """
 
     publication: str
@@ -59,6 +62,7 @@ class Status:
     table_problems: Mapping[str, str] = field(default_factory=dict, hash=False)
     omissions: tuple[Omission, ...] = ()
     placements: Mapping[str, str] = field(default_factory=dict, hash=False)
+    identity_problems: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
 running: dict[Callable[[], Status], object] = {}

@@ -1,0 +1,54 @@
+"""Find what would not arrive, by following the source's definitions, without rows, into a scratch store."""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from contextlib import closing
+from typing import NamedTuple
+
+import crescando
+from crescando.mirror import Mirror
+from crescando_postgres.follow.contents import Contents
+from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.objects import Objects
+from crescando_postgres.follow.partition_views import partitions_as_views
+from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.records import Note
+from crescando_postgres.follow.relations import read_relations
+from crescando_postgres.follow.replacement import Replacement
+from crescando_postgres.follow.source_settings import read_settings, zone_doubts
+from crescando_postgres.follow.status import Omission
+from crescando_postgres.follow.values import convert_changed
+from crescando_postgres.follow.views import Followed
+
+_NAME = "check"
+
+
+class Rehearsal(NamedTuple):
+    """The tables that would arrive, why the others would be refused, and the further omissions."""
+
+    tables: list[Table]
+    refused: dict[Table, str]
+    omissions: list[Omission]
+
+
+def rehearse(link: Link, contents: Contents, as_text: Set[str]) -> Rehearsal:
+    """Take the steps of a first copy that need no replication slot."""
+    with crescando.open() as scratch, closing(Mirror(scratch, _NAME, convert_changed)) as mirror:
+        mapper, published = Mapper(scratch, as_text, is_quiet=True), contents.tables
+        mapper.collations.check(link, published.values())
+        settings = read_settings(link)
+        mirror.note, mirror.settings = Note("", "").encode(), settings.values
+        copies = Replacement(mirror, mapper, {}, list(published.values()), stops_all=False)
+        copies.stage()
+        copies.apply()
+        mirror.flush(1)
+        relations = read_relations(link)
+        relations |= partitions_as_views(relations, copies.arriving)
+        followed = Followed({each.oid: each for each in copies.arriving}, {}, set(), set(), published)
+        objects = Objects(scratch, mirror, mapper, link, _NAME)
+        omissions = objects.update(relations, followed, copies.problems.keys())
+    omissions += [*contents.omissions, *settings.doubts, *zone_doubts(link, settings.values["timezone"])]
+    refused = {published[oid]: problem for oid, problem in copies.problems.items()}
+    return Rehearsal(copies.arriving, refused, omissions)
