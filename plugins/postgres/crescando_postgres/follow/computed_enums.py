@@ -55,7 +55,7 @@ def follow_computed_enums(
     """Create or extend the types, and return the relations with versions that change with their labels."""
     enums = (column.base.enum for table in published for column in table.columns)
     stored_labels = {oid for enum in enums if enum for oid, _ in enum.labels}
-    [[found]] = link.run_when_unlocked(_QUERY)
+    [[found]] = link.run_when_changed(_QUERY)
     versioned = dict(relations)
     for use in msgspec.json.decode(found, type=list[_Use]):
         labels = dict(use.enum.labels)

@@ -5,7 +5,7 @@ As in `publication`, the query that is polled locks no user table.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Literal
 
 import msgspec
@@ -119,7 +119,7 @@ def _names(table: str, numbers: str) -> str:
 
 # A foreign key to a partitioned table has a further row for each partition, which is omitted.
 _QUERY = f"""
-    SELECT to_json(ARRAY(SELECT json_build_object(
+    SELECT json_build_object(
         'oid', c.oid::int8, 'schema', nspname, 'name', relname, 'kind', relkind,
         'version', coalesce(r.xmin::text, ''), 'has_policy', relrowsecurity,
         'has_partitions', relkind = 'p',
@@ -163,13 +163,13 @@ _QUERY = f"""
         LEFT JOIN pg_rewrite r ON ev_class = c.oid AND rulename = '_RETURN'
     WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't'
         AND nspname <> 'information_schema' AND NOT (relkind = 'v' AND EXISTS (
-            SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'))
-    ORDER BY c.oid))"""
+            SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'))"""
 
 
-def read_relations(link: Link) -> dict[int, Relation]:
-    """Return the relations of the source's users, by OID."""
-    [[found]] = link.run_when_unlocked(_QUERY)
+def read_relations(link: Link, oids: Collection[int] | None = None) -> dict[int, Relation]:
+    """Return the relations of the source's users, or some of them, by OID."""
+    condition = "true" if oids is None else f"c.oid = ANY (ARRAY{sorted(oids)}::oid[])"
+    [[found]] = link.run_when_unlocked(f"SELECT to_json(ARRAY({_QUERY} AND {condition} ORDER BY c.oid))")
     return {each.oid: each for each in msgspec.json.decode(found, type=list[Relation])}
 
 
@@ -184,10 +184,11 @@ def leaves(parent: Relation, relations: Mapping[int, Relation]) -> Iterator[int]
 
 def generation_of(link: Link, table: Relation, column: str) -> tuple[str, str]:
     """Return the expression and the type of a generated column. It briefly locks the table."""
-    rows = link.run(f"""
+    query = f"""
         SELECT pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod)
         FROM pg_attribute JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
-        WHERE attrelid = {table.oid} AND attname = {literal(column)}""")
+        WHERE attrelid = {table.oid} AND attname = {literal(column)}"""
+    rows = link.run_when_changed(query, retries=False)
     if not rows:
         raise LockedError(f"column {table}.{column} is being changed on the source")
     return rows[0][0], rows[0][1]
