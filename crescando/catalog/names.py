@@ -80,6 +80,9 @@ SOURCE_DESCRIPTION = "source description"
 SOURCE_FUNCTIONS = "source functions"
 """Among the `options` of a mirror's entry; see `source_functions`."""
 
+SOURCE_OBJECTS, SOURCE_CAVEATS = "source objects", "source caveats"
+"""Among the `options` of a mirror's entry, and of its views; see `source_objects`."""
+
 INVOKER = "security_invoker", "true"
 """Among the `options` of a view whose tables are read with the privileges of the current role."""
 

@@ -36,6 +36,12 @@ class SourceFunction(Struct, frozen=True, omit_defaults=True):
         The path for the names in the body, unless that of the caller applies.
     problem : str
         Why the function has no `query`.
+    is_parsed : bool
+        Whether the source stores the body as a tree, whose names it has resolved.
+    is_procedural : bool
+        Whether the query is that of a ``RETURN`` in PL/pgSQL.
+    warnings : tuple of str
+        Those of each call, for what a parsed body or a default uses.
     """
 
     schema: str
@@ -49,6 +55,14 @@ class SourceFunction(Struct, frozen=True, omit_defaults=True):
     query: str = ""
     search_path: str | None = None
     problem: str = ""
+    is_parsed: bool = False
+    is_procedural: bool = False
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def is_built_in(self) -> bool:
+        """Whether it is one of PostgreSQL's own. Users can add others to its schema."""
+        return self.schema == BUILT_IN_SCHEMA and not (self.query or self.problem)
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}({', '.join(each.type_name for each in self.parameters)})"

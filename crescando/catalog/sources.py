@@ -6,6 +6,8 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+import msgspec
+from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Unique
@@ -29,6 +31,9 @@ SETTING = "source."
 
 DATABASE_SETTING, FORMATS_SETTING, DOMAINS_SETTING = OWN_SETTINGS = "database", "formats", "domains"
 """The settings that are not those of a session: the source's name, its `Formats`, and its domains' types."""
+
+DEFAULTS_SETTING = "crescando.source_defaults"
+"""Holds the `SessionDefaults`. A server that does not know it accepts it as a custom setting."""
 
 AS_TEXT = " (as text)"
 """Ends the source type of a column that the user has asked for as text. Only the source's views heed it."""
@@ -62,6 +67,55 @@ def source_settings(catalog: Mapping[str, TableSchema], database: str) -> dict[s
     found = [settings_of(catalog[name]) for name in mirrors]
     named = [each for each in found if each.get(DATABASE_SETTING) == database]
     return next(iter(named or found), {})
+
+
+def mirror_entries(catalog: Mapping[str, TableSchema], database: str) -> list[TableSchema]:
+    """Return the entries of the mirrors whose sources give the statements of a database their meaning."""
+    if database != DATABASE:
+        return []
+    end = len(MIRROR_ENTRY)
+    return [catalog[name] for name in sorted([name for name in catalog if name[:end] == MIRROR_ENTRY])]
+
+
+class SessionDefaults(Struct, frozen=True, omit_defaults=True):
+    """The settings with which the source's sessions begin, in addition to those of `settings_of`.
+
+    Attributes
+    ----------
+    values : dict
+        Those of its database and its server.
+    of_roles : dict
+        By the name of a role, those that take precedence for it.
+    unread : tuple of str
+        The other settings with a prefix that it has, such as those of extensions.
+    is_complete : bool
+        Whether the follower can read the server's configuration, which can have further custom settings.
+    locale : dict
+        The columns of ``pg_database`` that describe its collation.
+    """
+
+    values: dict[str, str] = {}
+    of_roles: dict[str, dict[str, str]] = {}
+    unread: tuple[str, ...] = ()
+    is_complete: bool = False
+    locale: dict[str, str | None] = {}
+
+    @staticmethod
+    def of(settings: Mapping[str, str]) -> SessionDefaults:
+        """Return those among the settings of a source."""
+        return msgspec.json.decode(settings.get(DEFAULTS_SETTING, "{}"), type=SessionDefaults)
+
+    def doubt_about(self, name: str) -> str:
+        """Return a warning if the source may have a setting that a session lacks."""
+        if name in self.values:
+            return f'the source has set "{name}" since this session began; connect again'
+        is_of_role = any(name in each for each in self.of_roles.values())
+        is_absent = self.is_complete and "." in name and name not in self.unread and not is_of_role
+        if is_absent or not self.values:
+            return ""
+        return (
+            f'the parameter "{name:.200}" is not set here, but may be on the source; set it for this session'
+        )
 
 
 def database_named(catalog: Mapping[str, TableSchema], name: str) -> str:

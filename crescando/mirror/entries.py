@@ -17,13 +17,17 @@ from crescando.catalog.names import (
     FORMER_SOURCES,
     INVOKER,
     READ_AS_OWNER,
+    SOURCE_CAVEATS,
     SOURCE_DESCRIPTION,
+    SOURCE_FUNCTIONS,
     SOURCE_KEY,
+    SOURCE_OBJECTS,
     SOURCE_VERSION,
     SOURCE_VIEW,
     SUSPENDED,
 )
 from crescando.catalog.source_functions import SourceFunction, encode_functions
+from crescando.catalog.source_objects import SourceObjects
 from crescando.catalog.sources import Gap, gap_of, with_gap
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
@@ -98,10 +102,13 @@ class ArrivingView(NamedTuple):
     read_as_owner: Sequence[str]
     collations: Mapping[str, str]
     description: str = ""
+    gap: Gap | None = None
 
     def entry(self, mirror: str) -> TableSchema:
         """Return its catalog entry in a mirror."""
         view, options = self.definition.with_ids(0), {SOURCE_VIEW: mirror, SOURCE_VERSION: self.version}
+        if caveats := dict(view.options).get(SOURCE_CAVEATS):
+            options[SOURCE_CAVEATS] = caveats
         if self.read_as_owner:
             options[READ_AS_OWNER] = json.dumps(list(self.read_as_owner))
         if self.description:
@@ -110,7 +117,8 @@ class ArrivingView(NamedTuple):
             options[SOURCE_KEY] = " ".join(str(view.column_names.index(each)) for each in self.key)
         columns = tuple(replace(x, collation=self.collations.get(x.name, x.collation)) for x in view.columns)
         invoker = [INVOKER] if self.is_invoker else []
-        return replace(view, name=self.name, columns=columns, options=(*options.items(), *invoker))
+        entry = replace(view, name=self.name, columns=columns, options=(*options.items(), *invoker))
+        return with_gap(entry, self.gap)
 
 
 _Item = TypeVar("_Item", ArrivingView, Described)
@@ -141,10 +149,11 @@ class Entries:
 
         self._link.retrying(attempt)
 
-    def set_functions(self, functions: Sequence[SourceFunction]) -> None:
-        """Record the functions of the source. If that fails, the mirror's next commit does."""
-        if (encoded := encode_functions(functions)) != self._row.functions:
-            self._row.functions = encoded
+    def set_definitions(self, functions: Sequence[SourceFunction], objects: SourceObjects) -> None:
+        """Record the functions and objects of the source. If that fails, the mirror's next commit does."""
+        encoded = {SOURCE_FUNCTIONS: encode_functions(functions), SOURCE_OBJECTS: objects.encode()}
+        if encoded != self._row.definitions:
+            self._row.definitions = encoded
             self.commit(lambda _: Change())
 
     def views(self) -> dict[str, str]:
@@ -167,7 +176,9 @@ class Entries:
             return Change(added=[_without_wider_grants(new, catalog)])
         if (SOURCE_VIEW, self._name) not in old.options:
             raise RefusedError(Refused.TABLE_EXISTS(table=view.name))
-        new = with_gap(replace(new, owner=old.owner, acls=old.acls, first_id=old.stable_id), gap_of(old))
+        new = with_gap(
+            replace(new, owner=old.owner, acls=old.acls, first_id=old.stable_id), gap_of(new) or gap_of(old)
+        )
         if not (view.is_table or _columns_read(new) <= _columns_read(old)):
             new = _without_wider_grants(new, catalog)
         return Change(added=[new], dropped=[old, *_expendable(catalog, view.name, new)])

@@ -12,7 +12,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.catalog.names import FOLLOWED, INVOKER, MIRROR_ENTRY, SOURCE_FUNCTIONS, SOURCE_VIEW
+from crescando.catalog.names import (
+    FOLLOWED,
+    INVOKER,
+    MIRROR_ENTRY,
+    SOURCE_FUNCTIONS,
+    SOURCE_OBJECTS,
+    SOURCE_VIEW,
+)
 from crescando.catalog.sources import COPYING, SETTING, is_generated_view, settings_of
 from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
@@ -49,7 +56,7 @@ class SupersededError(CrescandoError):
 class StateRow:
     """Creates or takes over the state of a mirror.
 
-    `state` is the committed one. The next `publish` stores `settings`, `functions` and `is_partial`; see
+    `state` is the committed one. The next `publish` stores `settings`, `definitions` and `is_partial`; see
     `Mirror`.
     """
 
@@ -57,7 +64,8 @@ class StateRow:
         self._link, self._name = link, name
         self.state, self._stamp = State(), 0
         self.settings: dict[str, str] = {}
-        self.functions = ""
+        self.definitions: dict[str, str] = {}
+        """The options `SOURCE_FUNCTIONS` and `SOURCE_OBJECTS`."""
         self.is_partial = False
         link.retrying(self._take_over)
 
@@ -68,7 +76,8 @@ class StateRow:
                 return
             _, self._stamp, *state = _row_of(self._link, self.table(catalog))
             self.state, self.settings = State(*state), settings_of(self.table(catalog))
-            self.functions = dict(self.table(catalog).options).get(SOURCE_FUNCTIONS, "")
+            options = dict(self.table(catalog).options)
+            self.definitions = {name: options.get(name, "") for name in (SOURCE_FUNCTIONS, SOURCE_OBJECTS)}
             self.is_partial = bool(self.state.position) and COPYING in self.table(catalog).options
             self.commit(catalog, self.state, [])
         except (SupersededError, RefusedError) as error:
@@ -133,8 +142,7 @@ class StateRow:
     def options(self, state: State) -> tuple[tuple[str, str], ...]:
         """Return the options that `publish` gives to the table of a state."""
         options = [(FOLLOWED, self._name), *((SETTING + x, y) for x, y in sorted(self.settings.items()))]
-        if self.functions:
-            options.append((SOURCE_FUNCTIONS, self.functions))
+        options += ((name, value) for name, value in self.definitions.items() if value)
         if self.is_partial or not state.position:
             options.append(COPYING)
         return tuple(options)

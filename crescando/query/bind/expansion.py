@@ -19,6 +19,7 @@ from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse
 from crescando.sql.postgres import zones
 from crescando.sql.printer import quoted
+from crescando.sql.reader_values import with_reader_values
 from crescando.sql.tree import Parsed
 
 EXPANSIONS_MAX = 256
@@ -86,4 +87,5 @@ def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalo
     """
     inner = ViewCatalog(view, catalog)
     with naming_errors(view):
-        yield _parse(with_session_output(_in_session_zone(view.view))), inner
+        query = with_session_output(_in_session_zone(view.view))
+        yield _parse(with_reader_values(query, inner.root)), inner

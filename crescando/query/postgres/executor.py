@@ -177,7 +177,7 @@ class PostgresExecutor:
 
         def follow(bound: _Bound, started: Any) -> Any:
             if not isinstance(started, _Handle):
-                return presented(started, bound.translated.outputs)
+                return presented(started, bound.translated)
             handle = _TranslatedHandle(
                 dispatcher, started, bound.translated, carried(partial(enqueue, complete))
             )
@@ -225,8 +225,9 @@ class PostgresExecutor:
         run = self._executor.new_run(None, is_atomic=True)
 
         def define(catalog: Catalog) -> TableSchema:
-            parsed = parsed_from(self._dialect.translate(text, (), catalog).source)
-            return view_of(PlanContext(run.dispatcher.home, parsed, catalog))
+            translated = self._dialect.translate(text, (), catalog)
+            view = view_of(PlanContext(run.dispatcher.home, parsed_from(translated.source), catalog))
+            return translated.caveats.added_to(view) if translated.caveats else view
 
         view: TableSchema = self._clock(text).run(self._translating, run, define)
         return view
@@ -255,7 +256,7 @@ class PostgresExecutor:
         if needs_refresh and translated.kind != "ddl" and not translated.is_current(run.catalog()):
             raise TableChangedError
         run.planned_for = translated.used
-        return presented(self._executor.perform(run, source, values), translated.outputs)
+        return presented(self._executor.perform(run, source, values), translated)
 
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
         bound = [self._dialect.bind(text, each, catalog) for each in sets]
@@ -325,7 +326,7 @@ class _TranslatedHandle(_Handle[Any]):
             else:
                 if isinstance(self._started, WriteHandle):
                     result = self._started._checked(result, True)
-                return presented(result, self._translated.outputs)
+                return presented(result, self._translated)
         return (yield from self._restarted._steps())
 
     def done(self) -> bool:

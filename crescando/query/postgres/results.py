@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,14 +14,18 @@ from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
+from crescando.sql.postgres.statements import Translated
 
 
-def presented(result: Any, fields: Sequence[ResultField]) -> Any:
-    """Return the result of a translated statement with the columns that `fields` describe."""
+def presented(result: Any, translated: Translated) -> Any:
+    """Return the result of a translated statement with its columns and warnings."""
     if isinstance(result, WriteResult) and result.returned is not None:
-        return replace(result, returned=presented(result.returned, fields))
+        return replace(result, returned=presented(result.returned, translated))
     if not isinstance(result, Answer):
         return result
+    if translated.warnings:
+        result = replace(result, warnings=(*result.warnings, *translated.warnings))
+    fields = translated.outputs
     names = tuple(each.name for each in fields)
     if names == result.names and not any(map(_width, fields)):
         return result

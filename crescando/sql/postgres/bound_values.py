@@ -203,6 +203,8 @@ class Value(Struct, eq=False):
     """For the whole row of a table, the condition under which an outer join has made it NULL."""
     meaning: Meaning | None = None
     """For a string or an array of them; see `meanings`."""
+    domain: str = ""
+    """The domain that it has on its source; see `source_domains`."""
 
     @classmethod
     def of(cls, kind: Type, name: str = "", items: Sequence[Value] = ()) -> Value:
@@ -211,7 +213,7 @@ class Value(Struct, eq=False):
 
     def reference(self, name: str = "", node: Node = _ABSENT) -> Value:
         """Return a value of the same type and meaning, for a column that holds this one."""
-        return Value(node, self.type, name, meaning=self.meaning)
+        return Value(node, self.type, name, meaning=self.meaning, domain=self.domain)
 
     @property
     def is_listed(self) -> bool:

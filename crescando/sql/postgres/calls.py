@@ -61,6 +61,8 @@ class CallBinder(SourceCalls, ABC):
         name = node.this
         if found := self.source_call(node):
             return self.source_value(found)
+        if self.source and self.source.is_view and (of_reader := self.reader_value(node)):
+            return of_reader
         if any(each.key == "named" for each in node.expressions):
             node = node.copy(expressions=_positional(node))
         if node.args.get("is_variadic"):
@@ -267,8 +269,16 @@ class CallBinder(SourceCalls, ABC):
         has_rows = binary(function("count", value.node, **clauses), ">", literal(0))
         return Value(Node("case", ifs=[Node("if", this=has_rows, true=result.node)]), result.type, name)
 
+    def distinct_key(self, value: Value) -> Node:
+        """Return a key of DISTINCT ON or PARTITION BY."""
+        if self.source:
+            self.source.keys([value])
+        return equality_key(value)
+
     def sort_key(self, value: Value, ordered: Node, *, has_nulls: bool = True) -> Node:
         """Return a sort key with its direction and PostgreSQL's place for NULL."""
+        if self.source:
+            self.source.keys([value])
         key = values.keyed(value, is_ordered=True)
         if value.meaning:
             self.collations_used.add(value.meaning.collation)
@@ -290,7 +300,7 @@ class CallBinder(SourceCalls, ABC):
         """Bind a window definition."""
         args = dict(node.args)
         if keys := args.get("partition_by"):
-            args["partition_by"] = [equality_key(scalar(x)) for x in self.listed(keys)]
+            args["partition_by"] = [self.distinct_key(scalar(x)) for x in self.listed(keys)]
         args["order"] = self._order(args["order"])
         if frame := args.get("frame"):
             args["frame"] = frame.copy()

@@ -8,10 +8,13 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from crescando.catalog.sources import mirror_entries
 from crescando.datatypes.collations import ASCII
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES
+from crescando.sql.clock import CLOCK
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import (
     arrays,
     branches,
@@ -32,6 +35,8 @@ from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.scope import FIELD, BoundQuery, Scope, position_of, selected_from
 from crescando.sql.postgres.shared_draws import changes_sequence, is_volatile
 from crescando.sql.postgres.source_bodies import InlinedCall
+from crescando.sql.postgres.source_checks import SourceChecks
+from crescando.sql.postgres.source_domains import array_of, common_domain
 from crescando.sql.postgres.stages import reads_rows
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
@@ -60,6 +65,10 @@ class ScalarBinder(ABC):
         The name after COLLATE, for each node that has that clause.
     collations_used : set of str
         The collations on which the result depends.
+    mirrors : list of TableSchema
+        The entries that record the functions and objects of sources.
+    source : SourceChecks or None
+        Present if there are such entries.
     """
 
     def __init__(
@@ -73,6 +82,8 @@ class ScalarBinder(ABC):
         self.text, self.schemas, self.parameter_oids = text, schemas, parameter_oids
         self.system, self.scope = system, Scope()
         self.used: dict[str, TableSchema | None] = {}
+        self.mirrors = mirror_entries(schemas, CLOCK.get().path.database)
+        self.source = SourceChecks(schemas, self.mirrors) if self.mirrors else None
         self.is_check = False
         self.collation, self.collations_used = "", set[str]()
         self.body: Node | None = None
@@ -132,6 +143,8 @@ class ScalarBinder(ABC):
             self.inputs.conversions.append(value.node)
         if self.collation:
             value = self._with_meaning(value, node, operands)
+        if self.source and node not in self.source_calls:
+            value = self.source.checked(node, operands, value)
         siblings.append(value)
         return value
 
@@ -159,6 +172,11 @@ class ScalarBinder(ABC):
         """Apply the COLLATE clause of a node, if it has one."""
         if value.meaning is None or (name := self.collated.get(node)) is None:
             return value
+        if self.source and not self.source.is_resolved:
+            schema = self.names.first_listed(self.names.source_schemas("collation", name))
+            if schema not in ("", *SYSTEM_SCHEMAS):
+                problem = f'the source\'s collation {schema}."{name}" does not apply here'
+                self.source.warn(problem, "put pg_catalog first in the search path")
         collation = self.collation if name == "default" else ASCII
         return replace(value, meaning=value.meaning._replace(collation=collation, strength=Strength.CLAUSE))
 
@@ -227,6 +245,8 @@ class ScalarBinder(ABC):
             case "not" if node.start < 0 and node.this.key == "is":  # It is IS NOT, not NOT ... IS.
                 return predicate(self._is(node.this, is_negated=True))
             case "not":
+                if self.source and node.start < 0:
+                    self.source.negated.add(node.this)
                 return predicate(self.condition(node.this, "NOT"), is_negated=True)
             case "is":
                 return predicate(self._is(node, is_negated=False))
@@ -234,15 +254,21 @@ class ScalarBinder(ABC):
                 return predicate(self._test(node))
             case "neg" | "plus":
                 operand = self.expression(node.this)
+                if self.source and node.this.key != "number":
+                    self.source.operator("-" if key == "neg" else "+", operand)
                 negative = _operator("-", operand) or operators.negated(operand)
                 return negative if key == "neg" else replace(operand, name="")
             case "nullsafeeq" | "nullsafeneq":
                 a, b = self.listed((node.this, node.expression))
+                if self.source:
+                    self.source.operator("=", a, b)
                 return predicate(operators.distinct(a, b, is_negated=key == "nullsafeeq"))
             case "tuple":
                 return self._row(node)
             case "prefix":
                 operand = self.expression(node.this)
+                if self.source:
+                    self.source.operator(node.value, operand)
                 return _operator(node.value, operand) or operators.prefixed(node.value, operand)
             case "subscript":
                 operands = self.listed((node.this, *node.expressions))
@@ -255,7 +281,8 @@ class ScalarBinder(ABC):
             case "fields":
                 raise unsupported("(...).* outside the select list of a query", "List the fields.")
             case "array" if "query" in node.args:
-                return arrays.of_rows(self.query(node.args["query"].this))
+                query = self.query(node.args["query"].this)
+                return replace(arrays.of_rows(query), domain=array_of(query.outputs[0].domain))
             case "array":
                 array = arrays.of_items(self.listed(node.expressions))
                 # A key is one value: its elements are not grouped, so no operator may use them singly.
@@ -308,6 +335,9 @@ class ScalarBinder(ABC):
             array = self.expression(
                 Node("array", query=other.this) if other.this.key == "subquery" else other.this
             )
+            if self.source:
+                element = replace(Value.of(array.type.element), domain=array.domain.removesuffix("[]"))
+                self.source.operator(symbol, left, element)
             return quantified(
                 left, symbol, array, partial(self._operation, symbol), is_all=other.key == "all"
             )
@@ -317,7 +347,10 @@ class ScalarBinder(ABC):
             return self._operation(
                 symbol, left, *self.listed(list(map(without_text_cast, other.expressions)))
             )
-        return self._operation(symbol, left, self.expression(other))
+        right = self.expression(other)
+        if self.source:
+            self.source.operator(symbol, left, right)
+        return self._operation(symbol, left, right)
 
     def _operation(self, symbol: str, left: Value, right: Value, escape: Value | None = None) -> Value:
         if symbol in _LIKES:
@@ -357,15 +390,23 @@ class ScalarBinder(ABC):
             return connected("and", [self._row_compared(left, *each).node for each in ends])
         if node.key == "between":
             low, high = self.listed((args["low"], args["high"]))
+            if self.source:
+                self.source.test(node, ">=", left, [low])
+                self.source.test(node, "<=", left, [high])
             return operators.between(left, low, high)
         if node.key != "in":
             pattern = self.expression(node.expression)
             escape = self.expression(args["escape"]) if "escape" in args else None
+            if self.source:
+                self.source.test(node, "~~" if node.key == "like" else "~~*", left, [pattern])
             return operators.like(left, node.key, pattern, escape)
         if "query" in args:
             operand, query = self._with_query(left, args["query"])
             return Node("in", node.start, this=operand, query=query)
-        return long_lists.among(left, self.listed(node.expressions))
+        items = self.listed(node.expressions)
+        if self.source:
+            self.source.test(node, "=", left, items)
+        return long_lists.among(left, items)
 
     def _with_query(self, left: Value, node: Node, symbol: str = "=") -> tuple[Node, Node]:
         """Return the two sides of a comparison with the rows of a subquery."""
@@ -374,6 +415,9 @@ class ScalarBinder(ABC):
         if len(items) != len(query.outputs):
             problem = "many" if len(query.outputs) > len(items) else "few"
             raise PostgresError("42601", f"subquery has too {problem} columns")
+        if self.source:
+            for pair in zip(items, query.outputs, strict=True):
+                self.source.operator(symbol, *pair)
 
         def compared(index: int, output: Value) -> Value:
             return operators.comparable((items[index], scalar(output)), symbol)[1]
@@ -387,7 +431,10 @@ class ScalarBinder(ABC):
     def _row_compared(self, row: Value, symbol: str, other: Node) -> Value:
         """Compare a row constructor. A subquery without a row gives NULL, and one with several an error."""
         if other.unnest().key != "subquery":
-            return operators.compared(row, symbol, self.expression(other))
+            right = self.expression(other)
+            if self.source:
+                self.source.operator(symbol, row, right)
+            return operators.compared(row, symbol, right)
         tested, query = self._with_query(row, other.unnest(), symbol)
         if any(map(_has_effect, query.parts())):
             raise unsupported("a row comparison with a subquery that has side effects", "Move it to FROM.")
@@ -404,12 +451,21 @@ class ScalarBinder(ABC):
         scope, clauses = query.scope, [name for name, value in node.this.args.items() if value]
         if scope and scope.has_outer_aggregate and not scope.has_aggregate and clauses == ["expressions"]:
             return outputs[0]  # The store would attribute the aggregate to this subquery.
-        return Value(
-            Node("subquery", this=tree), outputs[0].type, outputs[0].name, meaning=outputs[0].meaning
-        )
+        return outputs[0].reference(outputs[0].name, Node("subquery", this=tree))
 
     def _cast(self, node: Node) -> Value:
-        target = node.args["to"]
+        if not (source := self.source):
+            return self._cast_to(node, node.args["to"])
+        target = locales.source_type_name(node.args["to"], self.names, is_resolved=source.is_resolved)
+        result = None
+        try:
+            result = self._cast_to(node, target)
+        finally:  # A cast of the source also explains an error.
+            for each in () if source.is_resolved else self._operands:
+                source.cast(each, result)
+        return replace(result, domain=source.cast_to_domain(target) if target.args.get("is_defined") else "")
+
+    def _cast_to(self, node: Node, target: Node) -> Value:
         if target.args.get("is_defined"):
             return self.cast_to_named(self.expression(node.this), target)
         kind = target.value or BPCHAR  # A national string has a type that was not written.
@@ -436,7 +492,8 @@ class ScalarBinder(ABC):
             result = locales.cast_to_source_type(value, target.this, self.collation, formats)
             is_weak = value.is_name_weak or not value.name
             return replace(result, name=target.this if is_weak else value.name, is_name_weak=is_weak)
-        if self.collation and (base := locales.source_domain(target, self.names)):
+        has_domains = self.collation or (self.source and (self.source.is_view or not self.inputs.is_stored))
+        if has_domains and (base := locales.source_domain(target, self.names)):
             is_weak = value.is_name_weak or not value.name
             result = replace(
                 values.explicitly(value, base), meaning=meanings.typed(value.meaning), literal=None
@@ -446,13 +503,17 @@ class ScalarBinder(ABC):
 
     def _is_source_type(self, target: Node) -> bool:
         is_known = target.this in (meanings.MONEY, meanings.CITEXT) and not target.args["is_array"]
-        return is_known and self.names.type(Name.of(target)) is None
+        if not is_known or (target.this == meanings.MONEY and target.db not in ("", *SYSTEM_SCHEMAS)):
+            return False
+        return not (self.names.type(Name.of(target)) or locales.source_domain(target, self.names))
 
     def _case(self, node: Node) -> Value:
         self.n_cases += 1
         subject = scalar(self.expression(node.this)) if node.this else None
 
         def as_test(value: Value) -> Value:
+            if self.source and subject:
+                self.source.operator("=", subject, value)
             return operators.compared(subject, "=", value) if subject else required(value, BOOL, "CASE")
 
         conditions, outcomes = [], []
@@ -488,7 +549,8 @@ class ScalarBinder(ABC):
         if is_reducible and (taken := branches.taken_branch(tests)) is not None:
             kind = NUMERIC if value.type.name == "numeric" else value.type
             value = replace(converted([*results, other][taken], kind), literal=None)
-        return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak)
+        domain = common_domain([each.value for each in outcomes]) if self.source else ""
+        return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak, domain=domain)
 
 
 def _converts_constant(node: Node, operands: Sequence[Value], result: Value) -> bool:

@@ -10,11 +10,15 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from crescando.catalog.source_functions import BUILT_IN_SCHEMA
 from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings, unmarked
+from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.datatypes.formats import PLAIN, Formats, formats_of
+from crescando.engine.functions.formatting import KEYWORDS
 from crescando.engine.functions.localized import OF_NUMBERS, OF_TIMES
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema, sources_of
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import meanings
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.resolver import Resolver
@@ -76,6 +80,30 @@ def source_formats(schemas: Mapping[str, TableSchema]) -> Formats:
     return formats_of(constant) if constant else PLAIN
 
 
+def source_type_name(target: Node, names: Resolver, *, is_resolved: bool) -> Node:
+    """Qualify the name of a type as the source would, if several of its schemas have that name.
+
+    In a name that the source has printed, and that therefore `is_resolved`, only the system's is implied.
+    """
+    word = target.this
+    if not (schemas := names.source_schemas("type", word)):
+        return target
+    if target.db:
+        schema = target.db
+    elif is_resolved or (not target.quoted and word in (*KEYWORDS, "double")):
+        schema = BUILT_IN_SCHEMA
+    else:
+        local = {
+            x.schema for x in names.searched(Name(word)) if TYPE_ENTRY + x.prefix + word in names.schemas
+        }
+        schema = names.first_listed(schemas | local)
+    if schema not in schemas:
+        return target
+    if schema in SYSTEM_SCHEMAS:
+        return target.copy(db=schema)
+    return target.copy(db=schema, is_defined=True, is_unsupported=False)
+
+
 def source_domain(target: Node, names: Resolver) -> Type | None:
     """Return the base type of one of the source's domains, unless the store has a type of that name."""
     name = Name.of(target)
@@ -83,7 +111,7 @@ def source_domain(target: Node, names: Resolver) -> Type | None:
         return None
     for entry in (each for each in names.schemas.values() if each.kind == "mirror"):
         domains = msgspec.json.decode(settings_of(entry).get(DOMAINS_SETTING, "{}"))
-        for schema in [name.schema] if name.schema else names.path.items:
+        for schema in [name.schema] if name.schema else (each.schema for each in names.path.listed()):
             if found := domains.get(schema, {}).get(name.local):
                 names.used[entry.name] = entry
                 base, length, scale, is_array = found

@@ -58,6 +58,14 @@ def _is_same(a: Type, b: Type) -> bool:
     return a.name == b.name != UNKNOWN.name and a.is_array == b.is_array and b.enum in (None, a.enum)
 
 
+def _is_exact(a: Type, b: Type) -> bool:
+    return a.domain == b.domain and _is_same(a, b)
+
+
+def _is_preferred(kind: Type) -> bool:
+    return kind.name in PREFERRED and not kind.domain
+
+
 def is_implicit(source: Type, target: Type) -> bool:
     """Return whether a value converts without a cast. An unknown `target` stands for any type."""
     if UNKNOWN in (source, target) or _is_same(source, target):
@@ -88,12 +96,12 @@ def best_matches(
         scores = [sum(map(score, given, each)) for each in found]
         return [each for each, n in zip(found, scores, strict=True) if n == max(scores)]
 
-    found = best(_is_same)
-    found = best(lambda x, y: _is_same(x, y) or (x.category == y.category and y.name in PREFERRED))
+    found = best(_is_exact)
+    found = best(lambda x, y: _is_exact(x, y) or (x.category == y.category and _is_preferred(y)))
     for n in (n for n, each in enumerate(given) if each == UNKNOWN):
         found = [x for x in found if x[n].category == "string"] or found
         if len({x[n].category for x in found}) == 1:
-            found = [x for x in found if x[n].name in PREFERRED] or found
+            found = [x for x in found if _is_preferred(x[n])] or found
     known = [each for each in given if each != UNKNOWN]
     if found[1:] and known and all(_is_same(each, known[0]) for each in known):
         found = [each for each in found if all(is_implicit(known[0], x) for x in each)] or found

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import meanings, row_addresses, rows, rules, sequences
-from crescando.sql.postgres.bound_values import Meaning, is_draw, is_same
+from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.functions import duration
 from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
 from crescando.sql.postgres.literals import number_type
@@ -29,6 +29,7 @@ from crescando.sql.postgres.scope import (
     select_list,
     selected_from,
 )
+from crescando.sql.postgres.source_domains import common_domain
 from crescando.sql.postgres.sources import Sources, has_late_sets, renamed
 from crescando.sql.postgres.stages import (
     with_determined_keys,
@@ -160,6 +161,8 @@ class SelectBinder(Sources):
                 body = self._recursive(body, self._recursion)
             else:
                 body = _combined(body, each, self._set_operand(each.expression), is_plain=is_plain)
+            if self.source and (each.key != "union" or each.args["distinct"]):
+                self.source.keys(body.outputs)
         return body
 
     def _recursive(self, start: BoundQuery, recursion: _Recursion) -> BoundQuery:
@@ -193,12 +196,12 @@ class SelectBinder(Sources):
         if len(set(map(len, rows))) > 1:
             raise PostgresError("42601", "VALUES lists must all be the same length")
         columns = [unified(column, "VALUES") for column in zip(*rows, strict=True)]
-        common = [meanings.common(column) for column in zip(*rows, strict=True)]
+        inputs = list(zip(*rows, strict=True))
         tuples = [
             Node("tuple", expressions=[range_checked(x).node for x in row])
             for row in zip(*(x for x, _ in columns), strict=True)
         ]
-        outputs = [_output(kind, f"column{n + 1}", common[n]) for n, (_, kind) in enumerate(columns)]
+        outputs = [_output(kind, f"column{n + 1}", inputs[n]) for n, (_, kind) in enumerate(columns)]
         return _opaque(Node("values", expressions=tuples), outputs)
 
     def _select(self, node: Node) -> BoundQuery:
@@ -256,10 +259,12 @@ class SelectBinder(Sources):
             query.spellings,
         )
         if (distinct := args.get("distinct")) and (on := distinct.args["on"]):
-            keys = [equality_key(self._sort_value(each, query)) for each in on.expressions]
+            keys = [self.distinct_key(self._sort_value(each, query)) for each in on.expressions]
             bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
         elif distinct:
             bound["distinct"], query.is_distinct, query.keys = distinct, True, set(range(len(outputs)))
+            if self.source:
+                self.source.keys(outputs)
             if any(map(is_document, outputs)):
                 keys = [equality_key(x) if is_document(x) else literal(n) for n, x in enumerate(outputs, 1)]
                 bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
@@ -369,6 +374,8 @@ class SelectBinder(Sources):
         is_input = node.key == "column" and any(each.name == node.name for each in self.scope.columns)
         position = 0 if is_input else self._output_position(node, query, "GROUP BY")
         value = query.outputs[position - 1] if position else self.expression(node)
+        if self.source:
+            self.source.keys([value])
         if value.type == RECORD:
             keys = [self._derived_key(x, query, select) or x.node for x in value.items]
             if value.absence and value.absence.name == PRESENT:
@@ -548,8 +555,9 @@ def _opaque(tree: Node, outputs: list[Value]) -> BoundQuery:
     )
 
 
-def _output(kind: Type, name: str, meaning: Meaning | None) -> Value:
-    return replace(Value.of(kind, name), meaning=meaning if meanings.has_meaning(kind) else None)
+def _output(kind: Type, name: str, inputs: Sequence[Value]) -> Value:
+    meaning = meanings.common(inputs) if meanings.has_meaning(kind) else None
+    return replace(Value.of(kind, name), meaning=meaning, domain=common_domain(inputs))
 
 
 def _has_key(value: Value) -> bool:
@@ -587,7 +595,7 @@ def _combined(left: BoundQuery, operation: Node, right: BoundQuery, *, is_plain:
     tree = Node(
         operation.key, operation.start, this=this, expression=other, distinct=operation.args["distinct"]
     )
-    outputs = [_output(kinds[n], pair[0].name, meanings.common(pair)) for n, pair in enumerate(pairs)]
+    outputs = [_output(kinds[n], pair[0].name, pair) for n, pair in enumerate(pairs)]
     return _opaque(
         tree if is_plain or not any(map(is_document, outputs)) else set_operation(tree, outputs), outputs
     )

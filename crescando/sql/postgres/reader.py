@@ -74,6 +74,8 @@ class PostgresParser(LockParser, CommentParser, SchemaParser, SequenceParser, Ty
                 node.args["is_unsupported"] = True
             node.args.update(is_defined=True, db=schema, catalog=database)  # Only the binder has the catalog.
             return node
+        if schema:
+            node.args["db"] = schema  # A source can have a type of this name in public.
         node.value = _sized(word, name, node.value)._replace(is_array=node.args["is_array"])
         return node
 

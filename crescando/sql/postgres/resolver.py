@@ -16,7 +16,8 @@ from crescando.catalog.names import (
 )
 from crescando.catalog.namespaces import new_entry
 from crescando.catalog.sequences import sequences_of
-from crescando.catalog.sources import database_named
+from crescando.catalog.source_objects import NameKind, objects_of
+from crescando.catalog.sources import database_named, mirror_entries
 from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
@@ -102,7 +103,37 @@ class Resolver:
 
     def relation(self, name: Name) -> TableSchema | None:
         """Return a table, a view or the entry of a sequence."""
-        return self._find(name, "", SEQUENCE_ENTRY)
+        found = self._find(name, "", SEQUENCE_ENTRY)
+        if found and found.options and not self.is_meant("relation", name, found.namespace.schema):
+            return None
+        return found
+
+    def source_schemas(self, kind: NameKind, local: str) -> set[str]:
+        """Return the schemas in which the sources have a name, if they have it in several."""
+        mirrors = mirror_entries(self.schemas, self.path.database)
+        return {schema for each in mirrors for schema in objects_of(each).schemas_with(kind, local)}
+
+    def first_listed(self, schemas: set[str]) -> str:
+        """Return the one of some schemas that the search reaches first, or an empty string."""
+        return next((each.schema for each in self.path.listed(implicit=True) if each.schema in schemas), "")
+
+    def is_meant(self, kind: NameKind, name: Name, schema: str) -> bool:
+        """Return whether a name means its object in a schema, and not a system one that precedes it.
+
+        Raise if it means an object of the source that has not arrived.
+        """
+        if name.schema or schema not in (schemas := self.source_schemas(kind, name.local)):
+            return True
+        if (first := self.first_listed(schemas)) in ("", schema):
+            return True
+        if first in SYSTEM_SCHEMAS:
+            return False
+        raise PostgresError(
+            "42P01" if kind == "relation" else "42704",
+            f'"{name}" means the source\'s {kind} {first}.{name}, which has not arrived',
+            hint=f"The view crescando_omissions lists what is missing. Publish it, or write {schema}.{name}.",
+            position=name.position,
+        )
 
     def required(self, name: Name) -> TableSchema:
         """Like `relation`, but raise if there is none."""
@@ -112,7 +143,8 @@ class Resolver:
 
     def type(self, name: Name) -> TableSchema | None:
         """Return the entry of an enum or a domain, or else the table whose row type has this name."""
-        return self._find(name, TYPE_ENTRY, "")
+        found = self._find(name, TYPE_ENTRY, "")
+        return found if found and self.is_meant("type", name, found.namespace.schema) else None
 
     def index(self, name: Name) -> TableSchema | None:
         """Return the table that has an index, a primary key or a unique constraint."""

@@ -271,7 +271,10 @@ def _as_output(new: Value, old: Value) -> Value:
     """Return a converted output with its name, and with its meaning if it is still a string."""
     meaning = meanings.typed(old.meaning) if old.type == UNKNOWN else old.meaning
     return replace(
-        new, name=old.name, meaning=meaning if meaning and meanings.has_meaning(new.type) else None
+        new,
+        name=old.name,
+        domain=old.domain,
+        meaning=meaning if meaning and meanings.has_meaning(new.type) else None,
     )
 
 
@@ -315,7 +318,15 @@ def _qualified(alias: str, columns: Sequence[Value]) -> list[Value]:
 
 
 def _column(node: Node, of: Value) -> Value:
-    return Value(node, of.type, of.name, is_required=of.is_required, origin=of.origin, meaning=of.meaning)
+    return Value(
+        node,
+        of.type,
+        of.name,
+        is_required=of.is_required,
+        origin=of.origin,
+        meaning=of.meaning,
+        domain=of.domain,
+    )
 
 
 _qualified_table = lru_cache(maxsize=_TABLES_MAX)(_qualified)

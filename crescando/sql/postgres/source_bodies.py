@@ -65,7 +65,8 @@ def parse_body(function: SourceFunction, call_start: int = -1) -> ParsedBody:
         raise OmittedFunctionError(function, "its body is not one SELECT")
     if reader.locks:
         raise OmittedFunctionError(function, "it locks rows")
-    if function.returns_row and tree.key == "select" and len(tree.expressions) == 1:
+    is_return_query = function.is_procedural and function.returns_set
+    if function.returns_row and tree.key == "select" and len(tree.expressions) == 1 and not is_return_query:
         row = tree.expressions[0].unalias().unnest()
         row = row.this.unnest() if row.key == "cast" else row
         if row.key == "tuple":
@@ -120,12 +121,22 @@ class InlinedCall(NamedTuple):
     arguments: Sequence[Value]
     scope: Scope
 
+    def _refuse_conflict(self, qualifier: str, name: str) -> None:
+        """PL/pgSQL raises an error or prefers either meaning, as ``plpgsql.variable_conflict`` says."""
+        variables = {each.name for each in self.function.parameters} | {"found"}
+        pairs = zip(self.function.parameters, self.arguments, strict=False)
+        rows = {parameter.name for parameter, value in pairs if value.type == RECORD}
+        if qualifier in rows or (qualifier in ("", self.function.name) and name in variables):
+            raise OmittedFunctionError(self.function, f'"{name}" can mean a variable or a column')
+
     def argument(self, column: Node, scope: Scope) -> Value | None:
         """Return the argument that a column node stands for. A column or table of the body hides it."""
         name, qualifier = column.name, column.table
         for level in scope.levels():
             columns = level.tables.get(qualifier, ()) if qualifier else level.columns
             if any(each.name == name for each in columns) or (not qualifier and name in level.tables):
+                if self.function.is_procedural:
+                    self._refuse_conflict(qualifier, name)
                 return None
         if column.db not in ("", self.function.name):
             return None

@@ -6,26 +6,26 @@ bound with the caller's `used`, so the privileges on its tables are checked like
 
 from __future__ import annotations
 
+import re
 from abc import ABC
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.catalog.names import DATABASE, MIRROR_ENTRY
 from crescando.catalog.source_functions import BUILT_IN_SCHEMA, Parameter, SourceFunction, functions_of
 from crescando.catalog.sources import generated_view
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
+from crescando.sql import reader_values
 from crescando.sql.clock import CLOCK
-from crescando.sql.postgres import arrays, functions, meanings, rules, sequences
+from crescando.sql.postgres import arrays, functions, locales, meanings, rules, sequences
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.branches import combines_rows
-from crescando.sql.postgres.expressions import ScalarBinder
+from crescando.sql.postgres.expressions import ScalarBinder, without_text_cast
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import BoundQuery, Scope, columns_of, numbered, select_list, selected_from
 from crescando.sql.postgres.sets import unnested
 from crescando.sql.postgres.shared_draws import drawn_once, is_volatile, new_number, shared_draws
@@ -39,10 +39,16 @@ from crescando.sql.postgres.source_bodies import (
     parse_body,
     parse_default,
 )
-from crescando.sql.postgres.source_overloads import POLYMORPHIC, AmbiguousCallError, Match, chosen_overload
+from crescando.sql.postgres.source_checks import parsed_type
+from crescando.sql.postgres.source_domains import UNTRACKED
+from crescando.sql.postgres.source_overloads import (
+    POLYMORPHIC,
+    Match,
+    best_overloads,
+)
 from crescando.sql.postgres.stages import SubqueryStage, children_of, is_lost, reads_rows, volatile_argument
-from crescando.sql.postgres.types import BOOL, BPCHAR, INT8, RECORD, UNKNOWN, Type
-from crescando.sql.postgres.values import NULL, Value, converted, range_checked, scalar
+from crescando.sql.postgres.types import BOOL, BPCHAR, INT8, RECORD, TEXT, UNKNOWN, Type
+from crescando.sql.postgres.values import NULL, Value, assigned, cast, converted, range_checked, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import BINARY, BUILT_IN, QUERIES, Node, connected, function, literal
 
@@ -68,9 +74,6 @@ class SourceCall(NamedTuple):
 class SourceCalls(ScalarBinder, ABC):
     """The part of the binder for the functions of a source."""
 
-    mirrors: Sequence[TableSchema] | None = None
-    """The entries whose functions the result depends on, once a call has been bound."""
-
     _callers: tuple[SourceFunction, ...] = ()
     _n_tokens = _n_nested = 0
 
@@ -78,26 +81,35 @@ class SourceCalls(ScalarBinder, ABC):
 
     def source_call(self, node: Node) -> SourceCall | None:
         """Resolve a call, or return None if it is not one of a source's function."""
-        by_schema = [] if node.value == BUILT_IN else self._overloads(node.this)
-        if all(each.schema == BUILT_IN_SCHEMA for overloads in by_schema for each in overloads):
+        if not (source := self.source):
             return None
-        is_built_in = any(each.schema == BUILT_IN_SCHEMA for overloads in by_schema for each in overloads)
+        by_schema = self._overloads(node.this, is_resolved=source.is_resolved or node.value == BUILT_IN)
+        overloads = [each for group in by_schema for each in group]
+        if all(each.is_built_in for each in overloads):
+            return None
         n_operands, size = len(self._operands), self.size
         written = [each.this if each.key == "named" else each for each in node.expressions]
         arguments = self.listed([each for each in written if each.key != "star"])
         plain = Node("function", **node.args | {"expressions": node.expressions[: len(arguments)]})
-        try:
-            match = chosen_overload(plain, arguments, by_schema, self._type_named)
-        except AmbiguousCallError:
-            if not is_built_in:
-                raise
-            match = None
-        if match is None and not is_built_in:
+        arguments = [replace(each, domain=source.domain_of(each)) for each in arguments]
+        matches = best_overloads(plain, arguments, by_schema, self._type_named, source.domain_named)
+        own = [each for each in matches if not each.function.is_built_in]
+        if not matches or (len(overloads) > 1 and not self._is_exact(matches[0], arguments)):
+            for each in arguments:  # An implicit cast can make another overload fit.
+                source.cast(each, None, "i")
+        if not matches and not any(each.is_built_in for each in overloads):
             raise functions.missing(node.this, arguments)
-        if match is None or match.function.schema == BUILT_IN_SCHEMA:
+        if len(own) == len(matches) > 1:
+            message = f"function {node.this}({', '.join(str(each.type) for each in arguments)}) is not unique"
+            raise PostgresError("42725", message, hint="Add a cast.")
+        if not own or len(matches) > 1:
+            for rival in own:
+                source.warn(f"the source may call its function {rival.function}", "cast the arguments")
             del self._operands[n_operands:]
             self._charge(self.size - size)  # The arguments will be bound again.
             return None
+        [match] = own
+        source.call(match.function)
         if match.function.problem:
             raise OmittedFunctionError(match.function, match.function.problem)
         if any(y for x, y in node.args.items() if x not in ("this", "expressions", "is_variadic")):
@@ -106,16 +118,43 @@ class SourceCalls(ScalarBinder, ABC):
         completed = self._completed(match, arguments, node.start)
         return SourceCall(match.function, completed, match.polymorphic, node.start)
 
-    def _overloads(self, name: str) -> list[list[SourceFunction]]:
+    def _is_exact(self, match: Match, arguments: Sequence[Value]) -> bool:
+        wanted = [self._type_named(match.function.parameters[each].type_name) for each in match.positions]
+        return [each.oid for each in wanted] == [each.type.oid for each in arguments]
+
+    def note_search_path(self) -> None:
+        """Record that a name depends on the path of a view's reader, for which the default one stands in."""
+        if self.source and self.source.is_view and all(each.search_path is None for each in self._callers):
+            self.source.caveats.settings.add("search_path")
+
+    def reader_value(self, node: Node) -> Value | None:
+        """Bind a function of the session in a view of the source; see `reader_values`."""
+        if not node.expressions and (found := reader_values.FUNCTIONS.get(node.this)):
+            return replace(cast(literal(found.marker), Type("name")), name=node.this)
+        if node.this != "current_setting" or len(node.expressions) not in (1, 2):
+            return None
+        name, *flags = map(without_text_cast, node.expressions)
+        if (
+            name.key != "string"
+            or not re.fullmatch(r"[\w.$]+", name.value)
+            or any(x.key != "literal" for x in flags)
+        ):
+            raise unsupported("current_setting with a computed argument in a view")
+        self.listed(node.expressions)
+        kind = "optional" if flags and flags[0].value else "setting"
+        marker = reader_values.ReaderValue(kind, name.value.lower()).marker
+        return replace(cast(literal(marker), TEXT), name=node.this)
+
+    def _overloads(self, name: str, *, is_resolved: bool) -> list[list[SourceFunction]]:
         """Return the functions of a name in each schema that it can refer to."""
-        path = CLOCK.get().path
-        if self.mirrors is None:
-            names = sorted(each for each in self.schemas if each.startswith(MIRROR_ENTRY))
-            self.mirrors = [self.schemas[each] for each in names] if path.database == DATABASE else []
         found = next(filter(None, (functions_of(each).get(name) for each in self.mirrors)), None)
         if not found:
             return []
-        schemas = [each.schema for each in path.listed(implicit=True)]
+        schemas = [each.schema for each in CLOCK.get().path.listed(implicit=True)]
+        if is_resolved:
+            schemas = [BUILT_IN_SCHEMA]
+        elif len({each.schema for each in found}) > 1:
+            self.note_search_path()
         qualified = [each for each in found if each.name != name]
         return [qualified] if qualified else [[x for x in found if x.schema == each] for each in schemas]
 
@@ -132,13 +171,19 @@ class SourceCalls(ScalarBinder, ABC):
                 message = "could not determine polymorphic type because input has type unknown"
                 raise PostgresError("42804", message)
             return replace(converted(value, polymorphic.get(type_name, value.type)), meaning=value.meaning)
-        target = _parsed_type(type_name)
+        target = locales.source_type_name(parsed_type(type_name), self.names, is_resolved=True)
         if target.args.get("is_defined"):
             return self.cast_to_named(value, target)
         meaning = meanings.typed(value.meaning) if meanings.has_meaning(target.value) else None
         if target.value == value.type.base == BPCHAR:  # Only the length restores the padding.
             return replace(value, type=value.type._replace(only_pads=value.type.length > 0), meaning=meaning)
         return replace(converted(value, target.value), meaning=meaning)
+
+    def _domain(self, type_name: str, arguments: Sequence[Value]) -> str:
+        """Return the `Value.domain` of a parameter or result. A polymorphic one depends on the arguments."""
+        if type_name in POLYMORPHIC:
+            return UNTRACKED if any(each.domain for each in arguments) else ""
+        return self.source.domain_named(type_name) if self.source else ""
 
     def _completed(self, match: Match, arguments: Sequence[Value], start: int) -> list[Value]:
         """Return the arguments in the order and with the types of the parameters, including the defaults."""
@@ -164,13 +209,14 @@ class SourceCalls(ScalarBinder, ABC):
                 value = replace(scalar(value), meaning=value.meaning)
             # Only an integer keeps its literal, which rules read as a constant.
             written = value.literal if value.type.is_integer else None
-            found.append(replace(_computed(value, parameter.name), literal=written))
+            domain = self._domain(parameter.type_name, given)
+            found.append(replace(_computed(value, parameter.name), literal=written, domain=domain))
         return found
 
     def _row_type(self, type_name: str) -> TableSchema | None:
         """Return the table or view whose row type a signature names."""
         with suppress(PostgresError):
-            target = _parsed_type(type_name)
+            target = parsed_type(type_name)
             found = None if target.args["is_array"] else self.names.relation(Name.of(target))
             if found and (view := generated_view(self.schemas, found)):
                 return self.schema_of(view.name)
@@ -217,10 +263,13 @@ class SourceCalls(ScalarBinder, ABC):
         self._callers += (called,)
         if called.search_path is not None:
             clock = clock._replace(path=clock.path.with_setting(called.search_path))
+        assert self.source
+        is_default = body.tree.key not in QUERIES
+        was_resolved, self.source.is_resolved = self.source.is_resolved, called.is_parsed or is_default
         token = CLOCK.set(clock)
         try:
             yield
-        except OmittedFunctionError:
+        except (OmittedFunctionError, reader_values.UnexposedSettingError):
             raise
         except PostgresError as error:
             if error.sqlstate.startswith(("0A", "3F", "42")):
@@ -229,7 +278,7 @@ class SourceCalls(ScalarBinder, ABC):
         finally:
             CLOCK.reset(token)
             self.frame, self.body, self.collated, self._operands, self._callers = saved
-            self.scope = caller
+            self.scope, self.source.is_resolved = caller, was_resolved
         caller.has_draws |= root.has_draws
         if root.has_aggregate:  # The store would attribute it to the caller.
             raise OmittedFunctionError(called, "it has an aggregate of its arguments alone")
@@ -239,12 +288,24 @@ class SourceCalls(ScalarBinder, ABC):
         output = call.function.outputs[index]
         is_foreign = output.type_name not in POLYMORPHIC and self._type_named(output.type_name) == RECORD
         if not (is_foreign and meanings.source_type(value)):
+            kind = call.polymorphic.get(output.type_name) or self._type_named(output.type_name)
+            if self.source:
+                self.source.cast(value, Value.of(kind), "ai")
+            if call.function.is_procedural and kind != RECORD:
+                value = _as_returned(value, kind)
             value = self._converted(value, output.type_name, call.polymorphic)
         return _computed(value, output.name)
 
     def _query(self, call: SourceCall, body: ParsedBody) -> tuple[Node, list[Value]]:
         """Bind a body as a query with the declared columns. Only that of a set has several rows."""
         called, tree = call.function, body.tree
+        is_expression = body.expression or (called.returns_row and not tree.args.get("from_"))
+        can_have_rows = not is_expression or self._calls_set(
+            x for each in tree.expressions for x in each.walk(_is_query)
+        )
+        if called.is_procedural and not called.returns_set and can_have_rows:
+            # Several rows are an error in PL/pgSQL, as they are in a subquery.
+            tree = Node("select", expressions=[Node("subquery", this=tree)])
         needs_limit = not called.returns_set
         written = tree.args.get("limit")
         if needs_limit:
@@ -259,7 +320,11 @@ class SourceCalls(ScalarBinder, ABC):
         if needs_limit and is_one_group and not written and not self._calls_set(body.tree.walk()):
             tree.args.pop("limit", None)  # A limit would make it harder to decorrelate.
         columns = [
-            replace(each.reference(declared.name), meaning=self._meaning(each, declared.type_name))
+            replace(
+                each.reference(declared.name),
+                meaning=self._meaning(each, declared.type_name),
+                domain=self._domain(declared.type_name, call.arguments),
+            )
             for each, declared in zip(outputs, called.outputs, strict=True)
         ]
         return tree, columns
@@ -267,9 +332,7 @@ class SourceCalls(ScalarBinder, ABC):
     def _calls_set(self, nodes: Iterable[Node]) -> bool:
         """Return whether one of some parsed nodes may call a function that returns a set."""
         names = {each.this for each in nodes if each.key == "function"}
-        overloads = (
-            x for each in self.mirrors or () for name in names for x in functions_of(each).get(name, ())
-        )
+        overloads = (x for each in self.mirrors for name in names for x in functions_of(each).get(name, ()))
         return not names.isdisjoint(rules.SETS) or any(each.returns_set for each in overloads)
 
     def _meaning(self, output: Value, type_name: str) -> Meaning | None:
@@ -317,7 +380,8 @@ class SourceCalls(ScalarBinder, ABC):
         meaning = None if called.returns_row else self._meaning(values[0], called.outputs[0].type_name)
         self.scope.has_source_set |= called.returns_set
         value = unnested(values[0]) if called.returns_set else values[0]
-        return replace(value, name=called.name, is_name_weak=False, meaning=meaning)
+        domain = "" if called.returns_row else self._domain(called.outputs[0].type_name, call.arguments)
+        return replace(value, name=called.name, is_name_weak=False, meaning=meaning, domain=domain)
 
     def _body_values(self, call: SourceCall, body: ParsedBody, expression: Node | None) -> list[Value]:
         """Bind a body as one value, a set as an array, or a row as its fields and a flag for having one."""
@@ -407,9 +471,16 @@ class SourceCalls(ScalarBinder, ABC):
         self._query(SourceCall(called, self._completed(match, columns, 0), {}, 0), body)
 
 
-@lru_cache(maxsize=1024)
-def _parsed_type(name: str) -> Node:
-    return PostgresParser(name).type_name()
+def _as_returned(value: Value, kind: Type) -> Value:
+    """Prepare the result of PL/pgSQL, which converts it through its string if no assignment cast exists."""
+    try:
+        assigned(value, kind, "")
+    except PostgresError as error:
+        if error.sqlstate != "42804":
+            raise
+        string = converted(scalar(value), TEXT).node
+        return Value(function("left", string, literal(1)) if value.type == BOOL else string, TEXT)
+    return value
 
 
 def _computed(value: Value, name: str) -> Value:

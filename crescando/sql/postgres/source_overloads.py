@@ -7,7 +7,9 @@ from typing import NamedTuple
 
 from crescando.catalog.source_functions import SourceFunction
 from crescando.errors import PostgresError
+from crescando.sql.postgres.meanings import CITEXT, source_type
 from crescando.sql.postgres.overloads import best_matches
+from crescando.sql.postgres.source_domains import UNTRACKED
 from crescando.sql.postgres.types import TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import Value, common_type
 from crescando.sql.tree import Node
@@ -38,17 +40,17 @@ class Match(NamedTuple):
     polymorphic: Mapping[str, Type]
 
 
-class AmbiguousCallError(PostgresError):
-    """Several overloads fit equally well."""
-
-
-def chosen_overload(
+def best_overloads(
     call: Node,
     arguments: Sequence[Value],
     by_schema: Sequence[Sequence[SourceFunction]],
     type_named: Callable[[str], Type],
-) -> Match | None:
-    """Return the overload that PostgreSQL would call, given those of each schema in the search path."""
+    domain_named: Callable[[str], str],
+) -> list[Match]:
+    """Return the overloads that fit a call best, given those of each schema in the search path.
+
+    With several, the call is ambiguous, or the choice depends on a domain that is not tracked.
+    """
     given = [each.type for each in arguments]
     ranks: dict[tuple[Type, ...], tuple[int, bool]] = {}
     matches: dict[tuple[Type, ...], list[Match]] = {}
@@ -64,16 +66,24 @@ def chosen_overload(
             if (polymorphic := _polymorphic_types(names, given)) is None:
                 continue
             # Among equal signatures, an earlier schema wins, and then a function that is not variadic.
-            wanted = tuple(UNKNOWN if each in POLYMORPHIC else type_named(each) for each in names)
+            wanted = tuple(
+                UNKNOWN if each in POLYMORPHIC else type_named(each)._replace(domain=domain_named(each))
+                for each in names
+            )
             if wanted not in ranks or (place, collects) < ranks[wanted]:
                 ranks[wanted], matches[wanted] = (place, collects), []
             if ranks[wanted] == (place, collects):
                 matches[wanted].append(Match(function, positions, collects, polymorphic))
-    found = [match for wanted in best_matches(list(matches), given) for match in matches[wanted]]
-    if len(found) > 1:
-        message = f"function {call.this}({', '.join(map(str, given))}) is not unique"
-        raise AmbiguousCallError("42725", message, hint="Add a cast.")
-    return found[0] if found else None
+    # Only an exact match of all arguments heeds their domains. citext is a type of its own.
+    bases = [x.type._replace(domain=x.domain) if source_type(x) == CITEXT else x.type for x in arguments]
+    exact = [wanted for wanted in matches if all(map(_can_be_exact, arguments, wanted))]
+    return [match for wanted in exact or best_matches(list(matches), bases) for match in matches[wanted]]
+
+
+def _can_be_exact(argument: Value, wanted: Type) -> bool:
+    given = argument.type
+    is_same = (given.name, given.is_array, given.enum) == (wanted.name, wanted.is_array, wanted.enum)
+    return is_same and given != UNKNOWN and argument.domain in (wanted.domain, UNTRACKED)
 
 
 def _positions(call: Node, function: SourceFunction, *, collects: bool) -> list[int] | None:

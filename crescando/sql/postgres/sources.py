@@ -31,6 +31,8 @@ from crescando.sql.postgres.scope import (
 )
 from crescando.sql.postgres.sequences import sequence_row
 from crescando.sql.postgres.sets import as_value, ordinals, unnested
+from crescando.sql.postgres.source_checks import check_settings_read
+from crescando.sql.postgres.source_domains import common_domain
 from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
@@ -102,7 +104,10 @@ class Sources(CallBinder, ABC):
         """Derive the collations of a function's columns. Its arguments follow `n_operands` other operands."""
         if not self.collation:
             return list(columns)
-        return [self._with_meaning(each, call, self._operands[n_operands:]) for each in columns]
+        operands = self._operands[n_operands:]
+        if self.source and call.this in rules.SETS:
+            columns = [self.source.checked(call, operands, each) for each in columns]
+        return [self._with_meaning(each, call, operands) for each in columns]
 
     def _grouped(self, key: Node, outputs: Sequence[Node]) -> Node:
         """Return the output that a key of GROUP BY names, or else the key."""
@@ -131,6 +136,9 @@ class Sources(CallBinder, ABC):
         pairs = [[self._using_column(name, each) for each in (left, right)] for name in names]
         if twice := next((each for each in names if names.count(each) > 1), None):
             raise PostgresError("42701", f'column name "{twice}" appears more than once in USING clause')
+        if self.source:
+            for pair in pairs:
+                self.source.operator("=", *pair)
         merged = [_merged(pair, args["side"]) for pair in pairs]
         self.collations_used |= meanings.collations_needed(merged)
         join.args.pop("using", None)
@@ -225,11 +233,17 @@ class Sources(CallBinder, ABC):
             item = Node("table", this=node.this.copy(this=table.name))
             item.args["db"] = identifier(SCHEMA) if is_shadowed else None
             table = locales.with_current_types(table, self.schemas)
-            return (
-                label,
-                item,
-                columns_of(table, self._source_collation(table), CLOCK.get().zone == READERS_ZONE),
-            )
+            columns = columns_of(table, self._source_collation(table), CLOCK.get().zone == READERS_ZONE)
+            if table.view and not self._is_view_definition:
+                warnings = set(check_settings_read(table, self.schemas, can_expose=bool(self.system)))
+                if self.source:
+                    self.source.caveats.warnings |= warnings
+            if self.source:
+                self.source.relation(table, self.body)
+                columns = self.source.with_domains(table, columns)
+                if self.frame and not name.schema and names.source_schemas("relation", name.local):
+                    self.note_search_path()
+            return label, item, columns
         is_listed = information_schema.NAME in names.path.items
         is_declared = self.system and f"pg_catalog.{name.local}" in self.system.relations
         schema = name.schema or (
@@ -237,7 +251,7 @@ class Sources(CallBinder, ABC):
             if is_declared or name.local.startswith("pg_")
             else information_schema.NAME * is_listed
         )
-        if schema not in SYSTEM_SCHEMAS:
+        if schema not in SYSTEM_SCHEMAS or (self.source and not names.is_meant("relation", name, schema)):
             raise missing_relation(name)
         if self.system:
             return name.local, *self._system_relation(f"{schema}.{name.local}", node)
@@ -245,6 +259,11 @@ class Sources(CallBinder, ABC):
             raise needs_server(str(name))
         item = Node("table", this=node.this, db=identifier(schema))
         return name.local, item, columns_of(information_schema.TABLES[name.local])
+
+    @property
+    def _is_view_definition(self) -> bool:
+        """Whether the query does not run now. A binder without a body only tries a part of a definition."""
+        return self.body is None or self.body.key == "create view" or CLOCK.get().zone == READERS_ZONE
 
     def _is_partitioned(self, node: Node) -> bool:
         """Return whether a name is that of a followed table whose rows all belong to its partitions."""
@@ -438,6 +457,7 @@ def _merged(pair: Sequence[Value], side: str) -> Value:
         name=name,
         is_required=False,
         meaning=meanings.common(pair),
+        domain=common_domain(pair),
     )
 
 

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA_ENTRY
+from crescando.catalog.source_objects import Caveats
 from crescando.catalog.sources import READERS_ZONE
 from crescando.datatypes.collations import doubt_about
 from crescando.errors import PostgresError
@@ -23,6 +24,7 @@ from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import FIELD, BoundQuery
+from crescando.sql.postgres.source_settings import types_within
 from crescando.sql.postgres.system import SESSION_KEY, SystemCatalog, needs_server
 from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.postgres.types import TEXT
@@ -89,9 +91,11 @@ class Translated:
     warnings: tuple[str, ...] = ()
     """Why its result can differ from that on the source of its tables."""
     mirrors: Sequence[TableSchema] = ()
-    """The entries in which its calls were looked up. Only their `options` matter."""
+    """The entries in which its names were looked up. Only their `options` matter."""
     calls_source: bool = False
     """Whether it contains a function of `mirrors`. It then needs a refresh, except in their own client."""
+    caveats: Caveats | None = None
+    """What a view of a source must record about its query."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -240,6 +244,15 @@ class Statement:
                 tree, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
         except RecursionError:
             raise _too_deep() from None
+        except PostgresError as error:
+            if binder.source and not error.sqlstate.startswith("22") and (causes := binder.source.warnings()):
+                error.hint = f"Note that {causes[0]}."
+            raise
+        warnings = list(filter(None, map(doubt_about, sorted(binder.collations_used - {""}))))
+        if binder.source:
+            if not binder.source.is_view and any(each.is_float for each in types_within(outputs)):
+                binder.source.caveats.settings.add("extra_float_digits")
+            warnings += binder.source.warnings()
         is_explain, is_locking = self.kind == "explain", self.reader.locks
         if views := [each for each in binder.used.values() if each and each.view]:
             is_locking = is_locking or has_locking_view(schemas, views)
@@ -283,8 +296,9 @@ class Statement:
             or binder.names.has_skipped_schema(),
             absent=absent,
             new_owner=self.reader.new_owner,
-            warnings=tuple(filter(None, map(doubt_about, sorted(binder.collations_used - {""})))),
-            mirrors=binder.mirrors or (),
+            warnings=tuple(warnings),
+            mirrors=binder.mirrors,
+            caveats=binder.source.caveats if binder.source else None,
             calls_source=bool(binder.source_calls),
         )
         return translated, None if self.kind == "ddl" else template

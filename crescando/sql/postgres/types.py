@@ -58,6 +58,8 @@ class Type(NamedTuple):
     """Whether PostgreSQL drops the length of this char(n), which is kept only to restore the padding."""
     fields: tuple[RowField, ...] | None = None
     """Those of a row that is stored in its text form; see `rows`."""
+    domain: str = ""
+    """A source's domain over it. This is set only while an overload is being chosen."""
 
     def __str__(self) -> str:
         return (self.enum.name if self.enum else _FACTS[self.name].title) + "[]" * self.is_array

@@ -37,6 +37,9 @@ def column_of(node: Node, binder: Lookup) -> ColumnDef:
             raise unsupported(f'the row type "{name}"', position=position)
         if name.local == MONEY and name.schema in ("", *SYSTEM_SCHEMAS):
             raise unsupported(f'the type "{MONEY}"', position=position)
+        if name.schema in names.source_schemas("type", name.local):
+            message, hint = f'the source\'s type "{name}" has not arrived', "Cast the value to text instead."
+            raise PostgresError("42704", message, hint=hint, position=position)
         if name.schema:
             names.namespace(name.schema, position)
         raise PostgresError("42704", f'type "{name}" does not exist', position=position)

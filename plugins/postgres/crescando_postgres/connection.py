@@ -221,7 +221,9 @@ class Connection(asyncio.BufferedProtocol):
             if parameters is not None:
                 await self._reader.run(self._authenticate(parameters["user"]))
                 name = parameters["database"]
-                parameters["database"], inherited = await self._server.shared.databases.resolve(name)
+                parameters["database"], inherited = await self._server.shared.databases.resolve(
+                    name, parameters["user"]
+                )
                 session = self._open_session(parameters)
                 await session.start(
                     self._server.defaults

@@ -61,7 +61,7 @@ CREATE VIEW miles AS SELECT id, convert_km(km, 'mi') AS mi, name_of(car) AS name
 CREATE VIEW best AS SELECT c.id, l.km FROM cars c, longest(c.id, 1) l;
 CREATE VIEW noise AS SELECT difference(random()) AS x FROM drives;
 
-CREATE FUNCTION procedural(int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';
+CREATE FUNCTION procedural(int) RETURNS int LANGUAGE plpgsql AS 'BEGIN PERFORM 1; RETURN 1; END';
 CREATE FUNCTION definer() RETURNS int SECURITY DEFINER RETURN 1;
 CREATE FUNCTION writing() RETURNS int LANGUAGE sql AS 'DELETE FROM cars RETURNING id';
 CREATE FUNCTION several() RETURNS int BEGIN ATOMIC SELECT 1; SELECT 2; END;

@@ -9,7 +9,10 @@ from itertools import product
 from typing import Any
 
 import crescando
+from crescando.catalog.names import DATABASE
+from crescando.catalog.sources import SessionDefaults, source_settings
 from crescando.engine.functions.hashes import lookup3
+from crescando.sql.reader_values import current_schemas
 from crescando_postgres.advisory import AdvisoryLocks, Request
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.overloads import FUNCTIONS
@@ -76,7 +79,7 @@ FUNCTIONS.add("pg_options_to_table.option_value", "_text -> _text", partial(_opt
 
 @_function("current_schemas", "bool -> _name")
 def _current_schemas(session: Session, implicit: bool) -> list[str]:
-    return session.path.current_schemas(session.store.schemas(), implicit=implicit)
+    return current_schemas(session.path, session.store.schemas(), implicit=implicit)
 
 
 @_function("current_schema", "-> name")
@@ -95,6 +98,10 @@ def _current_setting(session: Session, name: str, missing_ok: bool = False) -> s
     value = next((y for x, y in reversed(session.settings.items()) if x.lower() == name.lower()), None)
     if value is None and not missing_ok:
         raise PgError("42704", f'unrecognized configuration parameter "{name[:200]}"')
+    if value is None and session.path.database == DATABASE and not session.warnings:
+        defaults = SessionDefaults.of(source_settings(session.store.schemas(), session.path.alias))
+        if warning := defaults.doubt_about(name.lower()):
+            session.warnings.add(warning)
     return value
 
 

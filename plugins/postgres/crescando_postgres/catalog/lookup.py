@@ -42,7 +42,15 @@ class Lookup:
             return self._procedure(string)
         name = Name.parse(string)
         if kind == "regclass":
-            return self._search(self._snapshot.relations, name)
+            found, names = (
+                self._search(self._snapshot.relations, name),
+                Resolver(self._snapshot.schemas, path=self._path),
+            )
+            return [
+                oid
+                for oid in found
+                if names.is_meant("relation", name, self._snapshot.relations.names[oid][0])
+            ]
         if kind == "regproc":
             return procedure_oids().get(name.local, []) if name.schema in ("", "pg_catalog") else []
         if name.schema:

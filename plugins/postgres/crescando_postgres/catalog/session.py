@@ -43,6 +43,7 @@ class Session(SystemSession):
     export_snapshot: Callable[[], str]
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
+    warnings: set[str] = field(default_factory=set)
     sleep_s: float = 0.0
     waits: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     """The acquisitions and releases of advisory locks."""
@@ -111,6 +112,8 @@ class Session(SystemSession):
         """Show the database under the name by which the session has connected."""
         names = [x for x in relation.columns if x in ("datname", "catalog_name") or x.endswith("_catalog")]
         own, alias = self.path.database, self.path.alias
+        if relation.name == "pg_database":  # The alias can be the name of an unused built-in database.
+            rows = [row for row in rows if row["datname"] != alias]
         return [row | {x: alias for x in names if row.get(x) == own} for row in rows] if names else rows
 
     def _values(self, own: Relation, rows: list[Row], name: str) -> list[Any]:

@@ -15,12 +15,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando import Session, TableSchema
-from crescando.catalog.source_functions import BUILT_IN_SCHEMA, SourceFunction
+from crescando.catalog.source_functions import SourceFunction
+from crescando.catalog.source_objects import SourceObjects
 from crescando.errors import PostgresError
 from crescando.mirror import Mirror
 from crescando.sql.clock import Clock
 from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
 from crescando.sql.postgres.writes import StatementBinder
+from crescando.sql.reader_values import UnexposedSettingError
 from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
 from crescando.sql.tree import Node
 from crescando_postgres.catalog import CATALOG
@@ -59,6 +61,7 @@ class Functions:
     def __init__(self, store: Session, mirror: Mirror, link: Link) -> None:
         self._store, self._mirror, self._procedures = store, mirror, Procedures(link)
         self._functions: list[SourceFunction] = []
+        self.objects = SourceObjects()
         self._by_name: dict[str, list[SourceFunction]] = {}
         self._trials: dict[tuple[SourceFunction, str], _Trial] = {}
         """By function and search path."""
@@ -69,12 +72,15 @@ class Functions:
         """The path for the bodies that views call. On the source, that of each reader applies."""
         return self._mirror.settings.get("search_path", DEFAULT_SETTING)
 
-    def update(self, relations: Mapping[int, Relation]) -> dict[int, Relation]:
+    def update(
+        self, relations: Mapping[int, Relation], objects: SourceObjects, warnings: Mapping[int, Sequence[str]]
+    ) -> dict[int, Relation]:
         """Store the definitions. Return the relations, with the functions of each view as a part of it."""
-        procedures = self._procedures.read()
-        if (current := [each.function for each in procedures]) != self._functions:
-            self._functions, self._trials = current, {}
-        self._mirror.entries.set_functions(self._functions)
+        procedures = self._procedures.read(warnings)
+        if (current := [each.function for each in procedures]) != self._functions or objects != self.objects:
+            self._functions, self.objects, self._trials = current, objects, {}
+        self._mirror.entries.set_definitions(self._functions, objects)
+        context = digest(self.search_path, replace(objects, schemas=()).encode())
         self._by_name = {}
         called: dict[int, list[str]] = {}
         for function, views in procedures:
@@ -88,7 +94,7 @@ class Functions:
         for oid, names in called.items():
             if (view := relations.get(oid)) and view.kind == "v":
                 functions, self.reads[oid] = self._dependencies(names, oids)
-                version = f"{view.version} {digest(functions, self.search_path)}"
+                version = f"{view.version} {digest(functions, context)}"
                 needs = tuple(sorted({*view.needs, *self.reads[oid]}))
                 result[oid] = replace(view, version=version, needs=needs)
         return result
@@ -121,7 +127,7 @@ class Functions:
         """Return the functions that cannot be called, given the tables and views that have arrived."""
         catalog, path, found = self._store.schemas(), self.search_path, []
         clock = Clock(path=SearchPath().with_setting(path))
-        for function in (each for each in self._functions if each.schema != BUILT_IN_SCHEMA):
+        for function in (each for each in self._functions if not each.is_built_in):
             trial = self._trials.get((function, path))
             if trial is None or any(catalog.get(name) != entry for name, entry in trial.used.items()):
                 trial = self._trials[function, path] = clock.run(_tried, function, catalog)
@@ -135,6 +141,8 @@ def _tried(function: SourceFunction, catalog: Mapping[str, TableSchema]) -> _Tri
     binder.collation = next(filter(None, (each.collation for each in catalog.values())), "")
     try:
         binder.check_function(function)
+    except UnexposedSettingError:
+        pass  # It reads a view that needs the caller's settings.
     except OmittedFunctionError as error:
         problem = error.reason if error.function == function else f"it needs {error.function}: {error.reason}"
     except PostgresError as error:

@@ -11,21 +11,73 @@ from typing import NamedTuple
 import crescando
 from crescando import mirror
 from crescando.catalog.names import DATABASE
-from crescando.catalog.sources import OWN_SETTINGS, database_named, gap_of, source_settings
+from crescando.catalog.sources import (
+    DEFAULTS_SETTING,
+    OWN_SETTINGS,
+    SessionDefaults,
+    database_named,
+    gap_of,
+    source_settings,
+)
+from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.schema import sources_of
+from crescando.sql.postgres.source_settings import ASSUMED, LOCALES
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.freshness import HINT, MAX_LAG
 from crescando_postgres.follow.status import statuses
 
 _MISSING_RELATION = re.compile(r'relation "(.+)" does not exist', re.DOTALL)
+_OTHER_DATE_FORMATS = ("german", "sql", "postgres")
+
+IGNORED = "ignored settings"
+"""Among the defaults of a session, with the names of `ignored_settings`, separated by spaces."""
 
 
-def session_defaults(catalog: Mapping[str, crescando.TableSchema], name: str) -> tuple[str, dict[str, str]]:
-    """Return the database to which a name connects, and the settings that it takes from its source."""
+def session_defaults(
+    catalog: Mapping[str, crescando.TableSchema], name: str, role: str = ""
+) -> tuple[str, dict[str, str]]:
+    """Return the database to which a name connects, and the settings that a role takes from its source."""
     if (database := database_named(catalog, name)) != DATABASE:
         return database, {}
     settings = source_settings(catalog, name)
-    return database, {x: y for x, y in settings.items() if x not in OWN_SETTINGS}
+    defaults = SessionDefaults.of(settings)
+    given = settings | defaults.values | defaults.of_roles.get(role, {})
+    values = {x: y for x, y in given.items() if x not in (*OWN_SETTINGS, DEFAULTS_SETTING, *ASSUMED)}
+    if "datestyle" in values:
+        values["datestyle"] = iso_style(values["datestyle"], settings["datestyle"].removeprefix("ISO, "))
+    for setting, column in (("lc_collate", "datcollate"), ("lc_ctype", "datctype")):
+        if locale := defaults.locale.get(column):
+            values[setting] = locale
+    if ignored := ignored_settings(settings, role):
+        values[IGNORED] = " ".join(ignored)
+    return database, values
+
+
+def iso_style(style: str, order: str = "MDY") -> str:
+    """Keep the order of a ``DateStyle``. The store prints dates only in the format ISO."""
+    items = [each.strip().lower() for each in style.split(",")]
+    others = [each for each in items if each not in _OTHER_DATE_FORMATS]
+    implied = "DMY" if "german" in items else order
+    return f"ISO, {date_order(','.join(['iso', *others]), implied) or implied}"
+
+
+def ignored_settings(settings: Mapping[str, str], role: str) -> dict[str, str]:
+    """Return the defaults of a role on a source that change answers, but that the store cannot apply."""
+    defaults = SessionDefaults.of(settings)
+    given = defaults.values | defaults.of_roles.get(role, {})
+
+    def is_ignored(name: str, value: str) -> bool:
+        if name == "datestyle":
+            return any(each in value.lower() for each in _OTHER_DATE_FORMATS)
+        if name == "extra_float_digits":
+            return value not in ("1", "2", "3")
+        if name in LOCALES:  # Only the database's formats are recorded.
+            return value != settings[name]
+        if ASSUMED.get(name) in ("on", "off"):
+            return value.lower().startswith(("on", "t", "y", "1")) != (ASSUMED[name] == "on")
+        return value.lower() != ASSUMED.get(name, value).lower()
+
+    return {name: value for name, value in given.items() if is_ignored(name, value)}
 
 
 class Sources(NamedTuple):
@@ -50,7 +102,7 @@ def sources_read(
     used: Iterable[crescando.TableSchema | None],
     doubts: Iterable[str] = (),
 ) -> Sources:
-    """Return the `Sources` of a statement that uses some entries, and has `doubts` about collations."""
+    """Return the `Sources` of a statement that uses some entries, and has `doubts` of its binder."""
     named = [each for each in used if each is not None and (each.options or each.view)]
     warnings = [PgError("01000", each, severity="WARNING") for each in doubts]
     if not named:
@@ -72,21 +124,22 @@ def sources_read(
 
 
 @contextmanager
-def naming_omissions(store: crescando.Session) -> Iterator[None]:
+def naming_omissions(store: crescando.Session, *, shows_reason: bool = False) -> Iterator[None]:
     """Add a hint to the error for an unknown relation, if the source has it or may have it."""
     try:
         yield
     except PgError as error:
         if error.sqlstate == "42P01" and (missing := _MISSING_RELATION.fullmatch(error.message)):
-            error.hint = error.hint or _omission_hint(store, missing[1])
+            error.hint = error.hint or _omission_hint(store, missing[1], shows_reason=shows_reason)
         raise
 
 
-def _omission_hint(store: crescando.Session, name: str) -> str:
+def _omission_hint(store: crescando.Session, name: str, *, shows_reason: bool) -> str:
     active = [each for each in statuses(store) if each.state != "standby"]
-    for kind, qualified, _ in (omission for each in active for omission in each.omissions):
+    for kind, qualified, reason in (omission for each in active for omission in each.omissions):
         if kind.endswith(("table", "view")) and name in (qualified, qualified.partition(".")[2]):
-            return f"The source's {kind} {qualified} has not arrived. The view crescando_omissions shows why."
+            hint = f"The source's {kind} {qualified} has not arrived. The view crescando_omissions shows why"
+            return f"{hint}: {reason}." if shows_reason else f"{hint}."
     if not active and any(each.kind == "mirror" for each in store.schemas().values()):
         return "The view crescando_omissions of the follower's server lists what does not arrive."
     return ""

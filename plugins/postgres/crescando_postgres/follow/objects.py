@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Set
 
+from msgspec.structs import replace
+
 from crescando import Session, TableSchema
 from crescando.catalog.constraints import Action, Constraint, ForeignKey, Unique
 from crescando.catalog.sources import generated_view
@@ -13,9 +15,11 @@ from crescando_postgres.follow.description import Description
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.gaps import Gaps
 from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.overrides import omitted_overrides, read_objects, read_uses
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.relations import KINDS, Key, Relation
 from crescando_postgres.follow.status import Omission
+from crescando_postgres.follow.unions import with_unions
 from crescando_postgres.follow.views import Followed, Views
 
 _ACTIONS: dict[str, Action] = {
@@ -41,10 +45,11 @@ class Objects:
 
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
+        relations = with_unions(relations)
         relations = follow_computed_enums(
             self._link, self._mapper, self._mirror, relations, tables.published.values()
         )
-        relations = self.views.functions.update(relations)
+        relations = self.record_definitions(relations, tables.published)
         for each in relations.values():
             # A view can rely on the primary key, or read ONLY a partitioned table.
             if (each.identity or each.has_partitions) and each.oid in tables.current:
@@ -60,6 +65,7 @@ class Objects:
                 if reason := (own and own.problem) or of_tables.get(oid):
                     found.append(Omission("column", f"{table}.{name}", f"it is generated, and {reason}"))
         own_views = self._mirror.entries.views()
+        found += omitted_overrides(self.views.functions.objects)
         found += (Omission("collation", *each) for each in self._mapper.collations.doubts().items())
         published = {*current, *tables.outdated, *tables.behind, *tables.new, *failed}
         parents = {oid for oid, each in relations.items() if each.kind == "p"} - published
@@ -71,11 +77,26 @@ class Objects:
                 found += self._omissions_of(each, current[each.oid])
             elif each.oid in parents and each not in reasons:
                 found += (Omission("constraint", f"{each}.{key.name}", _OF_PARENT) for key in each.keys)
-            elif each.kind == "f":
-                found.append(Omission(KINDS[each.kind], str(each), "PostgreSQL does not publish its rows"))
+            elif each.absence:
+                found.append(Omission(KINDS[each.kind], str(each), each.absence.reason))
             elif each.kind == "r" and each.oid not in published:
                 found.append(Omission("table", str(each), "it is not in the publication"))
         return found + self._commit_descriptions() + self.views.functions.omissions()
+
+    def record_definitions(
+        self, relations: Mapping[int, Relation], published: Mapping[int, Table]
+    ) -> dict[int, Relation]:
+        """Record what the binder needs for the source's tables, and return `Functions.update`."""
+        unpublished = {}
+        for oid in published.keys() & relations.keys():
+            table, relation = published[oid], relations[oid]
+            if missing := set(relation.columns) - {each.name for each in table.columns}:
+                unpublished[table.stored_name] = tuple(sorted(missing))
+        secured = tuple(sorted(each.stored_name for each in relations.values() if each.has_policy))
+        objects = replace(read_objects(self._link), unpublished_columns=unpublished, secured_tables=secured)
+        uses = read_uses(self._link, has_policies=bool(secured))
+        self.views.warnings = uses.of_relations
+        return self.views.functions.update(relations, objects, uses.of_functions)
 
     def _describe_view(self, view: Relation) -> list[Omission]:
         description = Description(comments=view.comments, is_partitioned=view.has_partitions)

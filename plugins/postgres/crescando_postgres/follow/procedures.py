@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
 from msgspec import Struct
 
-from crescando.catalog.source_functions import BUILT_IN_SCHEMA, Parameter, SourceFunction
+from crescando.catalog.source_functions import Parameter, SourceFunction
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.plpgsql import returned_query
 from crescando_postgres.follow.problems import LockedError
 
 QUERIES_LENGTH_MAX = 1 << 20
@@ -21,20 +23,31 @@ _WITHOUT_EFFECT = re.compile(
 )
 """The settings that do not affect the result of a query."""
 
-# A function of pg_catalog is read only for its signature. The version of a parsed body includes the names
-# that it is printed with.
+_FIRST_USER_OID = 16384
+
+# A built-in function is read only for its signature, and one of an extension only if it competes with
+# another for arguments of the store's types. The version of a parsed body includes the names that it is
+# printed with.
 _QUERY = """
     WITH own AS (
         SELECT p.oid, proname FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
-        WHERE p.oid >= 16384 AND prokind <> 'p' AND nspname !~ '^(pg_|information_schema$)'
+        WHERE p.oid >= 16384 AND prokind <> 'p' AND nspname !~ '^(pg_temp_|information_schema$)'
             AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) AND NOT EXISTS (
                 SELECT FROM pg_depend
-                WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype IN ('e', 'i')))
+                WHERE classid = 'pg_proc'::regclass AND objid = p.oid
+                AND (deptype = 'i' OR deptype = 'e' AND (
+                    16384 <= ANY (proargtypes::oid[] || prorettype) OR proname = 'gen_random_uuid'
+                    OR NOT EXISTS (
+                        SELECT FROM pg_proc b WHERE b.proname = p.proname AND NOT EXISTS (
+                            SELECT FROM pg_depend
+                            WHERE classid = 'pg_proc'::regclass AND objid = b.oid AND deptype = 'e'))))))
     SELECT to_json(ARRAY(SELECT json_build_object(
         'oid', p.oid::int8, 'schema', nspname, 'name', proname, 'kind', prokind, 'language', lanname,
         'is_definer', prosecdef, 'is_strict', proisstrict, 'returns_set', proretset,
         'settings', coalesce(proconfig, '{}'), 'result', format_type(prorettype, -1),
-        'source', CASE lanname WHEN 'sql' THEN prosrc ELSE '' END,
+        'source', CASE
+            WHEN lanname = 'sql' OR lanname = 'plpgsql' AND prosrc ~* 'begin[[:space:]]*(return|--|/[*])'
+            THEN prosrc ELSE '' END,
         'version', CASE WHEN prosqlbody IS NULL THEN '' ELSE concat(p.xmin, ARRAY(
             SELECT concat(pg_describe_object(refclassid, refobjid, refobjsubid), ARRAY(
                 SELECT enumlabel FROM pg_enum WHERE enumtypid = refobjid ORDER BY oid))
@@ -54,7 +67,7 @@ _QUERY = """
     FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
     WHERE p.oid IN (
         SELECT oid FROM own UNION SELECT b.oid FROM own JOIN pg_proc b USING (proname)
-        WHERE b.pronamespace = 'pg_catalog'::regnamespace)
+        WHERE b.pronamespace = 'pg_catalog'::regnamespace AND b.oid < 16384)
     ORDER BY p.oid))"""
 
 
@@ -102,24 +115,25 @@ class Procedures:
         self._printed: dict[tuple[int, str], str] = {}
         """The parsed bodies as queries, by OID and version."""
 
-    def read(self) -> list[Procedure]:
-        """Return the current definitions."""
-        [[encoded]] = self._link.run_when_unlocked(_QUERY)
+    def read(self, warnings: Mapping[int, Sequence[str]] | None = None) -> list[Procedure]:
+        """Return the current definitions, with the warnings for each OID."""
+        [[encoded]] = self._link.run_when_changed(_QUERY)
         rows = msgspec.json.decode(encoded, type=list[_Row])
         versions = {(each.oid, each.version) for each in rows}
         self._printed = {key: query for key, query in self._printed.items() if key in versions}
         found, room = [], QUERIES_LENGTH_MAX
         for row in rows:
             query, problem = "", ""
-            if row.schema != BUILT_IN_SCHEMA and not (problem := _obstacle(row)):
-                body = self._parsed_body(row) if row.version else row.source
+            if row.oid >= _FIRST_USER_OID and not (problem := _obstacle(row)):
+                body = self._parsed_body(row) if row.version else _written_body(row)
                 if body is None:
                     problem = "its definition is locked on the source"
                 elif len(body) > room:
                     problem = f"the source's functions exceed {QUERIES_LENGTH_MAX:,} characters"
                 else:
                     query, room = body, room - len(body)
-            found.append(Procedure(_function(row, query, problem), row.views))
+            function = _function(row, query, problem, (warnings or {}).get(row.oid, ()))
+            found.append(Procedure(function, row.views))
         return found
 
     def _parsed_body(self, row: _Row) -> str | None:
@@ -134,11 +148,21 @@ class Procedures:
         return self._printed.get(key)
 
 
+def _written_body(row: _Row) -> str | None:
+    return row.source if row.language == "sql" else returned_query(row.source, returns_set=row.returns_set)
+
+
 def _obstacle(row: _Row) -> str:
     """Return why a function cannot arrive, whatever its body."""
     if row.kind != "f":
         return "it is an aggregate or a window function"
-    if row.language != "sql":
+    if row.language == "plpgsql":
+        if _written_body(row) is None:
+            return "it is written in plpgsql, and its body is not one RETURN"
+        # PL/pgSQL also counts the outputs.
+        if re.search("o[ibv]", "".join(each.mode for each in row.arguments)) and "$" in row.source:
+            return "it numbers its parameters, of which an output precedes an input"
+    elif row.language != "sql":
         return f"it is written in {row.language}"
     if row.is_definer:
         return "it is SECURITY DEFINER"
@@ -150,7 +174,7 @@ def _obstacle(row: _Row) -> str:
     return ""
 
 
-def _function(row: _Row, query: str, problem: str) -> SourceFunction:
+def _function(row: _Row, query: str, problem: str, warnings: Sequence[str]) -> SourceFunction:
     inputs = [each for each in row.arguments if each.mode in "ibv"]
     declared = tuple(Parameter(each.name, each.type_name) for each in row.arguments if each.mode in "obt")
     outputs = row.fields or declared or (Parameter("", row.result),)
@@ -169,4 +193,7 @@ def _function(row: _Row, query: str, problem: str) -> SourceFunction:
         query=query,
         search_path=paths[0] if paths else None,
         problem=problem,
+        is_parsed=bool(row.version),
+        is_procedural=row.language == "plpgsql",
+        warnings=tuple(warnings),
     )

@@ -14,6 +14,7 @@ from msgspec import Struct
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import Namespace
 from crescando.sql.printer import quoted as literal
+from crescando_postgres.follow.absences import IS_ABSENT, Absence
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.problems import LockedError
 from crescando_postgres.follow.publication import Table
@@ -61,6 +62,10 @@ class Relation(Struct, frozen=True):
         Whether it is the view that stands for a partition; see `partition_views`.
     has_partitions : bool
         Whether it is a partitioned table, which the `kind` of such a view does not show.
+    absence : Absence or None
+        Set for an unlogged or foreign table.
+    gap : str
+        Why the view of a partition or of a parent can have other rows than the source.
     """
 
     oid: int
@@ -82,6 +87,8 @@ class Relation(Struct, frozen=True):
     is_default: bool = False
     is_partition: bool = False
     has_partitions: bool = False
+    absence: Absence | None = None
+    gap: str = ""
 
     def __hash__(self) -> int:
         return hash((self.oid, self.name))
@@ -123,6 +130,7 @@ _QUERY = f"""
         'oid', c.oid::int8, 'schema', nspname, 'name', relname, 'kind', relkind,
         'version', coalesce(r.xmin::text, ''), 'has_policy', relrowsecurity,
         'has_partitions', relkind = 'p',
+        'absence', CASE WHEN {IS_ABSENT} THEN json_build_array(c.oid::regclass::text, relkind = 'f') END,
         'options', CASE relkind WHEN 'v' THEN coalesce(reloptions, '{{}}') ELSE '{{}}' END,
         'bound', coalesce(hashtextextended(relpartbound::text, 0)::text, ''),
         'is_default', coalesce(relpartbound::text LIKE '%:is\\_default true%', false),
@@ -163,7 +171,8 @@ _QUERY = f"""
         LEFT JOIN pg_rewrite r ON ev_class = c.oid AND rulename = '_RETURN'
     WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't'
         AND nspname <> 'information_schema' AND NOT (relkind = 'v' AND EXISTS (
-            SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'))"""
+            SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid
+                AND deptype = 'e'))"""
 
 
 def read_relations(link: Link, oids: Collection[int] | None = None) -> dict[int, Relation]:

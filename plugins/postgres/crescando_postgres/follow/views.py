@@ -19,22 +19,31 @@ from msgspec.structs import replace
 from crescando import Session, TableSchema
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace
-from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, READERS_ZONE, generated_view
+from crescando.catalog.source_objects import Caveats
+from crescando.catalog.sources import (
+    DOMAINS_SETTING,
+    FORMATS_SETTING,
+    READERS_ZONE,
+    Gap,
+    SessionDefaults,
+    generated_view,
+)
 from crescando.errors import CrescandoError, RefusedError, StatementError
 from crescando.mirror import ArrivingView, Mirror, define_view
 from crescando.schema import dependent_views
 from crescando.sql.printer import quoted as literal
-from crescando_postgres.copy.tables import quoted_names
 from crescando_postgres.follow.collations import Collations
 from crescando_postgres.follow.description import PARTITIONED
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.functions import Functions
+from crescando_postgres.follow.gate import ignored_settings
 from crescando_postgres.follow.generated import GeneratedColumns
 from crescando_postgres.follow.partition_views import partition_query
 from crescando_postgres.follow.problems import LockedError, is_transient
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import digest
 from crescando_postgres.follow.relations import Relation, leaves, query_of
+from crescando_postgres.follow.unions import union_query
 
 
 class _OmittedError(Exception):
@@ -97,6 +106,9 @@ class Views:
         self._own: dict[str, _Version] = {}
         self.generated = GeneratedColumns(link, self._obstacle)
         self.functions = Functions(store, mirror, link)
+        self.warnings: Mapping[int, Sequence[str]] = {}
+        """See `StoredUses.of_relations`."""
+        self._context: list[object] = []
 
     def update(self, relations: Mapping[int, Relation], tables: Followed) -> dict[Relation, str]:
         """Create, replace and drop views; return the reason for each that is missing or outdated.
@@ -104,6 +116,7 @@ class Views:
         The views over tables that are behind stay as they are. A parent lacks its new partitions until they
         arrive, and lets go of the columns that a new copy will change, so that it survives with its grants.
         """
+        self._context = self._context_of_caveats()
         self._drop_provisional()
         self._read_own()
         available, frozen = {*tables.current, *tables.outdated}, set(tables.behind)
@@ -150,7 +163,7 @@ class Views:
                         reasons[view] = "it reads a table that is behind its source"
                 else:
                     if is_parent and not needs:
-                        raise _OmittedError("it reads no followed table")
+                        raise _OmittedError(f"it {view.gap or 'reads no followed table'}")
                     sources = _sources(needs, relations, tables.current, available)
                     available.add(view.oid)
                     if arriving := self._new_version(view, sources, tables):
@@ -176,11 +189,22 @@ class Views:
                 stored = catalog[table.stored_name].column_names
                 if oid not in tables.behind:
                     with suppress(LockedError):
-                        self.generated.read(table, stored, is_final=oid in tables.current)
+                        self.generated.read(
+                            table, stored, tables.published.get(oid), is_final=oid in tables.current
+                        )
                 known = self.generated.known.get(oid)
                 if known is None or not all(each.problem for each in known.values()):
                     found[-oid] = self.generated.view(table, tables.outdated.get(oid, stored))
         return found
+
+    def _context_of_caveats(self) -> list[object]:
+        """Return what the binder's `Caveats` of any view depend on. It is empty for most sources."""
+        objects, settings = self.functions.objects, self._mirror.settings
+        roles = ("", *SessionDefaults.of(settings).of_roles)
+        ignores_settings = any(ignored_settings(settings, role) for role in roles)
+        types = sorted(objects.namesakes.get("type", ()))
+        facts = objects.casts, objects.operator_classes, objects.collated_domains, types, ignores_settings
+        return [digest(*facts)] if any(facts) else []
 
     def _has_readers(self, view: Relation) -> bool:
         return bool(dependent_views(self._store.schemas().values(), view.stored_name))
@@ -253,7 +277,11 @@ class Views:
         collations = (
             self._generated_collations(tables.published[-view.oid]) if -view.oid in tables.published else {}
         )
-        extra = [collations] if collations else []
+        # A partitioned table computes the generated columns of its partitions.
+        table = tables.published.get(-view.oid)
+        owners = [oid for oid, _ in table.files] if table else [abs(view.oid)]
+        warnings = sorted({each for oid in owners for each in self.warnings.get(oid, ())})
+        extra = filter(None, (collations, warnings, self._context))
         version = _Version(view.oid, tuple(columns), digest(*facts, meanings, computed, settings, *extra))
         if self._own.get(view.stored_name) == version:
             return None
@@ -270,8 +298,7 @@ class Views:
             query, path = query_of(self._link, view)
             path = self.functions.search_path if view.oid in self.functions.reads else path
         else:
-            listed, path = quoted_names(list(columns.values())), ""
-            query = " UNION ALL ".join(f"SELECT {listed} FROM {each.sql}" for each in sources)
+            query, path = union_query(self._link, view, sources, columns.values()), ""
         try:
             definition = self._define(view.schema, query, path)
         except CrescandoError as error:
@@ -286,7 +313,7 @@ class Views:
         of_owner = [each.stored_name for each in sources if each.oid not in of_functions]
         return ArrivingView(
             view.stored_name,
-            definition,
+            Caveats(set(warnings)).added_to(definition),
             version.encode(),
             is_table=view.kind == "p" or view.is_partition,
             key=key,
@@ -294,6 +321,7 @@ class Views:
             read_as_owner=of_owner if of_functions and not is_invoker else (),
             collations=collations,
             description=PARTITIONED if view.has_partitions else "",
+            gap=Gap(view.gap, 0) if view.gap else None,
         )
 
     def _generated_collations(self, table: Table) -> dict[str, str]:
@@ -357,6 +385,8 @@ def _sources(
 ) -> list[Relation]:
     """Return what a view reads, if the store has all of it."""
     for oid in needs:
+        if oid in relations and (absence := relations[oid].absence):
+            raise _OmittedError(f"it needs {relations[oid]}, and {absence.reason}")
         if oid not in available or oid not in relations:
             name = relations.get(oid, "a sequence or a system relation")
             raise _OmittedError(f"it needs {name}, which is not followed")

@@ -47,13 +47,13 @@ class Databases:
         """The database of each session, and the id of its entry."""
         self._reserved: set[str] = set()
 
-    async def resolve(self, name: str) -> tuple[str, dict[str, str]]:
+    async def resolve(self, name: str, role: str) -> tuple[str, dict[str, str]]:
         """Return the database for the name in a StartupMessage, and the settings of its source."""
         # The cached catalog lets a session start during an outage.
         schemas = self._store.schemas()
         if not has_database(schemas, name):
             schemas = await self._store.schemas_nowait()
-        return session_defaults(schemas, name)
+        return session_defaults(schemas, name, role)
 
     async def enter(self, name: str, session: Terminate) -> dict[str, str]:
         """Register a session, and return the settings of its database. `leave` must follow in any case."""

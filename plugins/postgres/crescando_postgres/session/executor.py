@@ -307,6 +307,8 @@ class Executor:
         return await replan() if replan else (await self.planner.renew(plan), parameters)
 
     async def _apply_effects(self, session: catalog.Session) -> None:
+        for message in session.warnings:
+            self._warn(PgError("01000", message, severity="WARNING"))
         for wait in session.waits:
             await self.interrupts.run(wait())
         if session.sleep_s:
@@ -329,6 +331,8 @@ class Executor:
         used = self.guard.approve(translated) if self.settings.path.role else translated.used
         if clock.zone != plan.zone:  # A portal keeps its zone, and sessions share the store's plan.
             clock = clock._replace(zone=plan.zone)
+        if clock.path is not plan.path and translated.kind != "ddl":  # Likewise what its views read.
+            clock = clock._replace(path=plan.path)
         values: Any = parameters[: len(translated.parameter_oids)]
         if not translated.is_direct:
             clock = clock.started()  # Binding can read the time, which must not precede now().

@@ -17,6 +17,7 @@ from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.resolver import NoTemporarySchemaError
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
+from crescando.sql.reader_values import UnexposedSettingError
 from crescando.sql.recent import RecentCache
 from crescando.sql.scripts import ScriptStatement
 from crescando_postgres.access.lease import Lease
@@ -98,11 +99,14 @@ class Planner:
             if len(text) <= SHORT_LENGTH:
                 return self._translate(text, declared, schemas)
             return await self._interrupts.run(asyncio.to_thread(self._translate, text, declared, schemas))
+        except UnexposedSettingError as error:
+            self._settings.expose(error.setting)
         except NoTemporarySchemaError:
             self._settings.use(self._settings.path.with_temporary())
         except PgError:
             if await self.refresh() is schemas:
-                with awaiting_copy(schemas), naming_omissions(self._shared.backends.store):
+                store, is_superuser = self._shared.backends.store, self._settings.is_superuser()
+                with awaiting_copy(schemas), naming_omissions(store, shows_reason=is_superuser):
                     raise
         return await self.translate(text, declared)
 

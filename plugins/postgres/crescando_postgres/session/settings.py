@@ -16,6 +16,7 @@ from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, SearchPath, split_names
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.freshness import MAX_LAG
+from crescando_postgres.follow.gate import IGNORED
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 
@@ -29,6 +30,9 @@ LOCK_IDLE_TIMEOUT = "crescando.lock_idle_timeout"
 ROLE_SETTINGS = ("role", "session_authorization")
 
 SLOW_LOG = "log_min_duration_statement"
+
+_SET_BY_CLIENT = "set by the client: "
+"""Precedes a name in a `State`, if the client has replaced a default of the source that is ignored."""
 
 _Check = Callable[[str], str | None]
 """Returns the canonical form of a value, or None if it is invalid or not supported."""
@@ -239,6 +243,8 @@ class Settings:
         """Authorizes SET ROLE, and returns the role's OID."""
         self.is_superuser: Callable[[], bool] = lambda: False
         self._assumed: dict[str, int] = {}
+        self._ignored: list[str] = []
+        self._exposed: list[str] = []
         self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
         self._initial: Mapping[str, str] = {
             "session_authorization": user,
@@ -263,18 +269,32 @@ class Settings:
         """Apply the database's defaults and the parameters of a StartupMessage, to which RESET returns."""
         self.use(SearchPath(parameters.get("database", DATABASE), user=self.user))
         given = [(name, value) for name, value in parameters.items() if name not in _NOT_SETTINGS]
-        # The client could not set these itself.
-        trusted = {x: y for x, y in defaults.items() if x in (SLOW_LOG, "max_connections")}
+        # The client could not set these itself, and the number of a source's custom settings has no limit.
+        trusted = {
+            name: value
+            for name, value in defaults.items()
+            if name in (SLOW_LOG, "max_connections", "lc_collate", "lc_ctype")
+            or ("." in name and name not in _SETTINGS)
+        }
         self.restore(State(*({**each, **trusted} for each in self.state)))
-        defaults = {x: y for x, y in defaults.items() if x not in trusted}
-        for name, value in (*defaults.items(), *_options(parameters.get("options", "")), *given):
+        self._set_initial([(x, y) for x, y in defaults.items() if x not in trusted and x != IGNORED])
+        self._ignored = defaults.get(IGNORED, "").split()
+        self._set_initial([*_options(parameters.get("options", "")), *given])
+        self._initial, self.committed = self.state.session, self.state
+
+    def _set_initial(self, assignments: list[tuple[str, str]]) -> None:
+        for name, value in assignments:
             if name.lower() == "timezone" and not zones.checked(value):
                 # JDBC always sends the zone of its machine, and must be able to connect.
                 message = f'time zone "{value:.100}" is not recognized; the session uses UTC'
                 self._warn(PgError("01000", message, severity="WARNING"))
             else:
                 self.set(name, value)
-        self._initial, self.committed = self.state.session, self.state
+
+    def expose(self, name: str) -> None:
+        """Keep the value of a setting in `SearchPath.exposed` from now on."""
+        self._exposed = sorted({*self._exposed, name})
+        self.restore(self.state)
 
     def restore(self, state: State) -> None:
         """Make `state` the current one."""
@@ -297,6 +317,12 @@ class Settings:
             self.path.alias,
             self.get("datestyle").removeprefix("ISO, "),
             escapes_bytes="bytea_output" in state.current and state.current["bytea_output"] == "escape",
+            ignored=tuple([name for name in self._ignored if not state.current.get(_SET_BY_CLIENT + name)])
+            if self._ignored
+            else (),
+            exposed=tuple(zip(self._exposed, map(self.all().get, self._exposed), strict=True))
+            if self._exposed
+            else (),
         )
         self.path = path.with_setting(self.get("search_path"))
         self.clock = self.clock._replace(zone=self.zone, path=self.path)
@@ -329,11 +355,15 @@ class Settings:
 
     def all(self) -> dict[str, str]:
         """Return all current values."""
-        return {**_DEFAULTS, **self._custom, **self.state.current}
+        values = {**_DEFAULTS, **self._custom, **self.state.current}
+        for name in self._ignored:
+            values.pop(_SET_BY_CLIENT + name, None)
+        return values
 
     def set(self, name: str, value: str | None, is_local: bool = False) -> None:
         """Change a setting; None resets it."""
         name, (session, current) = name.lower(), self.state
+        is_reset = value is None
         value = self._checked(
             name, self._initial.get(name, _DEFAULTS.get(name, "")) if value is None else value
         )
@@ -342,6 +372,10 @@ class Settings:
                 raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
             self._custom[name] = ""
         changes = {name: value, "role": "none"} if name == "session_authorization" else {name: value}
+        if name in self._ignored:
+            changes[_SET_BY_CLIENT + name] = (
+                self._initial.get(_SET_BY_CLIENT + name, "") if is_reset else "on"
+            )
         self.restore(State(session if is_local else {**session, **changes}, {**current, **changes}))
 
     def reset_all(self) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crescando.catalog.names import DATABASE_ENTRY, Namespace
+from crescando.catalog.names import DATABASE, DATABASE_ENTRY, Namespace
+from crescando.catalog.sources import SessionDefaults, database_named, source_settings
 from crescando_postgres.access.privileges import of_database, of_schema
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import OWNER_OID
@@ -33,7 +34,10 @@ def _databases(snapshot: Snapshot) -> Iterator[Row]:
             "encoding": builtin.UTF8,
         }
         row.update(datallowconn=True, datconnlimit=-1, dattablespace=_DEFAULT_TABLESPACE)
-        yield row | {"datlocprovider": "c", "datcollate": "C", "datctype": "C"}
+        row.update(datlocprovider="c", datcollate="C", datctype="C")
+        if database_named(snapshot.schemas, name) == DATABASE:
+            row.update(SessionDefaults.of(source_settings(snapshot.schemas, name)).locale)
+        yield row
 
 
 @rows_of("pg_namespace", "snapshot")

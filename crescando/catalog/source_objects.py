@@ -1,0 +1,124 @@
+"""What can give a statement another meaning on a source, which the entry of its mirror records.
+
+The names of types are in PostgreSQL's dialect, and qualified unless they are built in.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Literal
+
+import msgspec
+from msgspec import Struct
+
+from crescando.catalog.names import SOURCE_CAVEATS, SOURCE_OBJECTS
+from crescando.catalog.source_functions import SourceFunction
+from crescando.catalog.sources import with_option
+from crescando.schema import TableSchema
+
+NameKind = Literal["relation", "type", "collation"]
+
+
+class Cast(Struct, frozen=True):
+    """A cast that the source defines. Its `context` is that of ``pg_cast``."""
+
+    source: str
+    target: str
+    context: str
+
+    def __str__(self) -> str:
+        return f"from {self.source} to {self.target}"
+
+
+class OperatorClass(Struct, frozen=True):
+    """A class that the source defines as the default of a type, and by which it sorts or groups."""
+
+    name: str
+    type_name: str
+
+
+class SourceObjects(Struct, frozen=True, omit_defaults=True):
+    """The value of the option `SOURCE_OBJECTS`. Tables and views have their stored names.
+
+    Attributes
+    ----------
+    namesakes : dict
+        By kind, each name that several schemas have, with those schemas.
+    operators : dict
+        By symbol, the source's own operators, and the built-in ones that compete with them.
+    parameter_domains : tuple of str
+        The domains that a function takes, and ``citext``. The store has only their base types.
+    domain_columns : dict
+        By relation and column, a type that is one of those, or an array of one.
+    checked_domains, collated_domains : tuple of pairs
+        The schema and the name of each domain with constraints, or with a collation of its own.
+    enum_sizes : tuple of pairs
+        Each enum with the number of its labels. The store's type can also have former ones.
+    unpublished_columns : dict
+        By followed table, the columns that the store does not receive.
+    secured_tables : tuple of str
+        Those with row-level security.
+    """
+
+    schemas: tuple[str, ...] = ()
+    namesakes: dict[NameKind, dict[str, tuple[str, ...]]] = {}
+    casts: tuple[Cast, ...] = ()
+    operators: dict[str, tuple[SourceFunction, ...]] = {}
+    operator_classes: tuple[OperatorClass, ...] = ()
+    parameter_domains: tuple[str, ...] = ()
+    domain_columns: dict[str, dict[str, str]] = {}
+    checked_domains: tuple[tuple[str, str], ...] = ()
+    collated_domains: tuple[tuple[str, str], ...] = ()
+    enum_sizes: tuple[tuple[str, int], ...] = ()
+    unpublished_columns: dict[str, tuple[str, ...]] = {}
+    secured_tables: tuple[str, ...] = ()
+
+    def schemas_with(self, kind: NameKind, name: str) -> tuple[str, ...]:
+        """Return the schemas that have a name, if there are several."""
+        return self.namesakes.get(kind, {}).get(name, ())
+
+    def encode(self) -> str:
+        """Return it as JSON."""
+        return msgspec.json.encode(self, order="deterministic").decode()
+
+
+def objects_of(mirror: TableSchema) -> SourceObjects:
+    """Return what the entry of a mirror records."""
+    return _decoded(dict(mirror.options).get(SOURCE_OBJECTS, "{}"))
+
+
+@lru_cache(maxsize=8)
+def _decoded(encoded: str) -> SourceObjects:
+    return msgspec.json.decode(encoded, type=SourceObjects)
+
+
+class Caveats(Struct, omit_defaults=True):
+    """Why a result can differ from the source's: warnings, and the settings on which it depends."""
+
+    warnings: set[str] = set()
+    settings: set[str] = set()
+
+    @staticmethod
+    def of(view: TableSchema) -> Caveats:
+        """Return those that a view passes on to its readers."""
+        return msgspec.json.decode(dict(view.options).get(SOURCE_CAVEATS, "{}"), type=Caveats)
+
+    def added_to(self, view: TableSchema) -> TableSchema:
+        """Return a view that also has these caveats."""
+        if not (self.warnings or self.settings):
+            return view
+        old = Caveats.of(view)
+        new = Caveats(old.warnings | self.warnings, old.settings | self.settings)
+        return with_option(view, SOURCE_CAVEATS, msgspec.json.encode(new, order="deterministic").decode())
+
+
+_FIXES = {
+    "cast": "call its function instead",
+    "operator": "call its function instead",
+    "operator class": "sort or group by a value of another type",
+}
+
+
+def replacement_warning(kind: str, name: object) -> str:
+    """Return the warning for a statement that uses a cast, an operator or an operator class of the source."""
+    return f"the source's {kind} {name} does not apply here, so the result can differ; {_FIXES[kind]}"

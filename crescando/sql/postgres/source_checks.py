@@ -1,0 +1,340 @@
+"""Finds where a statement would use something on its source that the store lacks.
+
+Each finding is a warning, since the source's object may well compute what the built-in one does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property, lru_cache
+
+from msgspec.structs import replace
+
+from crescando.catalog.names import GENERATED_VIEW, INVOKER, SOURCE_VIEW
+from crescando.catalog.source_functions import SourceFunction
+from crescando.catalog.source_objects import Caveats, objects_of, replacement_warning
+from crescando.catalog.sources import READERS_ZONE, SessionDefaults, source_settings, unmarked
+from crescando.errors import PostgresError
+from crescando.schema import TableSchema, sources_of
+from crescando.sql.clock import CLOCK
+from crescando.sql.postgres import locales, meanings
+from crescando.sql.postgres.bound_values import Value
+from crescando.sql.postgres.overloads import is_implicit
+from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.resolver import Resolver
+from crescando.sql.postgres.source_domains import UNTRACKED, derived_domain
+from crescando.sql.postgres.source_overloads import POLYMORPHIC, best_overloads
+from crescando.sql.postgres.source_settings import (
+    COUNTING_CHARACTERS,
+    setting_warning,
+    settings_of_syntax,
+    settings_used,
+    types_within,
+)
+from crescando.sql.postgres.types import RECORD, TEXT, UNKNOWN, Type, type_of
+from crescando.sql.reader_values import UnexposedSettingError, settings_read
+from crescando.sql.search_path import DEFAULT_SETTING, Name
+from crescando.sql.tree import COMPARISON_SYMBOLS, Node
+
+_CAST_TO_TEXT = ("dpipe", "quote_literal", "quote_nullable", "text")
+"""PostgreSQL defines these with a cast. Other functions use the output function of the type."""
+
+_COMPARING = (
+    *meanings.EXTREMES,
+    *("array_position", "array_positions", "array_remove", "array_replace", "array_sort", "width_bucket"),
+)
+_NEGATIONS = {"=": "<>", ">=": "<", "<=": ">", "~~": "!~~", "~~*": "!~~*"}
+
+
+@lru_cache(maxsize=1024)
+def parsed_type(name: str) -> Node:
+    """Parse the name of a type. The result is shared."""
+    return PostgresParser(name).type_name()
+
+
+class SourceChecks:
+    """The checks of one statement.
+
+    Attributes
+    ----------
+    is_view : bool
+        Whether the statement defines a view of the source.
+    is_resolved : bool
+        Whether the source has printed the current part from its stored tree. An unqualified name is then
+        built in, and the follower has found the casts and operators in that tree.
+    negated : set of Node
+        The tests that are written as NOT IN, NOT LIKE or NOT BETWEEN.
+    """
+
+    def __init__(self, schemas: Mapping[str, TableSchema], mirrors: Sequence[TableSchema]) -> None:
+        self._schemas, self._path = schemas, CLOCK.get().path
+        self.objects = list(map(objects_of, mirrors))
+        self._casts = [cast for each in self.objects for cast in each.casts]
+        self._classes = [own for each in self.objects for own in each.operator_classes]
+        self._domains = {name for each in self.objects for name in each.parameter_domains}
+        self._types: dict[str, Type] = {}
+        self.is_view = self.is_resolved = CLOCK.get().zone == READERS_ZONE
+        self.negated: set[Node] = set()
+        self.caveats = Caveats()
+
+    def warnings(self) -> list[str]:
+        """Return the warnings for the session."""
+        ignored = set(self._path.ignored)
+        if "search_path" in self.caveats.settings:
+            default = source_settings(self._schemas, self._path.alias).get("search_path", DEFAULT_SETTING)
+            has_own_schema = any(self._path.user in each.schemas for each in self.objects)
+            if has_own_schema or self._path.with_setting(default) != self._path:
+                ignored.add("search_path")
+        return sorted({*self.caveats.warnings, *map(setting_warning, ignored & self.caveats.settings)})
+
+    def warn(self, problem: str, fix: str) -> None:
+        """Add a warning."""
+        self.caveats.warnings.add(f"{problem}, so the result can differ; {fix}")
+
+    # Types
+
+    def _type_named(self, name: str) -> Type:
+        """Return a type, or `RECORD` if the store lacks it. The statement does not come to depend on it."""
+        if name not in self._types:
+            self._types[name], names = RECORD, Resolver(self._schemas)
+            with suppress(PostgresError):
+                target = locales.source_type_name(parsed_type(name), names, is_resolved=True)
+                if not target.args.get("is_defined"):
+                    self._types[name] = target.value.base
+                elif base := locales.source_domain(target, names):
+                    self._types[name] = base.base
+                elif (entry := names.type(Name.of(target))) and entry.defined_type:
+                    self._types[name] = type_of(entry.columns[0])._replace(is_array=target.args["is_array"])
+        return self._types[name]
+
+    def _has_type(self, value: Value, name: str) -> bool:
+        """Return whether a value can have a type on the source. A row can have any composite one."""
+        if stored_as_text := unmarked(meanings.source_type(value)):
+            return stored_as_text == name.rpartition(".")[2].replace('"', "")
+        kind, own = self._type_named(name), value.type
+        return (kind.name, kind.is_array, kind.enum) == (own.name, own.is_array, own.enum)
+
+    def _contains(self, values: Sequence[Value], name: str) -> bool:
+        return any(self._has_type(each, name) for each in (*values, *map(Value.of, types_within(values))))
+
+    def domain_named(self, name: str) -> str:
+        """Return the `Value.domain` for a type of a signature."""
+        return name if name.removesuffix("[]") in self._domains else ""
+
+    def domain_of(self, value: Value) -> str:
+        """Return the `Value.domain`. Whether a value is ``citext`` is known from its meaning."""
+        if meanings.source_type(value) == meanings.CITEXT:
+            return next((each for each in self._domains if each.endswith(f".{meanings.CITEXT}")), "")
+        return value.domain
+
+    def cast_to_domain(self, target: Node) -> str:
+        """Check a written cast to a type that is not built in, and return the `Value.domain`."""
+        schemas = [target.db] if target.db else [each.schema for each in CLOCK.get().path.listed()]
+        keys = {(schema, target.this) for schema in schemas}
+        for each in self.objects:
+            if keys.intersection(each.collated_domains):
+                self.warn(
+                    f"a cast to the domain {target.this} lacks its collation here", "cast to its base type"
+                )
+            if keys.intersection(each.checked_domains) and not self.is_resolved:
+                self.warn(
+                    f"a cast to the domain {target.this} skips its checks here", "cast to its base type"
+                )
+        for name in self._domains:
+            if ((domain := Name.parse(name)).schema, domain.local) in keys:
+                return f"{name}[]" if target.args["is_array"] else name
+        return ""
+
+    # Expressions
+
+    def checked(self, node: Node, operands: Sequence[Value], value: Value) -> Value:
+        """Check a built-in operation, and return its value with its domain."""
+        name = node.this if node.key == "function" else node.key
+        if self.is_view or self._path.ignored:
+            self.caveats.settings.update(set(settings_used(node, operands, value)) - {"search_path"})
+            if not self.is_resolved:
+                self.caveats.settings.update(settings_of_syntax(node, operands, value))
+            if (name in COUNTING_CHARACTERS or meanings.depends_on_collation(node)) and self._counts_bytes:
+                self.caveats.settings.add("server_encoding")
+        if name in ("enum_range", "enum_first", "enum_last"):
+            self._labels(value.type.element)
+        elif name == "nullif":
+            self.operator("=", *operands)
+        elif name in _COMPARING or (node.key == "function" and node.args.get("distinct")):
+            self.keys(operands)
+        if self._casts:
+            self._casts_within(name, operands, value)
+        if self._domains and (domain := derived_domain(node, operands, value)) != value.domain:
+            return replace(value, domain=domain)
+        return value
+
+    @cached_property
+    def _counts_bytes(self) -> bool:
+        defaults = SessionDefaults.of(source_settings(self._schemas, self._path.alias))
+        return defaults.values.get("server_encoding") == "SQL_ASCII"
+
+    def _labels(self, kind: Type) -> None:
+        for name, size in (pair for each in self.objects for pair in each.enum_sizes):
+            if kind.enum and len(kind.enum.labels) != size and self._type_named(name).enum == kind.enum:
+                self.warn(f"the enum {name} has other labels here than on the source", "list them instead")
+
+    def call(self, function: SourceFunction) -> None:
+        """Check the call of a source's function."""
+        self.caveats.warnings.update(f"in {function}, {each}" for each in function.warnings)
+        results = {each.type_name.replace('"', "") for each in function.outputs}
+        for schema, name in (pair for each in self.objects for pair in each.collated_domains):
+            if f"{schema}.{name}" in results:
+                self.warn(f"{function} lacks the collation of the domain {name} here", "return its base type")
+
+    def _casts_within(self, name: str, operands: Sequence[Value], result: Value) -> None:
+        """Check the casts that built-in functions look up when they run."""
+        if name in _CAST_TO_TEXT and result.type == TEXT:
+            for each in operands:
+                self.cast(each, result)
+        elif "json" in name and result.type.name in ("json", "jsonb"):
+            for cast in self._casts:
+                if cast.target == "json" and "." in cast.source and self._contains(operands, cast.source):
+                    self.caveats.warnings.add(replacement_warning("cast", cast))
+
+    def cast(self, value: Value, result: Value | None, contexts: str = "eai") -> None:
+        """Check a conversion. Without a `result`, it can be one to any type."""
+        for each in self._casts:
+            is_from = each.context in contexts and self._has_type(value, each.source)
+            if is_from and (result is None or self._has_type(result, each.target)):
+                self.caveats.warnings.add(replacement_warning("cast", each))
+        if result and result.type.is_array and value.type.element != UNKNOWN:
+            self.cast(Value.of(value.type.element), Value.of(result.type.element), contexts)
+
+    def keys(self, values: Sequence[Value]) -> None:
+        """Check values that are sorted, grouped or compared by the default operator class of their type."""
+        for each in self._classes:
+            if self._contains(values, each.type_name):
+                self.caveats.warnings.add(replacement_warning("operator class", each.name))
+
+    def test(self, node: Node, symbol: str, left: Value, others: Sequence[Value]) -> None:
+        """Check the operator for which IN, LIKE or one half of BETWEEN stands."""
+        symbol = _NEGATIONS[symbol] if node in self.negated else symbol
+        if self._classes or any(symbol in each.operators for each in self.objects):
+            for other in others:
+                self.operator(symbol, left, other)
+
+    def operator(self, symbol: str, *operands: Value) -> None:
+        """Check an operator, whether it is written or implied."""
+        if self._classes and symbol in (*COMPARISON_SYMBOLS, "@>", "<@", "&&"):
+            self.keys([each for each in operands if each.type.category in ("array", "record")])
+        for objects in () if self.is_resolved else self.objects:
+            if overloads := objects.operators.get(symbol):
+                for each in self._own_operators(overloads, operands):
+                    self.caveats.warnings.add(replacement_warning("operator", each))
+                if all(each.type == RECORD for each in operands):
+                    for fields in zip(*(each.items for each in operands), strict=False):
+                        self.operator(symbol, *fields)
+
+    def _own_operators(
+        self, overloads: Sequence[SourceFunction], operands: Sequence[Value]
+    ) -> Iterator[SourceFunction]:
+        """Yield those of the source's own operators that it could choose."""
+        schemas = [each.schema for each in CLOCK.get().path.listed(implicit=True)]
+        visible = [x for x in overloads if x.schema in schemas and len(x.parameters) == len(operands)]
+        own = [each for each in visible if not each.is_built_in and self._accepts(each, operands)]
+        if not own:
+            return
+        yield from (each for each in own if not self._has_known_types(each))
+        known = list(filter(self._has_known_types, visible))
+        # An untyped operand has the type of the other, if that matches an operator exactly.
+        typed = [each for each in operands if each.type != UNKNOWN]
+        if len(typed) == 1 and any(self._takes_only(each, typed[0]) for each in known):
+            operands = typed * len(operands)
+        call = Node("function", expressions=[Node("null") for _ in operands])
+        by_schema = [[each for each in known if each.schema == schema] for schema in schemas]
+        for match in best_overloads(call, operands, by_schema, self._type_named, self.domain_named):
+            if not match.function.is_built_in:
+                yield match.function
+
+    def _has_known_types(self, operator: SourceFunction) -> bool:
+        names = [each.type_name for each in operator.parameters]
+        return all(each in POLYMORPHIC or self._type_named(each) != RECORD for each in names)
+
+    def _takes_only(self, operator: SourceFunction, value: Value) -> bool:
+        names = [each.type_name for each in operator.parameters]
+        return all(self._has_type(value, x) and self.domain_named(x) in ("", value.domain) for x in names)
+
+    def _accepts(self, operator: SourceFunction, operands: Sequence[Value]) -> bool:
+        pairs = list(zip(operands, (each.type_name for each in operator.parameters), strict=True))
+        lacking = [
+            (x, name) for x, name in pairs if name not in POLYMORPHIC and self._type_named(name) == RECORD
+        ]
+        if lacking and not any(self._has_type(*each) for each in lacking):
+            return False
+        return all(
+            name in POLYMORPHIC or self._has_type(x, name) or is_implicit(x.type, self._type_named(name))
+            for x, name in pairs
+        )
+
+    # Relations
+
+    def with_domains(self, relation: TableSchema, columns: tuple[Value, ...]) -> tuple[Value, ...]:
+        """Return the columns of a table or view with their domains."""
+        if not self._domains:
+            return columns
+        if not (relation.followed or SOURCE_VIEW in dict(relation.options)):
+            return tuple(replace(each, domain=UNTRACKED) for each in columns)
+        for objects in self.objects:
+            if domains := objects.domain_columns.get(relation.name.removesuffix(GENERATED_VIEW)):
+                return tuple(replace(each, domain=domains.get(each.name, "")) for each in columns)
+        return columns
+
+    def relation(self, relation: TableSchema, statement: Node | None) -> None:
+        """Check a table or view that a statement reads."""
+        name = relation.name.removesuffix(GENERATED_VIEW)
+        for objects in self.objects:
+            missing = set(objects.unpublished_columns.get(name, ())).difference(relation.column_names)
+            for column in _mentioned(missing, statement) if missing and statement else ():
+                self.warn(f'"{name}" lacks its column "{column}" here', "publish that, or qualify the name")
+        if self._path.role:
+            self._row_security(relation)
+        for view in self._views_within(relation):
+            own = Caveats.of(view)
+            if not self.is_view:  # The other view can change without this one.
+                self.caveats.warnings |= {f'in "{name}", {each}' for each in own.warnings}
+                self.caveats.settings |= own.settings
+
+    def _row_security(self, relation: TableSchema) -> None:
+        name = relation.name.removesuffix(GENERATED_VIEW)
+        if any(name in each.secured_tables for each in self.objects):
+            problem = f'the row-level security of "{name}" does not apply here'
+            self.warn(problem, "read it through a local view that filters its rows")
+        for each in relation.view_sources if INVOKER in relation.options else ():
+            if each.table in self._schemas:
+                self._row_security(self._schemas[each.table])
+
+    def _views_within(self, relation: TableSchema) -> list[TableSchema]:
+        below = (self._schemas[name] for name in sources_of(self._schemas, [relation]))
+        return [each for each in (relation, *below) if each.view]
+
+
+def check_settings_read(
+    view: TableSchema, schemas: Mapping[str, TableSchema], *, can_expose: bool
+) -> Iterator[str]:
+    """Raise unless the session has the settings that a view reads. Yield warnings for the optional ones."""
+    path = CLOCK.get().path
+    for entry in (view, *(schemas[name] for name in sources_of(schemas, [view]))):
+        for each in settings_read(entry.view) if entry.view else ():
+            if can_expose and each.name not in dict(path.exposed):
+                raise UnexposedSettingError(each.name)
+            if each.value(schemas) is not None:
+                continue
+            if each.kind != "optional":
+                message = f'unrecognized configuration parameter "{each.name}"'
+                raise PostgresError("42704", message, hint=f'The view "{entry.name}" reads it. Set it first.')
+            if warning := SessionDefaults.of(source_settings(schemas, path.alias)).doubt_about(each.name):
+                yield warning
+
+
+def _mentioned(columns: set[str], statement: Node) -> set[str]:
+    """Return the missing columns that a statement can mean, although it has no error without them."""
+    nodes = list(statement.walk())
+    if any(each.key == "join" and each.args.get("method") for each in nodes):
+        return columns
+    return columns & {each.name for each in nodes if each.key == "column" and not each.table}
