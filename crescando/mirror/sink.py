@@ -29,7 +29,7 @@ from crescando.catalog.names import (
     SUSPENDED,
 )
 from crescando.catalog.namespaces import located
-from crescando.catalog.sources import gap_of
+from crescando.catalog.sources import gap_of, with_gap
 from crescando.catalog.user_types import TYPE_ENTRY, EnumType
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import rooms
@@ -95,7 +95,7 @@ class Mirror:
         self._staged: set[HiddenCopy] = set()
         self._dropped: set[str] = set()
         self._stalling: set[str] = set()
-        self._freeing: set[str] = set()
+        self._freeing: dict[str, str] = {}
         self._respellings: list[tuple[EnumType, Mapping[str, str]]] = []
         self.pending = self._n_bytes = 0
         self._rewritten_bytes = Counter[str]()
@@ -146,6 +146,14 @@ class Mirror:
         """Return the bytes of rows that the fullest storage process can still take; None for any number."""
         change = SchemaChange(self._link.dispatcher, None, WHAT)
         return min(rooms(change).values(), default=None)
+
+    def sizes(self, tables: Collection[str]) -> dict[str, int]:
+        """Return the approximate bytes of those of some tables that are stored."""
+        catalog = self._link.backend.catalog()
+        if not (stored := [name for name in tables if name in catalog and not catalog[name].view]):
+            return {}
+        with SchemaChange(self._link.dispatcher, None, WHAT).pin(stored) as pinned:
+            return {name: n_bytes for name, (_, n_bytes) in pinned.sizes().items()}
 
     def n_processes(self) -> int:
         """Return the number of storage processes that hold rows."""
@@ -277,12 +285,20 @@ class Mirror:
         if not stored.stalled_at:
             self._stalling.add(table)
 
-    def free(self, table: str) -> None:
+    def free(self, table: str, reason: str = _FREED) -> None:
         """Like `stall`, but also remove the rows. Reads of the table are refused until it is replaced."""
         self.stall(table)
-        if SUSPENDED not in dict(self.tables[table].options):
+        if dict(self.tables[table].options).get(SUSPENDED) != reason:
             self._copies[table] = create_copies(self._link, [self.tables[table]])[0]
-            self._freeing.add(table)
+            self._freeing[table] = reason
+
+    def reserve(self, schema: TableSchema, reason: str) -> None:
+        """Create a table as `free` leaves it, so that its readers get the reason for its absence."""
+        copy = self.stage(schema)
+        if schema.name in self._dropped:
+            copy.predecessor = ""
+        self.adopt(copy)
+        self._freeing[schema.name] = reason
 
     def record_time(self, time_s: float) -> None:
         """Store at once the Unix time at which the source had the state of the latest `flush`."""
@@ -323,7 +339,7 @@ class Mirror:
 
     def _forget_table(self, table: str) -> None:
         self._stalling.discard(table)
-        self._freeing.discard(table)
+        self._freeing.pop(table, None)
         self._forget_changes(table)
         if copy := self._copies.pop(table, None):
             copy.discard()
@@ -345,8 +361,10 @@ class Mirror:
         )
         if old and table in self._copies and (gap := gap_of(old)) and gap.since:  # The copy ends that lag.
             options = tuple(each for each in options if each[0] != GAP)
+        if table in self._copies and (gap := gap_of(new)) and not gap.since:
+            options = with_gap(replace(new, options=options), gap).options
         if table in self._freeing:
-            options += (STALLED, str(self.position)), (SUSPENDED, _FREED)
+            options += (STALLED, str(max(self.position, 1))), (SUSPENDED, self._freeing[table])
         if (copy := self._copies.get(table)) is None:
             assert old is not None
             if table in self._stalling:
@@ -388,7 +406,7 @@ class Mirror:
             self._fail(error)
             raise
         self._changes, self._copies, self._dropped, self._stalling = {}, {}, set(), set()
-        self.pending, self._n_bytes, self._respellings, self._freeing = 0, 0, [], set()
+        self.pending, self._n_bytes, self._respellings, self._freeing = 0, 0, [], {}
         self._rewritten_bytes.clear()
 
     def _commit(self, state: State, catalog: Catalog) -> None:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from crescando_postgres import __main__ as command
 from crescando_postgres import service
-from crescando_postgres.follow import pgoutput, replication
+from crescando_postgres.follow import pgoutput, stream
 
 from crescando.durability import catalog, recovery
 from crescando.durability.journal import DiskJournal
@@ -58,12 +58,12 @@ def transactions_split():
 
 
 def backlog_skipped():
-    original = replication.streaming
+    original = stream.streaming
 
     def streaming(options, start, *arguments):
         return original(options, start + 10_000, *arguments)
 
-    replication.streaming = streaming
+    stream.streaming = streaming
 
 
 def toast_values_lost():

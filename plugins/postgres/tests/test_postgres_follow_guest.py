@@ -79,7 +79,8 @@ def test_the_slot_advances_once_the_log_is_idle(pair):
 
 
 def test_a_transaction_that_spans_advances_arrives_whole(pair, monkeypatch):
-    monkeypatch.setattr(acknowledgments, "IDLE_S", 0.0)
+    monkeypatch.setattr(acknowledgments, "ADVANCE_S", 0.0)
+    monkeypatch.setattr(acknowledgments, "SPACING_S_MAX", 0.0)
     pair.start("CREATE TABLE log (n int)")
     pair.check("log")
     with pair.source.connect() as connection, connection.transaction():

@@ -162,16 +162,16 @@ def test_the_catalog_is_read_only_when_streamed_ddl_is_visible(fresh_server, mon
         server.database() as source,
         closing(source.connect()) as writer,
     ):
-        writers, open_transactions = replication.writers, []
+        hidden, open_transactions = replication.hidden_migrations, []
 
-        def cancel_at_second_look(link):
-            open_transactions.extend(found := writers(link))
+        def cancel_at_second_look(link, committed):
+            open_transactions.extend(found := hidden(link, committed))
             if len(open_transactions) == 2:
                 writer.cancel()
             return found
 
         monkeypatch.setattr(replication, "_VISIBLE_S", WAIT_S)
-        monkeypatch.setattr(replication, "writers", cancel_at_second_look)
+        monkeypatch.setattr(replication, "hidden_migrations", cancel_at_second_look)
         pair = Pair(source, fresh_server)
         pair.start(TABLES, "TABLE plain")
         with pair.follower:

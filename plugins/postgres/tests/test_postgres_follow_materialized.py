@@ -1,12 +1,17 @@
 """Materialized views have the source's contents, and are copied again after each refresh."""
 
+from contextlib import suppress
+
 import psycopg
 import pytest
-from crescando_postgres.follow import verify
-from postgres_pair import PARTED, TABLES, rows, served, warnings_of
+from crescando_postgres import ServerThread
+from crescando_postgres.follow import FollowError, memory_claims, verify
+from postgres_pair import PARTED, TABLES, WAIT_S, Pair, rows, served, warnings_of
 
+import crescando
+from crescando.spec import ClusterSpec, StorageLimits
 from tests.nodes.clusters import until
-from tests.scale import full_only
+from tests.scale import full_only, quick_cases
 
 TOTALS = f"""{TABLES} CREATE VIEW named AS SELECT id, v FROM t;
     CREATE MATERIALIZED VIEW totals AS SELECT id, sum(v) AS v FROM named GROUP BY id;
@@ -87,3 +92,99 @@ def test_only_views_of_published_values_arrive(pair):
     pair.change("ALTER PUBLICATION p ADD TABLE secret; REFRESH MATERIALIZED VIEW empty", "indirect", "empty")
     pair.change("ALTER PUBLICATION p DROP TABLE secret", "sold")
     assert "indirect" not in pair.store.schemas()
+
+
+def strings(first, last):
+    """Return a query for rows of a kilobyte each."""
+    return f"SELECT n, repeat(md5(n::text), 30) AS s FROM u, generate_series({first}, {last}) n"
+
+
+NOTES = f"""{TABLES} CREATE TABLE notes (n int PRIMARY KEY, s text);
+    CREATE MATERIALIZED VIEW small AS TABLE t;"""
+DIGEST = f"CREATE MATERIALIZED VIEW digest AS {strings(1, '12000 * v')};"
+
+
+@pytest.fixture
+def tight(source):
+    spec = ClusterSpec(storage=StorageLimits(memory_bytes=20_000_000))
+    with crescando.open(spec=spec) as store, ServerThread(store) as server:
+        pair = Pair(source, server)
+        yield pair
+        pair.stop()
+
+
+def assert_only_digest_is_behind(pair, table):
+    # The store refuses rows only once it is over its limit, so a view can stay until the next write.
+    with suppress(FollowError):
+        pair.follower.wait(WAIT_S)
+    pair.source.execute(f"INSERT INTO {table} SELECT coalesce(max(n), 0) + 1, 'next' FROM {table}")
+    pair.blocked("tables take precedence")
+    assert list(pair.follower.status.table_problems) == ["digest"]
+    query = f"SELECT count(*) FROM {table}, small"
+    assert rows(pair.server.url, query) == rows(pair.source.url, query)
+    with pytest.raises(
+        psycopg.errors.ObjectNotInPrerequisiteState, match=r"digest.*give the store more memory"
+    ):
+        served(pair, "TABLE digest")
+
+
+@quick_cases(every=2)
+@pytest.mark.parametrize("stop_all", [False, True])
+def test_the_first_copy_leaves_a_view_behind_for_a_larger_table(tight, stop_all):
+    tight.start(f"{NOTES} {DIGEST} INSERT INTO notes {strings(1, 13000)}", stop_all=stop_all)
+    assert_only_digest_is_behind(tight, "notes")
+    tight.start(stop_all=stop_all)
+    assert_only_digest_is_behind(tight, "notes")
+    tight.change("UPDATE u SET v = 0; REFRESH MATERIALIZED VIEW digest", "digest")
+
+
+@full_only
+@pytest.mark.parametrize(
+    ("statements", "table"),
+    [
+        ([f"INSERT INTO notes {strings(n, n + 999)}" for n in range(0, 11000, 1000)], "notes"),
+        ([f"CREATE TABLE added AS {strings(1, 12000)}"], "added"),
+        ([f"ALTER TABLE notes ALTER n TYPE bigint; INSERT INTO notes {strings(1, 12000)}"], "notes"),
+        (["UPDATE u SET v = 3; REFRESH MATERIALIZED VIEW digest"], "notes"),
+    ],
+    ids=["growth", "addition", "new copy", "refresh"],
+)
+def test_a_stored_view_gives_up_its_memory(tight, statements, table):
+    tight.start(NOTES + DIGEST)
+    tight.check("small")
+    for each in statements:
+        tight.source.execute(each)
+        with suppress(FollowError):
+            tight.follower.wait(WAIT_S)
+    assert_only_digest_is_behind(tight, table)
+    tight.change("DROP MATERIALIZED VIEW digest", "small")
+    assert "digest" not in tight.store.schemas()
+
+
+@full_only
+def test_a_view_returns_with_its_grants_once_there_is_room(tight, monkeypatch):
+    monkeypatch.setattr(memory_claims, "RETRY_S", 1.0)
+    tight.start(f"{NOTES} {DIGEST} CREATE VIEW counted AS SELECT count(*) FROM digest")
+    tight.check("counted")
+    served(tight, "CREATE ROLE reader; GRANT SELECT ON counted, digest TO reader")
+    tight.change("REFRESH MATERIALIZED VIEW digest", "counted")  # Only one copy fits at a time.
+    tight.source.execute(f"CREATE TABLE added AS {strings(1, 12000)}")
+    assert_only_digest_is_behind(tight, "added")
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="more memory"):
+        served(tight, "TABLE counted")
+    tight.source.execute("DROP TABLE added")
+    until(lambda: tight.follower.status.problem is None, "the view fits")
+    tight.check("counted")
+    served(tight, "SET ROLE reader; TABLE counted; SELECT min(n) FROM digest")
+
+
+@full_only
+def test_a_table_that_never_fits_does_not_keep_a_view_out(tight, monkeypatch):
+    monkeypatch.setattr(memory_claims, "RETRY_S", 1.0)
+    tight.start(NOTES + DIGEST)
+    tight.check("small")
+    tight.source.execute(f"CREATE TABLE huge AS {strings(1, 40000)}")
+    tight.blocked("publish fewer")
+    until(lambda: list(tight.follower.status.table_problems) == ["huge"], "the view returns")
+    tight.blocked("publish fewer")
+    assert tight.local("SELECT count(*) FROM digest") == [(12000,)]

@@ -215,7 +215,7 @@ def test_neither_distance_nor_many_tables_delay_the_polls(pair, monkeypatch):
     temporary = "CREATE TEMPORARY TABLE scratch (id serial PRIMARY KEY); UPDATE t SET v = v + 1"
     pair.start(TABLES)
     pair.check("t")
-    run, describe, descriptions = driver.Link.run, polling.read_contents, []
+    run, describe, descriptions = driver.Link.run, polling.read_definitions, []
 
     def distant(link, sql):
         time.sleep(0.08)
@@ -226,7 +226,7 @@ def test_neither_distance_nor_many_tables_delay_the_polls(pair, monkeypatch):
         return describe(*arguments)
 
     monkeypatch.setattr(driver.Link, "run", distant)
-    monkeypatch.setattr(polling, "read_contents", slow)
+    monkeypatch.setattr(polling, "read_definitions", slow)
     monkeypatch.setattr(replication, "CATALOG_S", 0.1)
     polls, end_s = set(), time.monotonic() + WAIT_S / 3
     while len(polls) < 12:

@@ -27,8 +27,9 @@ INTERRUPTED_SHARE, SPACING_S_MAX = 0.05, 600.0
 """Advances are spaced so that they interrupt the stream for at most this share of the time, up to a limit."""
 
 IDLE_S, IDLE_BURST = 1.0, 10
-"""The slot is also advanced once the log has been idle for this long, since pg_upgrade refuses one that has
-pending changes. Beyond a burst of this many, such advances are `ADVANCE_S` apart.
+"""The slot is also advanced once the log has been idle for this long and no transaction is open, since
+pg_upgrade refuses one that has pending changes. Beyond a burst of this many, such advances
+are `ADVANCE_S` apart.
 """
 
 NAMES = "current_setting('synchronous_standby_names'), current_setting('application_name')"
@@ -66,8 +67,8 @@ class Acknowledgments:
         Why the latest advance has failed.
     """
 
-    def __init__(self, link: Link, slot: Slot, stored: int) -> None:
-        self._link, self._slot, self.stored = link, slot, stored
+    def __init__(self, link: Link, slot: Slot) -> None:
+        self._link, self._slot, self.stored = link, slot, 0
         self.problem: str | None = None
         self._confirmed = self._retained = self._reached = 0
         self._advanced_s = self._moved_s = monotonic()
@@ -106,10 +107,12 @@ class Acknowledgments:
         spacing_s = min((self._resumed_s - self._advanced_s) / INTERRUPTED_SHARE, SPACING_S_MAX)
         is_behind = age_s > ADVANCE_S or reached - self._confirmed > ADVANCE_BYTES
         is_idle = now_s - self._moved_s > IDLE_S and self._burst_end_s < now_s + IDLE_BURST * ADVANCE_S
-        if not (is_idle or (is_behind and age_s > spacing_s)):
+        is_overdue = is_behind and age_s > spacing_s
+        if not (is_idle or is_overdue):
             return False
-        # A long transaction retains the log anyway, and each new stream would decode all of that again.
-        if self._pinning and not self._pinning.isdisjoint(writers(self._link)):
+        # An open transaction retains the log anyway, and each new stream would decode all of that again.
+        unfinished = writers(self._link)
+        if unfinished & self._pinning or (unfinished and not is_overdue):
             self._next_check_s = now_s + IDLE_S
             return False
         return True

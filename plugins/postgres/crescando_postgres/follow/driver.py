@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from time import monotonic
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypeVar
 
 import psycopg
 from psycopg import pq
@@ -23,6 +23,8 @@ from crescando_postgres.follow.problems import (
     StoppedError,
     TransientError,
 )
+
+T = TypeVar("T")
 
 VERSION_MIN = 14
 
@@ -126,6 +128,9 @@ class Link:
         self._address, self._stop, self._lock = address, stop, threading.RLock()
         self._backend: Backend | None = None
         self._abortion: FollowError | None = None
+        self._has_snapshot = False
+        self.definitions: dict[str, list[list[str]]] | None = None
+        """The results of `run_when_changed`, if a `Poller` discards them when they become outdated."""
         self._open(is_replication=is_replication)
         try:
             if self.version < VERSION_MIN:
@@ -199,13 +204,42 @@ class Link:
 
     def run_when_unlocked(self, sql: str, undo: str = "") -> list[list[str]]:
         """Like `run`, but retry for about a second after a lock conflict, each time after ``undo``."""
-        for _ in range(_LOCK_RETRIES):
+        for _ in range(0 if self._has_snapshot else _LOCK_RETRIES):
             try:
                 return self.run(sql)
             except LockedError:
                 self.run(undo)
                 self.wait()
         return self.run(sql)
+
+    def run_when_changed(self, sql: str, *, retries: bool = True) -> list[list[str]]:
+        """Read functions, types or the like. The result is reused until a poll finds a change of those."""
+        known = {} if self.definitions is None else self.definitions
+        if sql not in known:
+            known[sql] = self.run_when_unlocked(sql) if retries else self.run(sql)
+        return known[sql]
+
+    def in_snapshot(self, read: Callable[[], T]) -> T:
+        """Call a function whose queries see one state of the catalog. A lock conflict restarts it."""
+        for _ in range(_LOCK_RETRIES):
+            try:
+                return self._in_snapshot(read)
+            except LockedError:
+                self.wait()
+        return self._in_snapshot(read)
+
+    def _in_snapshot(self, read: Callable[[], T]) -> T:
+        # The timeout keeps a suspended follower from holding back VACUUM.
+        self.run("""
+            BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
+            SET LOCAL idle_in_transaction_session_timeout = '1min'""")
+        self._has_snapshot = True
+        try:
+            return read()
+        finally:
+            self._has_snapshot = False
+            if self._pq.transaction_status in (pq.TransactionStatus.INTRANS, pq.TransactionStatus.INERROR):
+                self.run("COMMIT")
 
     def receive(self, n_max: int) -> list[memoryview]:
         """Return the COPY messages that have arrived, up to about ``n_max`` bytes. Without any, pause."""
@@ -232,6 +266,15 @@ class Link:
         elif self.is_copying:
             self.wait(_IDLE_S)
         return messages
+
+    def cancel_copy(self) -> None:
+        """End a COPY without transferring its remaining rows. It may leave the transaction aborted."""
+        if self.is_copying:
+            with suppress(psycopg.Error):
+                self._connection.cancel_safe(timeout=5)
+        with suppress(SourceError, TransientError):  # The next command reports a lost connection.
+            while self.is_copying:
+                self.receive(1 << 20)
 
     def send(self, message: bytes) -> None:
         """Send a COPY message. Any thread may call this."""

@@ -1,8 +1,8 @@
-"""Detect changes of a stored table's partitions, and recognize new ones whose rows are all in the log."""
+"""Recognize the new partitions of a stored table whose rows are all in the log."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Iterator, Set
 
 from msgspec.structs import replace
 
@@ -15,26 +15,6 @@ from crescando_postgres.follow.source import probe
 _WAS_CREATED_AS_PARTITION = """EXISTS (
     SELECT FROM pg_attribute own JOIN pg_attribute ctid ON ctid.attrelid = c.oid AND ctid.attnum = -1
     WHERE own.attrelid = c.oid AND own.attinhcount > 0 AND own.xmin = ctid.xmin AND own.cmin = ctid.cmin)"""
-
-
-def have_other_partitions(link: Link, tables: Iterable[Table]) -> bool:
-    """Return whether a partition has been added, removed or rewritten since some tables were described.
-
-    The log does not show that, so this cheap query precedes each commit of a batch.
-    """
-    parents, expected = [], 0
-    for table in (each for each in tables if each.is_partitioned):
-        links = dict(table.links)
-        parents += [oid for oid, file in table.files if not file]
-        expected += sum(oid + links[oid] + file for oid, file in table.files if oid != table.oid)
-    if not parents:
-        return False
-    [[found]] = link.run_when_unlocked(f"""
-        SELECT coalesce(sum(
-            inhrelid::int8 + xmin::text::int8 + coalesce(pg_relation_filenode(inhrelid), 0)::int8), 0)
-        FROM pg_inherits
-        WHERE inhparent = ANY ('{{{",".join(map(str, parents))}}}') AND NOT inhdetachpending""")
-    return int(found) != expected
 
 
 def earlier_forms(table: Table) -> Iterator[tuple[Set[int], Table]]:

@@ -20,6 +20,8 @@ Row = tuple[Any, ...]
 
 keepalive = struct.Struct(">xQ").unpack_from
 """Returns the position up to which the log has been decoded."""
+keepalive_time = struct.Struct(">9xq").unpack_from
+"""Returns when it was sent, in microseconds since 2000."""
 begin = struct.Struct(f">{KIND + 1}xQ8xI").unpack_from
 """Returns the start of the commit record, and the transaction ID."""
 commit = struct.Struct(f">{KIND + 10}xQq").unpack_from

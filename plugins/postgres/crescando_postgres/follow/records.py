@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.sql.postgres import oids
+from crescando_postgres.follow.bounds import exact_partitions
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.publication import Column, Table
 
@@ -42,11 +43,15 @@ class Dropped(Struct, frozen=True, array_like=True):
 
 
 class Tree(Struct, frozen=True, array_like=True):
-    """The `links` and `files` of a merged table, and the OIDs of its partitions that are `is_default`."""
+    """The `links` and `files` of a merged table, and the OIDs of its partitions that are `is_default`.
+
+    `exact` has its `exact_partitions`; older records lack it.
+    """
 
     links: tuple[tuple[int, int], ...]
     files: tuple[tuple[int, int], ...]
     defaults: tuple[int, ...]
+    exact: tuple[int, ...] = ()
 
 
 class Record(Struct, frozen=True, array_like=True):
@@ -99,6 +104,7 @@ class Record(Struct, frozen=True, array_like=True):
             table.is_partitioned and files,
             *(each.base.fields for each in columns if each.base.fields),
             *orders,
+            *table.own_generations,
         )
         n_attributes = (
             table.n_attributes if columns == table.columns else table.columns[len(columns)].number - 1
@@ -119,7 +125,9 @@ class Record(Struct, frozen=True, array_like=True):
             parts=digest([each.base.parts for each in columns]),
             layouts=tuple(_layout(each, mapper.is_text(table, each), known) for each in columns),
             frame=digest(table.schema, keys[0], sorted(keys[1:]), table.membership + links, files, *orders),
-            tree=Tree(table.links, table.files, defaults) if table.is_merged else None,
+            tree=Tree(table.links, table.files, defaults, exact_partitions(table, mapper))
+            if table.is_merged
+            else None,
         )
 
     def numbers_in(self, table: Table) -> tuple[int, ...]:
@@ -146,6 +154,8 @@ class Record(Struct, frozen=True, array_like=True):
         if now.definition != self.definition or self.parts not in ("", now.parts):
             return False
         if now.files != self.files:
+            if table.root != table.oid:  # A separately stored partition may have been unlogged meanwhile.
+                return False
             # A rewrite can compute new values without logging them, and erases the columns' missing values.
             return not added and now.versions == self.versions
         return not added or (added[0].number > self.n_attributes and not table.is_logged_as_root)

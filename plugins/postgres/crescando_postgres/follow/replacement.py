@@ -13,6 +13,7 @@ from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.remainders import Remainder
+from crescando_postgres.follow.tracker import FULL
 from crescando_postgres.follow.views import awaited_version, oid_of
 
 _AWAITED = "its partitioning has changed, and its new definition has yet to arrive"
@@ -137,7 +138,8 @@ class Replacement:
         self.targets = {}
 
     def _exclude(self, oid: int, problem: str) -> None:
-        if self._stops_all:
+        is_optional = problem == FULL and oid in self._arriving and self._arriving[oid].is_materialized
+        if self._stops_all and not is_optional:
             raise FollowError(problem)
         self.problems.setdefault(oid, problem)
         self.leaving.pop(oid, None)

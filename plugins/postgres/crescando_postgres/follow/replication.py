@@ -18,21 +18,23 @@ from math import inf
 from time import monotonic, process_time, thread_time, time
 from typing import NamedTuple, NoReturn
 
+from crescando.catalog.names import SUSPENDED
 from crescando.cluster.embedded import Cluster
 from crescando.errors import CrescandoError, MemoryFullError, StatementError
 from crescando.mirror import Mirror
 from crescando_postgres.follow import pgoutput
-from crescando_postgres.follow.acknowledgments import Acknowledgments
+from crescando_postgres.follow.acknowledgments import NAMES, role_of
 from crescando_postgres.follow.additions import Addition
-from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.giving_way import GAVE_WAY
 from crescando_postgres.follow.labels import enums_of, has_reused_name
+from crescando_postgres.follow.log_end import LogEnd
 from crescando_postgres.follow.mapping import Mapper
 from crescando_postgres.follow.materialized import name_conflicts
+from crescando_postgres.follow.memory_claims import DISPLACED, largest
 from crescando_postgres.follow.objects import Objects
 from crescando_postgres.follow.partition_keys import read_keys
 from crescando_postgres.follow.partition_views import partitions_as_views
-from crescando_postgres.follow.partitions import empty_beginnings, have_other_partitions
+from crescando_postgres.follow.partitions import empty_beginnings
 from crescando_postgres.follow.placement import read_sizes, small_families
 from crescando_postgres.follow.polling import Poller
 from crescando_postgres.follow.problems import (
@@ -44,19 +46,20 @@ from crescando_postgres.follow.problems import (
     retry_delay_s,
 )
 from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.relations import Relation, read_relations
+from crescando_postgres.follow.relations import Relation
 from crescando_postgres.follow.remainders import Remainder, remainder_of
 from crescando_postgres.follow.replacement import Replacement, Succession
 from crescando_postgres.follow.snapshot import Copied, copy_tables
 from crescando_postgres.follow.source import Options, Slot, probe, writers
 from crescando_postgres.follow.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
-from crescando_postgres.follow.stream import Progress, streaming
+from crescando_postgres.follow.stream import Stream
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError, Tables
 from crescando_postgres.follow.tracker import FULL, REWRITTEN, Tracker, explained
 from crescando_postgres.follow.turns import Turns
 from crescando_postgres.follow.values import UnfitValueError
 from crescando_postgres.follow.views import Followed, awaited_version, oid_of
+from crescando_postgres.follow.visibility import hidden_migrations
 
 _log = logging.getLogger(__name__)
 
@@ -84,9 +87,10 @@ _UNSENDABLE = ("22P05", "22021")
 """The errors for a string that has no form in UTF-8."""
 
 _TOO_LARGE = "54000"
-_RECEIVE_BYTES = 1 << 16
 _COPY_WAIT_S_MAX = 3600
 _VISIBLE_S = 1.0
+_HIDDEN = "a migration is not yet visible on the source; check the synchronous standbys there"
+_RECENT_S = 0.5
 _BUSY_POLL_S = 0.05
 
 
@@ -96,6 +100,7 @@ class _Probe(NamedTuple):
     time_s: float
     end: int
     published: dict[int, Table] | None
+    source_s: float
 
 
 class _Postponement(NamedTuple):
@@ -121,11 +126,6 @@ class _Batch:
         return process_time() - thread_time() - self._others_s > BUSY_SHARE * self.age_s
 
 
-def _has_failed(replacement: Replacement) -> bool:
-    """Return whether a table is left out for a reason that an immediate retry would meet again."""
-    return bool(replacement.problems) and GAVE_WAY not in replacement.problems.values()
-
-
 class Replication:
     """Brings one `Mirror` up to date and keeps it so, until any exception."""
 
@@ -138,21 +138,27 @@ class Replication:
         options: Options,
         tracker: Tracker,
         stop: threading.Event,
+        stream: Stream,
     ) -> None:
         self._mirror, self._mapper, self._poller = mirror, mapper, poller
         self._link = link = poller.link
         self._options, self._tracker, self._stop = options, tracker, stop
         self._slot = Slot(link, options.slot)
-        self._altering: set[int] = set()  # The received transactions that may have changed the catalog.
-        self._seen = set(read_relations(link))
-        self._settings_version = self._objects_version = ""
+        self._stream, self._acknowledgments = stream, stream.acknowledgments
+        self._acknowledgments.stored = mirror.position
+        self._log_end = LogEnd(self._slot)
+        self._unconfirmed: set[int] = set()
+        """The received transactions whose DDL the source's catalog may not show yet."""
+        self._hidden: set[int] = set()
+        """The migrations that are stored in part, because their commits wait for this follower."""
+        self._settings_version = self._objects_version = 0
         self._turns = turns
         self._conflicts: dict[int, Omission] = {}
         self._tables = Tables(mirror, mapper, self._describe, turns)
+        self._seen = set(poller.relations)
         self._objects = Objects(mapper.session, mirror, mapper, link, options.slot)
         self._next_objects_s = self._objects_s = -inf
         self._horizon = mirror.position
-        self._acknowledgments = Acknowledgments(link, self._slot, mirror.position)
         self._doubts: list[Omission] = []
         self._zone_doubts: dict[str, list[Omission]] = {}
         self._addition_wait_s, self._recorded_s = COPY_WAIT_S, -inf
@@ -175,6 +181,7 @@ class Replication:
         """Free the rows of the tables that will be dropped or copied again, since memory has run out."""
         tables = self._tables
         leaving = (set(tables.since) if needs_slot else tables.outdated()) | tables.note.stalled.keys()
+        leaving -= {oid for oid, problem in self._problems.items() if problem == DISPLACED}
         for oid in leaving:
             tables.free(oid, self._problems.setdefault(oid, FULL))
         if leaving:
@@ -182,17 +189,59 @@ class Replication:
 
     def leave_behind(self, error: TableError) -> None:
         """Stall the table at which the previous stream has ended, until it is copied in the background."""
+        if str(error) == DISPLACED:
+            self._displace(error.oid)
+            self._mirror.flush(self._mirror.position)
+            return
         self._problems[error.oid] = str(error)
         self._stall()
         self._mirror.flush(self._mirror.position)
         self._added_s = monotonic()
         self._next_addition_s = self._added_s + retry_delay_s(error, error.wasted_s)
 
+    def _displace(self, oid: int) -> None:
+        tables = self._tables
+        if oid in tables.published:
+            self._tracker.claims.pause(tables.published[oid])
+        if oid in tables.published or oid in tables.note.tables:
+            self._problems[oid] = DISPLACED
+            tables.displace(oid)
+
+    def _paused(self) -> set[int]:
+        """Return the displaced materialized views whose next attempt is not due."""
+        published, claims = self._tables.published, self._tracker.claims
+        displaced = {oid for oid, problem in self._problems.items() if problem == DISPLACED}
+        return {oid for oid in displaced & published.keys() if claims.is_paused(published[oid])}
+
+    def _claim_memory(self) -> None:
+        """Raise `TableError` for a materialized view that can leave its memory to the tables, if one can."""
+        names = self._tables.names(self._tables.note.refreshes)
+        sizes = self._mirror.sizes(names.values())
+        if (oid := largest({oid: sizes.get(name, 0) for oid, name in names.items()})) is not None:
+            raise TableError(oid, DISPLACED)
+
+    def _claim_memory_for(self, replacement: Replacement) -> None:
+        """Like `_claim_memory`, if the copy of a table has not fitted."""
+        published, claims = self._tables.published, self._tracker.claims
+        full = {oid for oid, problem in replacement.problems.items() if problem == FULL}
+        unfit = {oid for oid in full & published.keys() if not published[oid].is_materialized}
+        if unfit - claims.oversized:
+            self._claim_memory()
+        claims.oversized = (claims.oversized | unfit) - {each.oid for each in replacement.arriving}
+
     def copy(self, suspects: Set[int], wait_s: int | None, *, needs_slot: bool) -> None:
         """Copy the tables that the log cannot update; if it ``needs_slot``, all of them.
 
         See `OutdatedError` for ``wait_s``.
         """
+        try:
+            self._copy(suspects, wait_s, needs_slot=needs_slot)
+        except MemoryFullError:
+            if not needs_slot:
+                self._claim_memory()
+            raise
+
+    def _copy(self, suspects: Set[int], wait_s: int | None, *, needs_slot: bool) -> None:
         tables, started_s = self._tables, monotonic()
         self._read_settings()
         if not needs_slot:
@@ -211,8 +260,9 @@ class Replication:
         # A new table may be the replacement of a dropped or renamed one, or of a partition's view.
         vacated = set(tables.names(old).values()) - {each.stored_name for each in copied}
         if needs_slot or vacated or not self._own_views().keys().isdisjoint(x.oid for x in tables.added()):
-            old |= tables.note.stalled.keys()
-            copied += tables.added()
+            paused = set() if needs_slot else self._paused()
+            old |= tables.note.stalled.keys() - paused
+            copied += [each for each in tables.added() if each.oid not in paused]
         is_same_source = not tables.note.is_foreign
         stops_all = self._options.stops_all or not is_same_source
         replacement = self._replacement(tables.names(old), copied, stops_all=stops_all)
@@ -220,6 +270,7 @@ class Replication:
         replacement.remainders = remainders
         replacement.stage(keeps_grants=is_same_source)
         if needs_slot:
+            self._stream.close()
             self._slot.drop()
             if not is_same_source:
                 tables.note.is_foreign, tables.note.labels, tables.note.former_labels = False, {}, {}
@@ -228,15 +279,26 @@ class Replication:
                 self._mirror.is_partial = GAVE_WAY in replacement.problems.values()
         elif not replacement.needs_source:
             self._horizon = probe(self._link)[0]
-        elif not self._copy_again(replacement, wait_s):
+        elif self._copy_again(replacement, wait_s):
+            self._claim_memory_for(replacement)
+        else:
             return
-        if _has_failed(replacement):
+        if self._has_failed(replacement):
             self._next_addition_s = monotonic() + retry_delay_s(FollowError(), monotonic() - started_s)
         self._apply(replacement, self._horizon)
         self._report()
         if self._start() == self._horizon:
             self._flush(self._horizon)
             self._update_objects(frozenset())
+
+    def _has_failed(self, replacement: Replacement) -> bool:
+        """Return whether a table is left out for a reason that an immediate retry would meet again.
+
+        A materialized view that lacks memory is tried without its old rows, or else has a pause of its own.
+        """
+        views = {oid for oid, each in self._tables.published.items() if each.is_materialized}
+        problems = [x for oid, x in replacement.problems.items() if x != FULL or oid not in views]
+        return bool(problems) and GAVE_WAY not in problems
 
     def _own_views(self) -> dict[int, str]:
         """Return the names of the source's views in the store, by OID."""
@@ -290,8 +352,8 @@ class Replication:
             published = self._tables.published.values()
             sizes = read_sizes(self._link, published)
             self._mapper.small_tables = small_families(published, sizes, self._mirror.room())
-            # A copy that gives way keeps its finished tables.
-            arriving = sorted(arriving, key=lambda each: sizes[each.oid])
+            # A copy that gives way keeps its finished tables. Materialized views get the remaining memory.
+            arriving = sorted(arriving, key=lambda each: (each.is_materialized, sizes[each.oid]))
             # A key outside the primary key slows updates and lookups, which only several processes repay.
             is_embedded = isinstance(getattr(self._mapper.session, "cluster", None), Cluster)
             if not is_embedded or self._mirror.n_processes() > 1:
@@ -331,6 +393,8 @@ class Replication:
     def _copy_again(self, replacement: Replacement, wait_s: int | None) -> bool:
         """Return False if open transactions on the source delay the copies, and the stream goes on."""
         must_wait = wait_s is None and self._options.stops_all
+        if self._poller.is_synchronous:
+            self._stream.close()  # Another standby can then release the commits that the copy waits for.
         try:
             limit_s = None if must_wait else wait_s or COPY_WAIT_S
             self._horizon = self._copied(replacement, keeps_slot=False, wait_s=limit_s)
@@ -340,6 +404,9 @@ class Replication:
             self._postpone(replacement, wait_s)
             return False
         except FollowError as error:
+            if self._stream.is_open and "max_wal_senders" in str(error):
+                self._stream.close()
+                return self._copy_again(replacement, wait_s)
             if self._options.stops_all or isinstance(error, TransientError):
                 raise
             replacement.exclude(dict.fromkeys(replacement.oids, f"the new copy cannot begin: {error}"))
@@ -383,10 +450,18 @@ class Replication:
         refreshed = {each.oid for each in self._tables.refreshed()}
         unaffected = refreshed and refreshed - self._tables.outdated()
         for oid, problem in self._problems.items():
-            if problem in (FULL, REWRITTEN) and oid in self._tables.note.tables:
+            if problem == FULL and self._is_view_without_rows(oid):
+                self._displace(oid)
+            elif problem in (FULL, REWRITTEN) and oid in self._tables.note.tables:
                 self._tables.free(oid, problem)  # The next attempt may fit without the old copy.
             elif oid not in unaffected:
                 self._tables.stall(oid, problem)
+
+    def _is_view_without_rows(self, oid: int) -> bool:
+        table, record = self._tables.published.get(oid), self._tables.note.tables.get(oid)
+        if table is None or not table.is_materialized:
+            return False
+        return record is None or SUSPENDED in dict(self._mirror.tables[record.name].options)
 
     def _report(self, started_s: float = -inf) -> None:
         """Pass on the problems of the tables that the store or the publication still has."""
@@ -407,7 +482,12 @@ class Replication:
     def _update_objects(self, outdated: Set[int]) -> None:
         """Follow the source's views and keys, except for the tables that are about to be copied again."""
         tables, self._objects_s = self._tables, monotonic()
-        relations = read_relations(self._link)
+        # The queries of views are read as they are now, so the names of their tables must be recent too.
+        if self._objects_s > self._poller.polled_s + _RECENT_S:
+            version = self._poller.version
+            self._poller.tables()
+            tables.may_be_outdated |= self._poller.version != version
+        relations = dict(self._poller.relations)
         self._objects_version = self._poller.version
         behind = {*tables.note.stalled, *tables.becoming_views()}
         current, changing = dict[int, Table](), dict[int, set[str]]()
@@ -453,7 +533,7 @@ class Replication:
 
     def _read_settings(self) -> None:
         settings, doubts = read_settings(self._link)
-        self._settings_version = self._poller.version
+        self._settings_version = self._poller.settings_version
         if (zone := settings["timezone"]) not in self._zone_doubts:
             self._zone_doubts[zone] = zone_doubts(self._link, zone)
         self._doubts = doubts + self._zone_doubts[zone]
@@ -466,24 +546,21 @@ class Replication:
         """Apply changes."""
         try:
             while True:
-                self._slot.wait_until_free()
-                self._acknowledgments.advance()
+                self._stream.start(self._start())
+                self._tables.rewind(self._stream.relations)
+                self._log_end = LogEnd(self._slot)
                 self._tracker.slot_problem = problem = self._acknowledgments.problem
                 if problem:
                     self._mapper.notice(problem)
-                with streaming(self._options, self._start(), self._progress, self._stop) as stream:
-                    self._receive(stream)
+                self._receive()
         except TableError as error:
-            if self._options.stops_all:
+            if self._options.stops_all and str(error) != DISPLACED:
                 raise OutdatedError(error.oid) from None
             error.wasted_s = self._addition_s
             raise
         except MemoryFullError:
-            # A new copy needs less memory than both versions of the rows do, unless one is filling it now.
-            oids = self._tables.named(self._mirror.rewritten)
-            if not oids or self._addition is not None or self._options.stops_all:
-                raise
-            raise TableError(oids[0], REWRITTEN, self._addition_s) from None
+            self._leave_one_behind()
+            raise
         except SourceError as error:
             if not error.sqlstate.startswith(_UNSENDABLE):
                 raise
@@ -503,29 +580,43 @@ class Replication:
             if self._addition is not None:
                 self._addition.close()
 
-    def _progress(self) -> Progress:
-        return Progress(self._acknowledgments.stored, self._poller.is_synchronous)
+    def _leave_one_behind(self) -> None:
+        """Raise `TableError` if the stream, which lacks memory, may continue without one view or table."""
+        if self._addition is not None:
+            # The last copy is that of the largest materialized view, or else of the largest table.
+            last, oversized = self._addition.replacement.arriving[-1], self._tracker.claims.oversized
+            if last.is_materialized:
+                raise TableError(last.oid, DISPLACED)
+            if last.oid not in oversized:
+                self._claim_memory()
+                oversized.add(last.oid)
+            raise TableError(last.oid, FULL, monotonic() - self._added_s)
+        self._claim_memory()
+        # A new copy needs less memory than both versions of the rows do.
+        oids = self._tables.named(self._mirror.rewritten)
+        if oids and not self._options.stops_all:
+            raise TableError(oids[0], REWRITTEN, self._addition_s)
 
     def _start(self) -> int:
         return min(self._tables.since.values(), default=self._horizon)
 
-    def _receive(self, stream: Link) -> None:
+    def _receive(self) -> None:
         """Return when the stream must restart, for added tables or to advance the slot."""
         reached, transaction, xid, apply = self._start(), 0, 0, self._tables.apply
         batch = _Batch()
-        while stream.is_copying:
-            messages = stream.receive(_RECEIVE_BYTES)
-            for message in map(bytes, messages):
+        while self._stream.is_open:
+            messages = self._stream.receive()
+            for message in messages:
                 if message[0] == pgoutput.KEEPALIVE:
                     if not transaction:
                         reached = max(reached, *pgoutput.keepalive(message))
+                        self._log_end.record_keepalive(pgoutput.keepalive_time(message)[0] / 1e6)
                 elif (kind := message[pgoutput.KIND]) == pgoutput.BEGIN:
                     transaction, xid = pgoutput.begin(message)
+                    self._unconfirmed.add(xid)
                     if transaction == self._turns.stop and reached >= self._horizon:
                         self._take_turn(reached, self._turns.stopping)
                 elif kind != pgoutput.COMMIT:
-                    if kind == pgoutput.RELATION:
-                        self._altering.add(xid)
                     apply(kind, message, transaction)
                 else:
                     (reached, time_us), transaction = pgoutput.commit(message), 0
@@ -561,18 +652,20 @@ class Replication:
             return False
         self._flush(reached)
         self._tables.since, self._horizon = dict.fromkeys(self._tables.since, reached), reached
+        self._stream.close()
         return True
 
     def _step(self, reached: int) -> bool:
         """Do what is due between transactions, and return whether tables were added."""
         tables, tracker = self._tables, self._tracker
         self._probe()
+        complete = self._complete_up_to(reached)
         if reached < self._horizon:
             return False
         current_s, settled_s = self._committed_s + self._clock_offset_s, None
         has_progressed = bool(self._n_transactions)
-        while self._probes and self._probes[0].end <= reached:
-            time_s, _, published = self._probes.popleft()
+        while self._probes and self._probes[0].end <= complete:
+            time_s, _, published, _ = self._probes.popleft()
             current_s, has_progressed = max(current_s, time_s), True
             if published is not None:
                 # Only now have all rows arrived that were written without the added columns.
@@ -586,7 +679,8 @@ class Replication:
         is_due = reached > self._mirror.position and monotonic() - self._flushed_s > QUIET_S
         if self._objects_version != self._poller.version and tables.added():
             # The batch may have moved rows into a new partition.
-            self._objects.gaps.await_partitions(x for x in tables.added() if x.oid not in tables.note.tables)
+            new = [each for each in tables.added() if each.oid not in tables.note.tables]
+            self._objects.gaps.await_partitions(new, self._poller.relations)
         if is_due or self._n_transactions or tables.has_changed:
             self._flush(reached)
         tracker.position, tracker.current_s = reached, max(tracker.current_s, current_s)
@@ -599,7 +693,7 @@ class Replication:
         if has_progressed:
             tracker.state, tracker.progressed_s = "following", monotonic()
             self._acknowledgments.record_progress()
-            if not self._postponement:
+            if not (self._postponement or self._hidden):
                 tracker.recover()
         if self._postponement:
             if settled_s is not None and self._postponement.blockers.isdisjoint(writers(self._link)):
@@ -614,23 +708,60 @@ class Replication:
             tracker.settle(min(settled_s, self._objects_s))
         if self._addition is not None:
             return self._addition.copied.done() and self._end_addition(self._addition, reached)
+        paused = self._paused()
+        awaited = {*tables.note.stalled, *(each.oid for each in tables.added() + tables.refreshed())}
+        if paused and paused == awaited:
+            if settled_s is not None:
+                self._report(min(settled_s, self._objects_s))
+            return False
         has_new_table = any(each.oid not in self._problems for each in tables.added())
         is_awaited = self._added_s < tracker.wanted_s < self._described_s
         if is_incomplete and (has_new_table or is_awaited or monotonic() > self._next_addition_s):
             self._begin_addition()
         return False
 
+    def _complete_up_to(self, reached: int) -> int:
+        """Return the end of the log before which the stream has all commits; see `log_end`."""
+        tracker, complete = self._tracker, max(reached, self._log_end.drained)
+        if not self._n_transactions:
+            self._log_end.examine([(x.source_s, x.end) for x in self._probes if x.end > complete])
+        if reached < self._horizon <= complete:
+            self._horizon = reached
+        if reached < tracker.end <= complete:
+            if tracker.verified_end == tracker.end:
+                tracker.verified_end = reached
+            tracker.end = reached
+        return complete
+
+    def _await_migrations(self) -> bool:
+        """Wait until the catalog shows the DDL of all received transactions; return whether any was late."""
+        started_s = monotonic()
+        hidden = hidden_migrations(self._link, self._unconfirmed | self._hidden)
+        was_late = hidden != self._hidden
+        while hidden - self._hidden:
+            is_slow = monotonic() > started_s + _VISIBLE_S
+            if is_slow:
+                self._tracker.fail(LockedError(_HIDDEN), started_s)
+                if role_of(*self._link.run(f"SELECT {NAMES}")[0]) == "named":
+                    break  # The commit may be waiting for its own acknowledgment.
+            self._link.wait(0.25 if is_slow else 0.02)
+            hidden = hidden_migrations(self._link, hidden)
+        self._unconfirmed, self._hidden = set(), hidden
+        return was_late
+
     def _probe(self) -> None:
         """Read the source's catalog, log position and clock, as far as they are due."""
+        has_migration = self._await_migrations()
         now_s, tables, published = monotonic(), self._tables, None
         if (
-            tables.may_be_outdated
+            has_migration
+            or tables.may_be_outdated
             or now_s > self._next_catalog_s
             or self._tracker.wanted_s > self._described_s
-            or (self._n_transactions and have_other_partitions(self._link, tables.followed()))
+            or (self._n_transactions and self._poller.has_altered_tables())
         ):
             tables.refresh()
-            if self._settings_version != self._poller.version:
+            if self._settings_version != self._poller.settings_version:
                 self._read_settings()
             self._described_s, published = now_s, tables.published
             # The minimum is the query's cost; a stall of either side must not delay the next read.
@@ -645,19 +776,16 @@ class Replication:
             self._horizon, tables.may_lack_partition = max(self._horizon, self._tracker.end), False
         if published is not None and not (self._postponement or tables.waiting):
             self._tracker.verified_s, self._tracker.verified_end = now_s, self._tracker.end
-        self._probes.append(_Probe(now_s, self._tracker.end, published))
+        self._probes.append(_Probe(now_s, self._tracker.end, published, source_s))
         self._clock_offset_s = self._probed_s - source_s
 
     def _describe(self) -> dict[int, Table]:
-        # A commit is streamed before it is visible. The wait is bounded, because a synchronous commit can
-        # itself wait for this follower.
-        end_s = monotonic() + _VISIBLE_S
-        while self._altering and self._altering & writers(self._link) and monotonic() < end_s:
-            self._link.wait(0.02)
-        self._altering.clear()
+        self._await_migrations()
         tables, catalog = self._poller.tables(), self._mapper.session.schemas()
+        self._stream.is_synchronous = self._poller.is_synchronous
         self._conflicts = name_conflicts(tables.values(), catalog, self._options.publication)
         tables = {oid: each for oid, each in tables.items() if oid not in self._conflicts}
+        self._mapper.identities.update(each for table in tables.values() for each in table.identities)
         for doubt in self._mapper.collations.check(self._link, tables.values()):
             self._mapper.notice(doubt)
         return tables
@@ -666,16 +794,16 @@ class Replication:
         self._mirror.flush(position)
         while self._notices:
             _log.warning("%s", self._notices.pop(0))
-        self._acknowledgments.stored = position if self._addition is None else self._addition.held
+        self._stream.acknowledge(position if self._addition is None else self._addition.held)
         self._tracker.position, self._tracker.progressed_s = position, monotonic()
         self._tracker.transactions += self._n_transactions
         self._tables.has_changed, self._n_transactions, self._flushed_s = False, 0, monotonic()
 
     def _begin_addition(self) -> None:
         tables, self._added_s = self._tables, self._described_s
-        refreshed = tables.refreshed()
-        leaving = tables.names([*tables.note.stalled, *(each.oid for each in refreshed)])
-        added = tables.added() + refreshed
+        refreshed, paused = tables.refreshed(), self._paused()
+        leaving = tables.names([*(tables.note.stalled.keys() - paused), *(each.oid for each in refreshed)])
+        added = [each for each in tables.added() if each.oid not in paused] + refreshed
         try:
             replacement = self._replacement(leaving, added, stops_all=False)
         except FollowError as error:
@@ -701,6 +829,7 @@ class Replication:
                 return False
             self._tables.refresh()
             replacement.exclude(copied.problems)
+            self._claim_memory_for(replacement)
             if not all(map(self._tables.can_continue, replacement.arriving)):
                 return False
             if replacement.arriving:
@@ -712,11 +841,13 @@ class Replication:
     def _finish_addition(self, replacement: Replacement, position: int) -> None:
         if replacement.leaving or replacement.arriving:
             self._apply(replacement, position)
-        self._problems |= replacement.problems
+        else:
+            self._problems |= replacement.problems
+            self._stall()
         self._addition_wait_s, self._next_objects_s = COPY_WAIT_S, -inf
-        self._stall()
-        self._report(self._added_s if _has_failed(replacement) else -inf)
-        if _has_failed(replacement):
+        has_failed = self._has_failed(replacement)
+        self._report(self._added_s if has_failed else -inf)
+        if has_failed:
             self._next_addition_s = monotonic() + retry_delay_s(FollowError(), monotonic() - self._added_s)
 
     def _fail_addition(self, oids: Set[int], error: CrescandoError) -> None:

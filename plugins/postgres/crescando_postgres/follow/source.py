@@ -138,6 +138,14 @@ class Slot:
                 )
             self._link.wait(0.02)
 
+    def idle_time(self) -> float | None:
+        """Return the time, as in `probe`, if the slot's process is waiting for more log."""
+        rows = self._link.run(f"""
+            SELECT extract(epoch FROM clock_timestamp() - '2000-01-01')
+            FROM pg_replication_slots JOIN pg_stat_activity ON pid = active_pid
+            WHERE slot_name = {literal(self.name)} AND lower(wait_event) = 'walsenderwaitforwal'""")
+        return float(rows[0][0]) if rows else None
+
     def advance(self, position: int) -> int:
         """Confirm a position for the idle slot, and return the one from which it retains the log.
 

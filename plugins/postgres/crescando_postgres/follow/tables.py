@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import suppress
 from functools import partial
 
@@ -18,6 +18,7 @@ from crescando_postgres.follow.dropped import logged_numbers
 from crescando_postgres.follow.in_place import as_published, redefined, renamed
 from crescando_postgres.follow.labels import enums_of, has_reused_name, is_ambiguous, relabeller
 from crescando_postgres.follow.mapping import Mapper
+from crescando_postgres.follow.memory_claims import DISPLACED
 from crescando_postgres.follow.partitions import earlier_forms
 from crescando_postgres.follow.publication import Enum, Table
 from crescando_postgres.follow.records import Dropped, Note, Record
@@ -323,6 +324,19 @@ class Tables:
         self._mirror.free(self.note.tables[oid].name)
         self.has_changed = True
 
+    def displace(self, oid: int) -> None:
+        """Leave a materialized view without rows, also a new one, so that its readers get the cause."""
+        if oid in self.note.tables:
+            self._mirror.free(self.note.tables[oid].name, DISPLACED)
+        elif (view := self.published[oid]).stored_name in self._mirror.tables:
+            return  # Its predecessor keeps the name, and is reported as behind.
+        else:
+            self._mirror.reserve(self._mapper.table(view), DISPLACED)
+            self.replace((), [view], self._mirror.position)
+        self.since.pop(oid, None)
+        self.note.stalled[oid] = DISPLACED
+        self._mirror.note, self.has_changed = self.note.encode(), True
+
     def can_continue(self, copied: Table) -> bool:
         """Return whether the log suffices to update a copy that was made with this definition."""
         now = self.published.get(copied.oid)
@@ -406,6 +420,11 @@ class Tables:
                 self.note.labels |= changed
                 has_changed = True
         return has_changed
+
+    def rewind(self, relations: Mapping[int, bytes]) -> None:
+        """Prepare for the messages from another position on, which follow these Relation messages."""
+        self._relations = {oid: pgoutput.relation(message) for oid, message in relations.items()}
+        self._verified, self._announced, self.may_be_outdated = {}, [], True
 
     def apply(self, kind: int, message: bytes, position: int) -> None:
         """Handle a message of the transaction that commits at a position."""

@@ -8,6 +8,7 @@ from math import inf
 from time import monotonic, time
 
 from crescando.errors import CrescandoError, MemoryFullError
+from crescando_postgres.follow.memory_claims import MemoryClaims
 from crescando_postgres.follow.problems import FollowError, is_transient
 from crescando_postgres.follow.status import Omission, State, Status
 
@@ -49,6 +50,7 @@ class Tracker:
         """Why the source cannot free its log. The tables are current nevertheless."""
         self.incomplete_since = inf
         """The Unix time since which some view has lacked rows of the source."""
+        self.claims = MemoryClaims()
         self._problem: str | None = None
         self._table_problems: dict[str, str] = {}
         self._settled_s = self._failed_s = -inf
