@@ -14,7 +14,7 @@ from crescando.errors import RefusedError
 from crescando.mirror import Mirror
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.relations import Relation, leaves, read_relations
+from crescando_postgres.follow.relations import Relation, leaves
 
 
 class Gaps:
@@ -29,11 +29,11 @@ class Gaps:
         self.since = inf
         self.refreshed: set[int] = set()
 
-    def await_partitions(self, new: Iterable[Table], relations: Mapping[int, Relation] | None = None) -> None:
+    def await_partitions(self, new: Iterable[Table], relations: Mapping[int, Relation]) -> None:
         """Mark the parents of the partitions among some new tables."""
         oids = {each.oid for each in new if each.links}
         if not oids <= self._awaited:
-            self._mark(self._of_parents(relations or read_relations(self._link), oids))
+            self._mark(self._of_parents(relations, oids))
         self._awaited = oids
 
     def update(
@@ -41,6 +41,11 @@ class Gaps:
     ) -> None:
         """Set and remove all marks. ``tables`` are the current ones, and the ``new`` ones are awaited."""
         gaps: dict[str, Gap | None] = dict.fromkeys(self._entries.views())
+        for each in relations.values():
+            if each.gap and each.stored_name in gaps:
+                gaps[each.stored_name] = Gap(each.gap, 0)
+            elif each.oid in new:  # A view keeps its mark until the table that replaces it has arrived.
+                gaps.pop(each.stored_name, None)
         gaps |= self._of_parents(relations, new)
         for table in tables:
             gaps[table.stored_name] = Gap(table.gap, 0) if table.gap else None
@@ -49,7 +54,7 @@ class Gaps:
         names = {each.stored_name for each in relations.values()}
         for view, former in self._entries.reunite_views().items():
             taken = sorted({each.removesuffix(GENERATED_VIEW) for each in former} & names)
-            gaps[view] = None
+            gaps.setdefault(view, None)
             if taken:
                 reason = f'reads the table that the source has renamed from "{taken[0]}", not its successor'
                 gaps[view] = Gap(f"{reason}; publish that, or replace the view", time())

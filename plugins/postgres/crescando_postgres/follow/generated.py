@@ -51,7 +51,7 @@ class GeneratedColumns:
         """By the table's OID and the column's name."""
 
     def read(
-        self, table: Relation, stored: Collection[str], published: Table | None = None, *, is_final: bool
+        self, table: Relation, stored: Collection[str], published: Table | None, *, is_final: bool
     ) -> None:
         """Update what is `known` of a table with these stored columns. Raises `LockedError`.
 

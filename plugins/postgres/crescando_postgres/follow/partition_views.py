@@ -9,11 +9,14 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import quoted
+from crescando_postgres.follow.bounds import doubtful_partitions
 from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.problems import LockedError
 from crescando_postgres.follow.publication import HAS_OPAQUE_KEY, HASHED_FORMS, Table
 from crescando_postgres.follow.records import digest
 from crescando_postgres.follow.relations import Relation
+
+_UNKNOWN_KEY = "the store is not known to evaluate its partition key in the same way"
 
 # For each hash-partitioned ancestor: its OID, and the quoted name and hashed type of its key's columns.
 _HASH_KEYS = f"""(
@@ -39,11 +42,17 @@ def partitions_as_views(relations: Mapping[int, Relation], tables: Iterable[Tabl
     views = {}
     for table in tables:
         if table.is_partitioned and table.oid in relations:
-            known = {oid for oid, _ in table.files}
+            known, doubtful = {oid for oid, _ in table.files}, doubtful_partitions(table)
+            doubt = f"may have other rows than on the source, because {_UNKNOWN_KEY}; query {table} instead"
             for partition, version in _descendants(relations[table.oid], "", relations):
                 if partition.oid in known:
                     views[partition.oid] = replace(
-                        partition, kind="v", version=version, needs=(table.oid,), is_partition=True
+                        partition,
+                        kind="v",
+                        version=version,
+                        needs=(table.oid,),
+                        is_partition=True,
+                        gap=doubt if partition.oid in doubtful else "",
                     )
     return views
 

@@ -24,9 +24,9 @@ from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.incoming import BLOCK_BYTES
 from crescando_postgres.copy.splitting import splitter
 from crescando_postgres.copy.tables import LEASE_S, quoted_names
-from crescando_postgres.follow.contents import describe
 from crescando_postgres.follow.driver import Link, replication_link
 from crescando_postgres.follow.giving_way import GAVE_WAY, GaveWayError, giving_way
+from crescando_postgres.follow.polling import describe_again
 from crescando_postgres.follow.problems import FollowError, LockedError, SourceError, TransientError
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.source import Options, position_of
@@ -77,7 +77,7 @@ def copy_tables(
             # A rewritten table looks empty to an older snapshot. The locks prevent a rewrite, and the
             # comparison finds an earlier one.
             _lock(link, [each for each in tables if not each.is_materialized])
-            current = describe(exporter, options.publication)
+            current = describe_again(exporter, options.publication, tables)
         if not all(_is_same(current.get(each.oid), each) for each in tables):
             raise TransientError(_CHANGED)
         problems = dict.fromkeys((each.oid for each in tables), GAVE_WAY)
@@ -159,9 +159,7 @@ def _fill(
 
 def _abandon(link: Link) -> None:
     """End a failed COPY, and keep the snapshot and the locks for the other tables."""
-    with suppress(SourceError):
-        while link.is_copying:
-            link.receive(BLOCK_BYTES)
+    link.cancel_copy()
     link.run("ROLLBACK TO copying")
 
 
@@ -263,7 +261,10 @@ def _read(
             f"change the value on the source, or start with --as-text {name}"
         ) from None
     except SourceError as error:
-        raise FollowError(f"cannot copy table {table}: {error}") from None
+        problem = f"cannot copy table {table}: {error}"
+        if any(each.is_foreign for each in table.absent):
+            problem += "; if that concerns a foreign partition, GRANT the source's user SELECT on the others"
+        raise FollowError(problem) from None
     except PostgresError as error:
         raise FollowError(
             f"cannot copy table {table}: {error}; publish fewer of its columns or rows"
