@@ -162,8 +162,7 @@ class QueryBinder:
         if clause:
             query.rewrite(With(query.root, common, bool(clause.args.get("recursive"))))
         if n_items:
-            uses = [each for each in dict.fromkeys(self.uses[n_uses:]) if each.target.item <= n_items]
-            self._outer_uses[query], query.outer = uses, [each.reference for each in uses]
+            self._note_outer_uses(query, n_items, n_uses)
         if isinstance(node.value, RowLock):
             self.has_locks, query.lock = True, node.value
         rank_correlated_limit(query)
@@ -177,6 +176,11 @@ class QueryBinder:
             )
             query.location, self._locking[node] = next(copies, query).location, query
         return query
+
+    def _note_outer_uses(self, query: Query, n_items: int, n_uses: int) -> None:
+        """Record a query's uses of outer columns, given the numbers of items and uses that preceded it."""
+        uses = [each for each in dict.fromkeys(self.uses[n_uses:]) if each.target.item <= n_items]
+        self._outer_uses[query], query.outer = uses, [each.reference for each in uses]
 
     def _as_query(self, root: Operator, node: Node) -> Query:
         return Query(root, self.at(node), is_nested=node.parent is not None)
@@ -211,9 +215,14 @@ class QueryBinder:
         if not body.args["distinct"] and _always_has_a_row(body.expression):
             problem = "a recursive step that aggregates without GROUP BY never ends; add HAVING"
             raise error(body.expression, problem, "42P19")
-        table = self._common_table(cte, self._query(body.this, scope))
+        n_items, n_uses, start = self._n_items, len(self.uses), self._query(body.this, scope)
+        # The step's scans must refer to the whole union, or a rule could take their rows for the start's.
+        table = self._common_table(cte, self._combined([body], [start, start]))
+        table.is_recursive = True
+        self._note_outer_uses(table.query, n_items, n_uses)
         step = self._query(body.expression, NameScope(self._parsed, scope, common={cte.alias: table}))
-        table.query, table.is_recursive = self._combined([body], [table.query, step]), True
+        table.query.rewrite(self._combined([body], [start, step]).root)
+        self._note_outer_uses(table.query, n_items, n_uses)
         return table
 
     def _set_operation(self, root: Node, scope: NameScope) -> Query:
