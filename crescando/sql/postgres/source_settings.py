@@ -105,7 +105,7 @@ def settings_of_syntax(node: Node, operands: Sequence[Value], result: Value) -> 
     for written in (each.literal for each in operands if each.literal and each.type == UNKNOWN):
         if written.inspected(_has_null_element):
             yield "array_nulls"
-        if categories & {"interval", "time"} and written.inspected(_has_leading_minus):
+        if not categories.isdisjoint(("interval", "time")) and written.inspected(_has_leading_minus):
             yield "intervalstyle"
         if "time" in categories and written.inspected(_may_have_zone):
             yield "timezone_abbreviations"

@@ -8,7 +8,10 @@ import pytest
 
 import crescando
 
-CATALOG = "access constraints names namespaces originals sequences source_functions sources user_types"
+CATALOG = (
+    "access constraints names namespaces originals sequences source_functions source_objects sources "
+    "user_types"
+)
 DEFINITIONS = "errors schema"
 SERVICES = (
     "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "

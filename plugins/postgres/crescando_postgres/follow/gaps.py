@@ -12,7 +12,6 @@ from crescando.catalog.names import GENERATED_VIEW
 from crescando.catalog.sources import Gap, gap_of
 from crescando.errors import RefusedError
 from crescando.mirror import Mirror
-from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.relations import Relation, leaves
 
@@ -23,8 +22,8 @@ class Gaps:
     The caller sets `refreshed` to the materialized views that await a new copy, by OID.
     """
 
-    def __init__(self, store: Session, mirror: Mirror, link: Link) -> None:
-        self._store, self._entries, self._link = store, mirror.entries, link
+    def __init__(self, store: Session, mirror: Mirror) -> None:
+        self._store, self._entries = store, mirror.entries
         self._awaited: set[int] = set()
         self.since = inf
         self.refreshed: set[int] = set()

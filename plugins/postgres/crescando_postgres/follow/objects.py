@@ -39,7 +39,7 @@ class Objects:
     def __init__(self, store: Session, mirror: Mirror, mapper: Mapper, link: Link, slot: str) -> None:
         self._store, self._mirror, self._mapper, self._link = store, mirror, mapper, link
         self.views = Views(store, mirror, link, slot, mapper.collations)
-        self.gaps = Gaps(store, mirror, link)
+        self.gaps = Gaps(store, mirror)
         self._described: dict[Relation, Described] = {}
         """What the next `_commit_descriptions` records."""
 
