@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import NoReturn
 
 import crescando
-from crescando import warming
 from crescando.errors import SpecError
 from crescando_postgres import follow
 from crescando_postgres.passwords import Password
@@ -74,7 +73,8 @@ def check(args: argparse.Namespace) -> bool:
     """Serve ``--check``, and return whether the source has passed."""
     if args.follow is None or args.verify or args.unfollow:
         raise SpecError("--check needs --follow URL, and excludes --verify and --unfollow")
-    os.environ[warming.VARIABLE] = "numpy"  # The scratch store would start a compiler, which writes a cache.
+    # The scratch store would start a compiler, which writes a cache.
+    os.environ["CRESCANDO_KERNELS"] = "numpy"
     password = Password(args.source_password_file, PASSWORD_VARIABLE).current
     report = follow.check(args.follow, args.publication, password=password, as_text=args.as_text or ())
     print(report)

@@ -455,8 +455,11 @@ def _generation(table: str) -> str:
         WHERE g.attrelid = {table} AND g.attname = a.attname AND g.attgenerated <> ''), '')"""
 
 
-def _members(schemas: str, via_root: str = "p.pubviaroot") -> str:
-    """Return a query for the OIDs under which the publication p, with these schemas, sends changes."""
+def _members(schemas: str, chosen: str, via_root: str = "p.pubviaroot") -> str:
+    """Return a query for the OIDs under which the publication p, with these schemas, sends changes.
+
+    It may omit the relations c for which the condition ``chosen`` is false.
+    """
     is_publishable = f"relkind IN ('r', 'p') AND relpersistence = 'p' AND oid >= {_FIRST_USER_OID}"
     # From version 19, a row can exclude a table, with its partitions, from a publication of all tables.
     listed = "SELECT prrelid FROM pg_publication_rel l WHERE prpubid = p.oid"
@@ -476,7 +479,8 @@ def _members(schemas: str, via_root: str = "p.pubviaroot") -> str:
             SELECT oid FROM named WHERE relkind = 'p')
         UNION
         SELECT leaf FROM named c, unnest({_TREE}) leaf
-        WHERE NOT {via_root} AND (SELECT relkind FROM pg_class WHERE oid = leaf) <> 'p'"""
+        WHERE NOT {via_root} AND (c.relkind = 'p' OR {chosen})
+            AND (SELECT relkind FROM pg_class WHERE oid = leaf) <> 'p'"""
 
 
 def _query(version: int, publications: str, oids: Collection[int] | None = None) -> str:
@@ -549,7 +553,8 @@ def _query(version: int, publications: str, oids: Collection[int] | None = None)
             'has_policy', row_security_active(c.oid))
         FROM ({publications}) p
             CROSS JOIN LATERAL (
-                SELECT ARRAY({_members(schemas)}) AS members, ARRAY({_members(schemas, "true")}) AS roots
+                SELECT ARRAY({_members(schemas, chosen)}) AS members,
+                    ARRAY({_members(schemas, chosen, "true")}) AS roots
                 OFFSET 0) published
             CROSS JOIN LATERAL (
                 SELECT unnest(members) UNION
