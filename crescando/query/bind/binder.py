@@ -107,6 +107,7 @@ class QueryBinder:
         self.has_locks = False
         self._locking: dict[Node, Query] = {}
         self._column_names: set[str] = set()
+        self._in_step_of: set[CommonTable] = set()
         self._outer_uses: dict[Query, list[Use]] = {}
 
     def at(self, node: Node | None) -> NodeLocation:
@@ -219,8 +220,9 @@ class QueryBinder:
         # The step's scans must refer to the whole union, or a rule could take their rows for the start's.
         table = self._common_table(cte, self._combined([body], [start, start]))
         table.is_recursive = True
-        self._note_outer_uses(table.query, n_items, n_uses)
+        self._in_step_of.add(table)
         step = self._query(body.expression, NameScope(self._parsed, scope, common={cte.alias: table}))
+        self._in_step_of.remove(table)
         table.query.rewrite(self._combined([body], [start, step]).root)
         self._note_outer_uses(table.query, n_items, n_uses)
         return table
@@ -343,7 +345,13 @@ class QueryBinder:
         if not (relation or node.args.get("db")) and (common := scope.common_table(node.this)):
             common.is_used, names = True, self._names(common.names, alias, node.name)
             self.uses += self._outer_uses.get(common.query, ())
-            scan = SubqueryScan(names.fields, common.query, range(len(names.fields)), common=common)
+            scan = SubqueryScan(
+                names.fields,
+                common.query,
+                range(len(names.fields)),
+                common=common,
+                is_working_table=common in self._in_step_of,
+            )
             return _linked(scan), names
         schema = relation.value if relation else named_table(self._parsed, node, self._catalog)
         if schema.options and not schema.view:

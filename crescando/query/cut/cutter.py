@@ -10,11 +10,16 @@ from crescando.errors import StatementError
 from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.cut.fragments import Fragment, read_of, reduces
-from crescando.query.cut.key_filters import reads_recursion
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.merging import UnmergeableError
 from crescando.query.execute.plans import PlanContext
 from crescando.query.logical import plan, walk
+from crescando.query.logical.building import used_tables
+from crescando.query.logical.determinism import is_deterministic
+from crescando.query.logical.features import (
+    SELECTION,
+    has_only,
+)
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh
 from crescando.query.logical.volatility import draws_only_for_results, is_volatile
@@ -119,8 +124,11 @@ class Cutter:
 
     def _fragment(self, query: plan.Query, wanted: RowsWanted | None = None) -> Fragment:
         """Return a query that reduces the rows as a fragment, or raise one of `_DECLINED`."""
-        if reads_recursion(query):
-            raise UnshareableError("it is recursive")
+        for table in used_tables(walk.queries(query)).values():  # Its read would evaluate these again.
+            if table.is_recursive:
+                raise UnshareableError("it is recursive")
+            if not is_deterministic(table.query):
+                raise UnshareableError("the readers of a WITH query must see the same rows")
         fragment = self._table_fragment(query, wanted)
         if not fragment.reduces:
             raise UnshareableError
@@ -170,7 +178,7 @@ class Cutter:
         wanted = None
         if rule is splits.RowsBelow:
             wanted = rows_wanted(query, division, self._root)
-            if query in self._tested and query.pipeline.only_filters and correlated_keys(query, division):
+            if query in self._tested and has_only(query, SELECTION) and correlated_keys(query, division):
                 split.lower.rewrite(plan.Distinct(split.lower.root))
         lowers = splits.below_union(split, self._types) or [split.lower]
         added = {each: self._fragment(each, wanted) for each in lowers}

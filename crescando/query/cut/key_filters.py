@@ -13,18 +13,57 @@ from typing import NamedTuple
 from crescando.errors import StatementError
 from crescando.expressions.expression import Call, Expr, Literal, identity_of, references
 from crescando.query.logical import plan, walk
+from crescando.query.logical.features import (
+    LIMITS,
+    ORDINARY_SELECT,
+    PLAIN_SELECT,
+    PROJECTION,
+    SET_OPERATIONS,
+    Feature,
+    has_only,
+    has_only_at_any_depth,
+)
 from crescando.query.logical.laziness import is_strict
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import Substitution
-from crescando.query.logical.volatility import is_volatile
 from crescando.query.rewrite.flattening import definitions_of
 from crescando.query.rewrite.pushdown import OnRows, on_input_rows
+from crescando.query.rewrite.uniqueness import always_has_one_row
 from crescando.query.typer import Typing
 from crescando.schema import DataType
 
 NULL_SAFE = "is not distinct from"
 
 _MIRRORED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<=", NULL_SAFE: NULL_SAFE}
+
+_PASSING_ON_VALUES = PLAIN_SELECT | LIMITS | {Feature.VOLATILE_CALL, Feature.SET_RETURNING_CALL}
+"""In all clauses of a query with only these, a column has only values that it has in the FROM clause."""
+
+_EMPTY_WITHOUT_INPUT = _PASSING_ON_VALUES - {Feature.TOTAL}
+
+_KEEPING_ALL_VALUES = PROJECTION | {
+    Feature.TOTAL,
+    Feature.GROUPS,
+    Feature.WINDOW,
+    Feature.DISTINCT,
+    Feature.SORT,
+    Feature.WITH,
+    Feature.SET_RETURNING_CALL,
+}
+"""A query with only these has hardly fewer keys than its input."""
+
+_COMPUTED_AHEAD = (
+    (PLAIN_SELECT - {Feature.RECURSIVE_SCAN})
+    | LIMITS
+    | SET_OPERATIONS
+    | {
+        Feature.VALUES,
+        Feature.INFERRED_GROUPS,
+        Feature.GROUPING_SETS,
+        Feature.SET_RETURNING_CALL,
+    }
+)
+"""A query with only these has the same rows whenever the remainder reads it for the same outer row."""
 
 
 class Keys(NamedTuple):
@@ -66,9 +105,10 @@ def key_tests(
             SELECT id, price FROM t1 JOIN t0 ON best = shop
     """
     finder = _Finder(remainder, fragments, typing)
-    for query in filter(is_regular, remainder):
-        with suppress(StatementError):  # An expression has become too large.
-            finder.visit(query)
+    for query in remainder:
+        if has_only(query, ORDINARY_SELECT) and is_regular(query):
+            with suppress(StatementError):  # An expression has become too large.
+                finder.visit(query)
     return list(finder.tests.values())
 
 
@@ -76,12 +116,14 @@ class _Finder:
     def __init__(
         self, remainder: Sequence[plan.Query], fragments: Container[plan.Query], typing: Typing
     ) -> None:
-        self._fragments, self._typing = fragments, typing
+        self._remainder, self._fragments, self._typing = remainder, fragments, typing
         self.tests: dict[tuple[object, ...], KeyTest] = {}
         self._places: dict[plan.Field, _FilterPosition] = {}
         for query in remainder:
-            groups = query.pipeline.aggregate
-            self._add_places(query, query.pipeline.source, is_nullable=bool(groups and groups.sets))
+            if has_only(query, ORDINARY_SELECT):
+                self._add_places(
+                    query, query.pipeline.source, is_nullable=not has_only(query, _PASSING_ON_VALUES)
+                )
 
     def _add_places(self, query: plan.Query, source: plan.Operator, *, is_nullable: bool) -> None:
         while isinstance(source, plan.Join):
@@ -97,7 +139,7 @@ class _Finder:
                 filtered = set(_filtered_side(operator).columns()) if not _is_full(operator) else set()
                 for condition in walk.tests_of(operator):
                     self._add_condition(walk.without_aliases(condition), filtered)
-                    self._add_membership(query, condition)
+                    self._add_membership(condition)
         for step in walk.join_steps(query.pipeline.source) or ():
             if isinstance(step.item, plan.SubqueryScan) and not step.is_left:
                 self._add_existence(step.item.query, set(query.pipeline.source.columns()))
@@ -127,8 +169,7 @@ class _Finder:
 
     def _add_existence(self, inner: plan.Query, filtered: Container[object]) -> None:
         """Use the correlation of a subquery that must have a row."""
-        groups = inner.pipeline.aggregate
-        if inner.outer and not (groups and (groups.sets or not groups.has_keys)) and is_regular(inner):
+        if inner.outer and has_only(inner, _EMPTY_WITHOUT_INPUT) and is_regular(inner):
             own = inner.pipeline.source.columns()
             for condition in map(walk.without_aliases, walk.tests_of(inner.pipeline.row_filter)):
                 match condition:
@@ -138,14 +179,14 @@ class _Finder:
                     if walk.fields([key]).issubset(own):
                         self._add(probe, op, self._keys_of(key), filtered)
 
-    def _add_membership(self, query: plan.Query, condition: Expr) -> None:
+    def _add_membership(self, condition: Expr) -> None:
         """Restrict the subquery of IN to the tested values, where FALSE has the same effect as NULL."""
         match condition:
             case Call(op="or" | "and"):
                 for each in condition.args:
-                    self._add_membership(query, each)
+                    self._add_membership(each)
             case plan.Reference(target=plan.Subquery("IN" | "= ANY", inner, tested)):
-                if _n_uses(query, inner) == 1:
+                if sum(_n_uses(each, inner) for each in self._remainder) == 1:
                     scan = self._scan_of(inner)
                     for key, field in zip(tested, scan.fields, strict=True):
                         probe = plan.Reference(field, inner.location)
@@ -206,7 +247,7 @@ class _Finder:
         """Like `_keys_of`, for an expression of one scalar subquery."""
         scan = self._scan_of(subquery.query)
         value = plan.Reference(scan.fields[0], subquery.query.location)
-        if is_strict(term) or _has_a_row(subquery.query):
+        if is_strict(term) or always_has_one_row(subquery.query):
             return self._keys_in(scan, plan.substituted(term, lambda x: value if x.target is subquery else x))
         keys = self._keys_in(scan, value)
         if keys is None or keys.has_null_row or not walk.as_field(keys.term):
@@ -220,7 +261,7 @@ class _Finder:
         place, field = self._place_of(array), walk.as_field(array)
         if place and field and place.scan.query.outer:
             scan, pipeline = place.scan, place.scan.query.pipeline
-            if not (pipeline.project and is_regular(scan.query)):
+            if not _passes_on_values(scan.query):
                 return None
             array = walk.without_aliases(pipeline.outputs[scan.positions[scan.fields.index(field)]].term)
             match array:
@@ -231,20 +272,19 @@ class _Finder:
         return keys and keys._replace(are_elements=True)
 
     def _keys_in(self, scan: plan.SubqueryScan, term: Expr) -> Keys | None:
-        query, pipeline = scan.query, scan.query.pipeline
+        query = scan.query
         if query in self._fragments:
             return Keys(scan, term)
-        if reads_recursion(query) or (scan.common and scan.common.is_recursive) or is_volatile(query):
+        if not has_only_at_any_depth(query, _COMPUTED_AHEAD):
             return None
         below = self._keys_below(scan, term)
-        drops_rows = pipeline.limit or pipeline.row_filter or pipeline.group_filter or pipeline.window_filter
-        if query.outer or (below and not drops_rows and not (pipeline.distinct and pipeline.distinct.keys)):
+        if query.outer or (below and has_only(query, _KEEPING_ALL_VALUES)):
             return below
         return Keys(scan, term)
 
     def _keys_below(self, scan: plan.SubqueryScan, term: Expr) -> Keys | None:
         """Return the keys in the input of a subquery, which spares computing that subquery first."""
-        if not scan.query.pipeline.project or not is_regular(scan.query):
+        if not _passes_on_values(scan.query):
             return None
         definitions = definitions_of(scan, term, self._typing)
         if definitions is None or not all(map(walk.is_scalar, definitions.values())):
@@ -252,10 +292,8 @@ class _Finder:
         return self._keys_of(Substitution(definitions).term(term))
 
 
-def reads_recursion(query: plan.Query) -> bool:
-    """Return whether a query reads a recursive one. Within its step, that looks like just its start."""
-    items = (item for each in walk.queries(query) for item in walk.leaves(each.root))
-    return any(isinstance(x, plan.SubqueryScan) and x.common and x.common.is_recursive for x in items)
+def _passes_on_values(query: plan.Query) -> bool:
+    return query.pipeline.project is not None and has_only(query, _PASSING_ON_VALUES) and is_regular(query)
 
 
 def _is_full(operator: plan.Operator) -> bool:
@@ -267,12 +305,6 @@ def _filtered_side(operator: plan.Filter | plan.Join) -> plan.Operator:
     if isinstance(operator, plan.Join) and operator.side in ("LEFT", "RIGHT"):
         return operator.right if operator.side == "LEFT" else operator.left
     return operator
-
-
-def _has_a_row(query: plan.Query) -> bool:
-    pipeline = query.pipeline
-    is_total = pipeline.aggregate is not None and not pipeline.aggregate.has_keys
-    return is_total and not (pipeline.group_filter or pipeline.limit)
 
 
 def _n_uses(query: plan.Query, inner: plan.Query) -> int:

@@ -38,6 +38,10 @@ from crescando.query.execute.query_handle import n_rows_of
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, plan_query
 from crescando.query.logical import plan, walk
+from crescando.query.logical.features import (
+    features,
+)
+from crescando.query.rewrite.simplification import SIMPLIFIABLE
 from crescando.sql.clock import CLOCK, Clock, current_time
 from crescando.sql.constant import Numeral
 from crescando.sql.information_schema import is_system_table
@@ -81,6 +85,9 @@ def obstacle_to_cut(root: plan.Query) -> str | None:
         is_stable_routine = call.name == "routine" and call.routine and not call.routine.is_volatile
         if call.name not in _REPEATABLE and not is_stable_routine:
             return f"it calls {call.routine.name if call.routine else call.name}()"
+    for query in walk.queries(root):
+        if others := features(query) - SIMPLIFIABLE:
+            return f"no rewrite accepts its {min(others).name.lower().replace('_', ' ')}"
     return None
 
 

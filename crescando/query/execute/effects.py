@@ -23,13 +23,14 @@ from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import ColumnName, Literal
 from crescando.expressions.values.columns import column_from_list, take
 from crescando.query.execute.bounds import row_bounds
-from crescando.query.execute.one_state import reading_one_state
+from crescando.query.execute.one_state import reading_one_state, stored_tables
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import evaluated_queries, standalone, used_tables
+from crescando.query.logical.building import count_uses, evaluated_queries, standalone, used_tables
+from crescando.query.logical.determinism import is_deterministic
 from crescando.query.logical.given_rows import first_row_of, materialized
-from crescando.query.logical.volatility import has_effect, is_effect, is_volatile, uses_sequence
+from crescando.query.logical.volatility import has_effect, is_effect, uses_sequence
 from crescando.query.rewrite.postponement import (
     Compute,
     EffectCall,
@@ -38,7 +39,6 @@ from crescando.query.rewrite.postponement import (
     Postponed,
     RowCalls,
     Test,
-    count_uses,
     input_label,
     postponed,
     postponed_outputs,
@@ -48,7 +48,6 @@ from crescando.query.sequence_functions import Call as SequenceCall
 from crescando.query.sequence_functions import SequenceFunctions
 from crescando.query.typer import Typing
 from crescando.schema import ColumnDef, DataType
-from crescando.sql.information_schema import is_system_table
 
 Planner = Callable[[plan.Query], SqlPlan]
 
@@ -283,12 +282,6 @@ def _as_string(value: object) -> str | None:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _stored_tables(query: plan.Query) -> list[str]:
-    """Return the table of each scan that reads storage."""
-    stored = (each for each in walk.scans(query) if not (each.is_served or each.rows))
-    return [each.schema.name for each in stored if not is_system_table(each.schema)]
-
-
 class PostponedCalls(SqlPlan):
     """Runs the steps of a query, and each of `Postponed.queries` when they first need it."""
 
@@ -296,7 +289,7 @@ class PostponedCalls(SqlPlan):
         super().__init__(context)
         self._steps = EffectSteps(divided)
         self._parts = {each: plan_part(each) for each in dict.fromkeys(divided.queries)}
-        readers = list(filter(None, map(_stored_tables, self._parts)))
+        readers = list(filter(None, map(stored_tables, self._parts)))
         self._tables = list(chain.from_iterable(readers)) if len(readers) > 1 else []
         """The tables that need a snapshot, because several parts read them."""
 
@@ -333,8 +326,8 @@ def _early_queries(root: plan.Query) -> list[plan.Query]:
         if divided and divided.depends_on_order:
             early.add(query)
             absorbed.update(walk.queries(query))  # Its own plan takes care of those.
-    if early:  # All readers of a volatile WITH query must see the same rows.
-        shared = (each for each in common if is_volatile(each) and count_uses(each, root) > 1)
+    if early:  # All readers of a WITH query must see the same rows.
+        shared = (each for each in common if count_uses(each, root) > 1 and not is_deterministic(each))
         early.update(filter(_can_run_alone, shared))
     return [each for each in queries if each in early]
 
@@ -357,7 +350,7 @@ class EarlyQueries(SqlPlan):
         super().__init__(context)
         self._query, self._early, self._plan_part = query, early, plan_part
         self._tested = _tested_queries(evaluated_queries(query))
-        self._tables = _stored_tables(query)
+        self._tables = stored_tables(query)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""

@@ -8,10 +8,18 @@ from contextlib import contextmanager
 from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.futures.waiting import wait
 from crescando.query.execute.running import StatementRun
+from crescando.query.logical import plan, walk
 from crescando.query.statement_snapshot import StatementSnapshot
+from crescando.sql.information_schema import is_system_table
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 _WHAT = "the statement"
+
+
+def stored_tables(query: plan.Query) -> list[str]:
+    """Return the table of each scan that reads storage."""
+    stored = (each for each in walk.scans(query) if not (each.is_served or each.rows))
+    return [each.schema.name for each in stored if not is_system_table(each.schema)]
 
 
 @contextmanager

@@ -18,7 +18,8 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import TableQuery
 from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
 from crescando.query.locks.rows import LockedRows
-from crescando.query.logical.building import evaluated_queries, used_tables
+from crescando.query.logical.building import count_uses, evaluated_queries, used_tables
+from crescando.query.logical.determinism import is_deterministic
 from crescando.query.logical.given_rows import materialized
 from crescando.query.logical.locks import Lock, lock_of, locking_queries
 from crescando.query.logical.plan import Query
@@ -68,8 +69,10 @@ class LockingClauses:
         assert isinstance(transaction, TransactionDispatcher)
         queries = evaluated_queries(self._root)
         common = used_tables(queries)
-        # A volatile WITH query must have the same rows for the subqueries and for the rest.
-        early = [each for each in queries[:-1] if each.lock or (each in common and is_volatile(each))]
+        # A WITH query must have the same rows for the subqueries and for the rest.
+        shared = {each for each in common if count_uses(each, self._root) > 1 and not is_deterministic(each)}
+        shared.update(filter(is_volatile, common))
+        early = [each for each in queries[:-1] if each.lock or each in shared]
         with transaction.not_writing():
             copier = materialized(
                 [each for each in early if not is_correlated(each)],

@@ -1,7 +1,7 @@
 """The tree of operators that all stages after the parser share. It has no syntax and resolves no names.
 
 `plan` has the operators of queries, and `writes` and `locks` the others. `walk`, `copying` and `building`
-traverse and assemble plans.
+traverse and assemble plans, and `features` lets a rule list the operators that it accepts.
 """
 
 from crescando._moved import old_names

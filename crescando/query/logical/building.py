@@ -30,6 +30,11 @@ def used_tables(queries: Sequence[plan.Query]) -> dict[plan.Query, plan.CommonTa
     return {x.common.query: x.common for x in leaves if isinstance(x, plan.SubqueryScan) and x.common}
 
 
+def count_uses(query: plan.Query, root: plan.Query) -> int:
+    """Return in how many places a plan reads a query."""
+    return sum(walk.children(each).count(query) for each in walk.queries(root))
+
+
 def relation_names(query: plan.Query) -> set[str]:
     """Return the tables and views that a query reads at any depth."""
     leaves = [leaf for each in walk.queries(query) for leaf in walk.leaves(each.root)]

@@ -26,6 +26,8 @@ class PlanCopier:
         self._replacements = replacements or {}
         self._queries: MutableMapping[plan.Query, plan.Query] = {}
         self._tables: MutableMapping[plan.CommonTable, plan.CommonTable] = {}
+        self._recursing: set[plan.Query] = set()
+        """The parts of copied recursive queries that read a working table, and must read that of the copy."""
         self._outputs: dict[plan.Output, plan.Output] = {}
         self._references: dict[plan.Reference, Expr] = {}
 
@@ -35,7 +37,7 @@ class PlanCopier:
 
     def query(self, query: plan.Query) -> plan.Query:
         """Copy a query."""
-        if query not in self._queries and self.enters(query):
+        if query not in self._queries and (query in self._recursing or self.enters(query)):
             source = self._replacements.get(query, query)
             self._queries[query] = copy = replace(source)
             root = walk.transformed(source.root, self._with_queries)
@@ -46,7 +48,10 @@ class PlanCopier:
         return self._queries.get(query, query)
 
     def _table(self, table: plan.CommonTable) -> plan.CommonTable:
-        if table not in self._tables and self.enters(table.query):
+        if table not in self._tables and (table.query in self._recursing or self.enters(table.query)):
+            if table.is_recursive:
+                parts = walk.queries(table.query)
+                self._recursing.update(each for each in parts if table.query in walk.queries(each))
             self._tables[table] = copy = replace(table)  # First, because a recursive query reads it.
             copy.query = self.query(table.query)
             copy.is_recursive &= table.query not in self._replacements
@@ -55,9 +60,8 @@ class PlanCopier:
     def _with_queries(self, operator: plan.Operator) -> plan.Operator:
         match operator:
             case plan.SubqueryScan(common=table):
-                return replace(
-                    operator, query=self.query(operator.query), common=table and self._table(table)
-                )
+                table = table and self._table(table)
+                return replace(operator, query=self.query(operator.query), common=table)
             case plan.SetOperation():
                 return replace(operator, operands=list(map(self.query, operator.operands)))
             case plan.With():

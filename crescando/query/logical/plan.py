@@ -285,6 +285,8 @@ class SubqueryScan(Leaf, frozen=True):
     """For a view, as in `Scan`."""
     common: CommonTable | None = None
     is_lateral: bool = False
+    is_working_table: bool = False
+    """Whether it is within the step of its recursive query, and so reads the rows of one iteration."""
 
     @classmethod
     def of(cls, query: Query, fields: Sequence[Field] | None = None) -> Self:

@@ -16,7 +16,7 @@ def used_fields(query: plan.Query) -> list[plan.Field]:
     terms = query.terms()
     for operator in plan.operators(query.root):
         match operator:
-            case plan.SubqueryScan():
+            case plan.SubqueryScan(is_working_table=False):
                 terms += operator.query.outer
             case plan.SetOperation():
                 terms += (each for operand in operator.operands for each in operand.outer)

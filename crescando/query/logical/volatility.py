@@ -52,12 +52,12 @@ def subqueries_with_effects(root: plan.Query) -> set[plan.Query]:
 
 def is_volatile(query: plan.Query) -> bool:
     """Return whether a query, or a view or WITH query that it reads, calls a volatile function."""
-    return any(map(_is_volatile_call, walk.invocations(query)))
+    return any(map(is_volatile_call, walk.invocations(query)))
 
 
 def are_volatile(terms: Sequence[Expr]) -> bool:
     """Like `is_volatile`, for expressions."""
-    return any(map(_is_volatile_call, all_operands(terms)))
+    return any(map(is_volatile_call, all_operands(terms)))
 
 
 def all_operands(terms: Sequence[Expr]) -> list[plan.Operand]:
@@ -92,7 +92,8 @@ def draws_only_for_results(query: plan.Query) -> bool:
     return not uses_output and not are_volatile([term for each in rows for term in each.terms()])
 
 
-def _is_volatile_call(operand: plan.Operand) -> bool:
+def is_volatile_call(operand: plan.Operand) -> bool:
+    """Return whether an operand can have another value each time that it is evaluated."""
     if not isinstance(operand, plan.Invocation):
         return False
     return operand.routine.is_volatile if operand.routine else operand.name in DRAWS

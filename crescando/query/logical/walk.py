@@ -179,12 +179,6 @@ def queries_in(terms: Iterable[Expr]) -> list[plan.Query]:
     ]
 
 
-def has_constant_in_sets(query: plan.Query) -> bool:
-    """Return whether a grouping set has a constant key. Only its alias distinguishes it from an equal one."""
-    groups = query.pipeline.aggregate
-    return groups is not None and any(not fields([key]) for key in plan.group_keys(groups.sets))
-
-
 def has_variable_bounds(query: plan.Query) -> bool:
     """Return whether LIMIT or OFFSET is more than an expression of constants."""
     limit = query.pipeline.limit

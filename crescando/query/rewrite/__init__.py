@@ -4,5 +4,6 @@
 a query whole: first those of `simplification` to the whole plan, and then `pages` and `splits`, which divide
 one query into two.
 
-A rule's example shows a query before and after it.
+A rule lists the operators and calls that it accepts (`logical.features`), or matches one exact form. Its
+example shows a query before and after it.
 """

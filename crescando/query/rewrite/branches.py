@@ -10,10 +10,28 @@ from msgspec.structs import replace
 from crescando.expressions.expression import Expr, Literal, call
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting, with_limit, with_outputs
+from crescando.query.logical.features import (
+    DISTINCTS,
+    LIMITS,
+    PROJECTION,
+    SELECTION,
+    WINDOWS,
+    Feature,
+    has_only,
+)
 from crescando.query.logical.volatility import has_effect, have_effects, is_volatile
 from crescando.query.rewrite.normalize import unwrapped
 
 _APPEND = "UNION ALL"
+
+_LIMITING = PROJECTION | {Feature.VOLATILE_CALL, Feature.LIMIT, Feature.WITH}
+"""A query with only these counts each row of its input towards its limit."""
+
+_COUNTABLE = SELECTION | LIMITS | {Feature.VOLATILE_CALL, Feature.WITH}
+"""A query with only these has the same number of rows with any select list."""
+
+_GUARDABLE = _COUNTABLE | WINDOWS | DISTINCTS | {Feature.SORT, Feature.SET_RETURNING_CALL}
+"""A query with only these returns no rows if none passes its filter."""
 
 
 def branches(query: plan.Query) -> list[plan.Query]:
@@ -69,7 +87,7 @@ def skip_branches_beyond_limit(query: plan.Query) -> None:
     pipeline, scan = query.pipeline, query.pipeline.source
     if not (query.outer and pipeline.limit and isinstance(scan, plan.SubqueryScan)) or scan.common:
         return
-    if pipeline.row_filter or pipeline.sort or pipeline.combines_rows or walk.has_variable_bounds(query):
+    if not has_only(query, _LIMITING):
         return
     union, count, offset = unwrapped(scan.query), pipeline.limit.count, pipeline.limit.offset
     if count is None or not has_effect(union) or len(parts := branches(union)) < 2:
@@ -90,7 +108,7 @@ def _guarded(branch: plan.Query, condition: Expr, limited: plan.Query) -> plan.Q
     """Return a branch that has no rows unless a condition holds, and no more than the limit can use."""
     pipeline, limit = branch.pipeline, limited.pipeline.limit
     assert limit is not None
-    if not pipeline.project or pipeline.aggregate:
+    if not (pipeline.project and has_only(branch, _GUARDABLE)):
         return branch
     result = replace(branch.with_root(walk.with_row_filter(branch, [condition])), outer=limited.outer)
     has_one_row = isinstance(pipeline.source, plan.OneRow)
@@ -107,10 +125,7 @@ def _count_of(branch: plan.Query) -> Expr | None:
     if isinstance(branch.root, plan.Values):
         return Literal(len(branch.root.rows))
     if is_volatile(branch):
-        has_sets = any(
-            isinstance(each, plan.Invocation) and each.name == "unnest" for each in branch.operands
-        )
-        if has_sets or not pipeline.project or pipeline.combines_rows or pipeline.sort:
+        if not (pipeline.project and has_only(branch, _COUNTABLE)):
             return None
         branch = with_outputs(branch, [plan.Output("present", Literal(True), location)])
         if is_volatile(branch):

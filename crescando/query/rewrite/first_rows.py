@@ -12,10 +12,23 @@ from typing import NamedTuple
 
 from crescando.expressions.expression import Call, Expr, Literal, Ordering, call, identity_of
 from crescando.query.logical import plan, walk
-from crescando.query.logical.regularity import returns_sets
+from crescando.query.logical.features import (
+    DISTINCTS,
+    SELECTION,
+    WINDOWS,
+    Feature,
+    has_only,
+)
 from crescando.query.rewrite.divisions import Division
 
 _RANKS = "row_number", "rank"
+
+_LIMITED = SELECTION | {Feature.VOLATILE_CALL, Feature.SORT, Feature.LIMIT, Feature.WITH}
+_FIRST_OF_EACH_KEY = _LIMITED | {Feature.DISTINCT_ON}
+_RANKED = _LIMITED | WINDOWS | DISTINCTS
+
+_RANKED_FOR_READER = SELECTION | WINDOWS | {Feature.SORT, Feature.WITH}
+"""In a query with only these, no row that its reader rejects can displace another."""
 
 _ALL_ROWS = 1 << 62
 """Stands for LIMIT NULL."""
@@ -40,15 +53,15 @@ def rows_wanted(query: plan.Query, division: Division, root: plan.Query) -> Rows
             WHERE place <= 1 ORDER BY shop, id DESC
     """
     pipeline = query.pipeline
-    if pipeline.aggregate or division.upper_joins or returns_sets(query):
+    if division.upper_joins or (keys := correlated_keys(query, division)) is None:
         return None
-    if (keys := correlated_keys(query, division)) is None:
-        return None
-    if pipeline.distinct and pipeline.distinct.keys and pipeline.sort and not pipeline.window:
+    if pipeline.distinct and pipeline.sort and has_only(query, _FIRST_OF_EACH_KEY):
         return _wanted(division, [*keys, *pipeline.distinct.keys], pipeline.sort.keys, Literal(1))
-    if keys and pipeline.sort and pipeline.limit and not pipeline.combines_rows:
+    if keys and pipeline.sort and pipeline.limit and has_only(query, _LIMITED):
         n_rows = rows_through(pipeline.limit)
         return None if n_rows is None else _wanted(division, keys, pipeline.sort.keys, n_rows)
+    if not has_only(query, _RANKED):
+        return None
     if len(set(map(repr, pipeline.calls))) != 1 or (rank := pipeline.calls[0]).name not in _RANKS:
         return None
     assert rank.window is not None
@@ -111,12 +124,12 @@ def _upper_bounds(query: plan.Query, root: plan.Query) -> Iterator[tuple[Expr, E
     pipeline = query.pipeline
     yield from _comparisons(walk.tests_of(pipeline.window_filter))
     readers = [each for each in walk.queries(root) for child in walk.children(each) if child is query]
-    if len(readers) != 1 or pipeline.distinct or pipeline.limit:
+    if len(readers) != 1 or not has_only(query, _RANKED_FOR_READER):
         return
     reader = readers[0].pipeline
     for step in walk.join_steps(reader.source) or ():
         scan = step.item
-        if isinstance(scan, plan.SubqueryScan) and (scan.common or scan).query is query:
+        if isinstance(scan, plan.SubqueryScan) and scan.query is query:
             for term, bound in _comparisons([*step.conditions, *walk.tests_of(reader.row_filter)]):
                 if (field := walk.as_field(term)) in scan.fields:
                     yield pipeline.outputs[scan.positions[scan.fields.index(field)]].term, bound

@@ -15,7 +15,15 @@ from crescando.errors import StatementError
 from crescando.expressions.expression import Call, Expr, Literal
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of
-from crescando.query.logical.regularity import is_regular, returns_sets
+from crescando.query.logical.features import (
+    LIMITS,
+    PLAIN_SELECT,
+    SELECTION,
+    Feature,
+    feature_of,
+    has_only,
+)
+from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.row_order import has_ordered_input
 from crescando.query.logical.substitution import Substitution, refresh, used_fields
 from crescando.query.logical.volatility import is_volatile
@@ -24,6 +32,19 @@ from crescando.query.typer import TypedColumn, Typing
 
 _NODES_MAX = 512
 """The size of an output that is repeated, which could otherwise double with each level of subqueries."""
+
+_TAKING_EXPRESSIONS = PLAIN_SELECT | LIMITS | {Feature.VOLATILE_CALL, Feature.SET_RETURNING_CALL}
+"""In a query with only these, any expression can replace a column. A grouping set, in contrast, could make
+only one of two equal keys NULL."""
+
+_TAKING_SUBQUERIES = (SELECTION - {Feature.JOIN, Feature.SUBQUERY}) | {
+    Feature.SORT,
+    Feature.LIMIT,
+    Feature.WITH,
+    Feature.VOLATILE_CALL,
+    Feature.SET_RETURNING_CALL,
+}
+"""A subquery can replace one only here. It would run for all rows of a join, and some clauses allow none."""
 
 
 def definition(term: Expr, column: TypedColumn) -> Expr | None:
@@ -96,9 +117,8 @@ def _remove_nested_joins(query: plan.Query, typing: Typing) -> None:
 
 
 def _can_merge(query: plan.Query) -> bool:
-    return (
-        query.pipeline.only_filters and is_regular(query) and not (returns_sets(query) or is_volatile(query))
-    )
+    is_selection = query.pipeline.project is not None and has_only(query, SELECTION)
+    return is_selection and is_regular(query) and not is_volatile(query)
 
 
 def _flattened(query: plan.Query, first: plan.Field, typing: Typing) -> plan.Query | None:
@@ -107,7 +127,7 @@ def _flattened(query: plan.Query, first: plan.Field, typing: Typing) -> plan.Que
     at = next((n for n, each in enumerate(steps) if first in each.item.columns()), None)
     if at is None or not isinstance(scan := steps[at].item, plan.SubqueryScan):
         return None
-    if scan.common or not _can_merge(scan.query):
+    if feature_of(scan) is not Feature.SUBQUERY_SCAN or not _can_merge(scan.query):
         return None
     step = walk.JoinStep(scan, False, ()) if always_matches_once(steps[at]) else steps[at]
     inner = scan.query.pipeline
@@ -149,24 +169,22 @@ def _definitions(query: plan.Query, scan: plan.SubqueryScan, typing: Typing) -> 
             if (term := definition(outputs[at].term, typing.of(field))) is None:
                 return None
             found[field] = term
-    groups = query.pipeline.aggregate
-    if groups and groups.sets and not _are_distinct_columns(list(found.values())):
-        return None  # A set could make only one of two equal keys NULL.
-    # A subquery would be evaluated for the rows of the joins, and not every clause can have one.
-    pipeline = query.pipeline
-    takes_subqueries = pipeline.source is scan and not (pipeline.combines_rows or query.subqueries)
+    if not (has_only(query, _TAKING_EXPRESSIONS) or _are_distinct_columns(list(found.values()), scan.query)):
+        return None
+    takes_subqueries = query.pipeline.source is scan and has_only(query, _TAKING_SUBQUERIES)
     return found if takes_subqueries or all(map(walk.is_scalar, found.values())) else None
 
 
-def _are_distinct_columns(terms: Sequence[Expr]) -> bool:
+def _are_distinct_columns(terms: Sequence[Expr], query: plan.Query) -> bool:
+    """Return whether expressions are different columns of a query's own FROM clause."""
     fields = set(map(walk.as_field, terms))
-    return None not in fields and len(fields) == len(terms)
+    return len(fields) == len(terms) and fields.issubset(query.pipeline.source.columns())
 
 
 def _without_constant_keys(query: plan.Query) -> plan.Query:
     """Drop the keys of GROUP BY that have become constants, as long as another remains."""
     groups = query.pipeline.aggregate
-    if groups and not groups.sets:
+    if groups and feature_of(groups) is Feature.GROUPS:
         keys = [each for each in groups.terms() if walk.fields([each]) or not walk.is_scalar(each)]
         if 0 < len(keys) < len(groups.keys):
             query.rewrite(walk.replaced(query.root, groups, replace(groups, keys=keys)))
@@ -187,8 +205,8 @@ def _fold_subqueries(query: plan.Query, typing: Typing) -> None:
         return
     pipeline = query.pipeline
     rows = walk.transformed(pipeline.row_filter or pipeline.source, converted)
-    if pipeline.aggregate and pipeline.aggregate.sets:  # A key must not become a constant there.
-        query.rewrite(walk.replaced(query.root, pipeline.aggregate.input, rows))
+    if not has_only(query, _TAKING_EXPRESSIONS):
+        query.rewrite(walk.replaced(query.root, pipeline.row_filter or pipeline.source, rows))
         return
     within = partial(_with_folded_operands, typing)
     results = walk.with_results(query, walk.with_groups(query, rows, within), within)

@@ -6,6 +6,10 @@ from collections.abc import Sequence, Set
 
 from crescando.expressions.expression import Expr
 from crescando.query.logical import plan, walk
+from crescando.query.logical.features import (
+    ORDINARY_SELECT,
+    has_only,
+)
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.row_order import has_ordered_input
 
@@ -27,7 +31,9 @@ def avoid_products(query: plan.Query) -> None:
     conditions = [condition for each in steps if not each.is_left for condition in each.conditions]
     conditions += walk.tests_of(pipeline.row_filter)
     order = _connected_order(steps, list(map(walk.without_aliases, conditions)))
-    if order == sorted(order) or has_ordered_input(query) or not is_regular(query):
+    if order == sorted(order) or has_ordered_input(query):
+        return
+    if not (has_only(query, ORDINARY_SELECT) and is_regular(query)):
         return
     first, *others = (steps[n] if steps[n].is_left else steps[n]._replace(conditions=()) for n in order)
     rows = walk.filtered(walk.joined(first.item, others), conditions, query.location)

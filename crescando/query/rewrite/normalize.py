@@ -15,10 +15,32 @@ from msgspec.structs import replace
 from crescando.expressions.expression import Call, Expr, Literal, call, connect, references
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import with_outputs
+from crescando.query.logical.features import (
+    PLAIN_GROUPS,
+    SELECTION,
+    WINDOWS,
+    Feature,
+    has_only,
+)
 from crescando.query.rewrite.join_conditions import copy_constants_across_joins, make_joins_inner
 from crescando.sql.aggregates import AGGREGATES
 
 _EXTREMES = {"bool_and": "min", "every": "min", "bool_or": "max"}
+
+_SORTED_FOR_READER = (
+    SELECTION
+    | PLAIN_GROUPS
+    | WINDOWS
+    | {
+        Feature.INFERRED_GROUPS,
+        Feature.GROUPING_SETS,
+        Feature.DISTINCT,
+        Feature.SORT,
+        Feature.WITH,
+        Feature.SET_RETURNING_CALL,
+    }
+)
+"""A query with only these has the same rows without its sort."""
 
 
 def normalize(root: plan.Query) -> None:
@@ -152,7 +174,7 @@ def drop_clauses_of_tests(subquery: plan.Subquery) -> None:
     After:  SELECT id FROM shops s WHERE EXISTS (SELECT 1 FROM sales WHERE shop = s.id)
     """
     inner = subquery.query
-    if subquery.form in ("VALUE", "ARRAY") or walk.has_invocation(inner):
+    if not (subquery.form == "EXISTS" or subquery.tested) or walk.has_invocation(inner):
         return
     match inner.pipeline.limit:
         case plan.Limit(count=Literal(value=count), offset=None) as limit:
@@ -168,7 +190,7 @@ def drop_constants_of_exists(subquery: plan.Subquery) -> None:
     After:  SELECT id FROM shops s WHERE EXISTS (SELECT true FROM sales WHERE shop = s.id)
     """
     inner = subquery.query
-    if subquery.form != "EXISTS" or not inner.pipeline.only_filters:
+    if not (subquery.form == "EXISTS" and inner.pipeline.project and has_only(inner, SELECTION)):
         return
     outputs = inner.pipeline.outputs
     if all(_is_cast_literal(each.term) and each not in inner.operands for each in outputs):
@@ -198,8 +220,8 @@ def drop_order_below_groups(groups: plan.GroupBy) -> plan.Operator:
 
 def _unsorted(query: plan.Query) -> plan.Operator:
     """Return the operators of a query without its `SortBy`, unless that chooses or adds rows."""
-    sort, distinct = query.pipeline.sort, query.pipeline.distinct
-    if not sort or query.pipeline.limit or (distinct and distinct.keys):
+    sort = query.pipeline.sort
+    if not (sort and has_only(query, _SORTED_FOR_READER)):
         return query.root
     for key in sort.terms():
         if not (isinstance(key, plan.Reference) and isinstance(key.target, plan.Field | plan.Output)):

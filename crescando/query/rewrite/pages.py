@@ -12,7 +12,15 @@ from msgspec.structs import replace
 
 from crescando.expressions.expression import Expr, Ordering
 from crescando.query.logical import plan, walk
-from crescando.query.logical.regularity import returns_sets
+from crescando.query.logical.features import (
+    PLAIN_GROUPS,
+    PROJECTION,
+    SELECTION,
+    WINDOWS,
+    Feature,
+    feature_of,
+    has_only,
+)
 from crescando.query.logical.row_order import has_ordered_input
 from crescando.query.logical.substitution import Substitution, refresh, used_fields
 from crescando.query.logical.volatility import is_volatile
@@ -21,6 +29,14 @@ from crescando.query.rewrite.first_rows import rows_through
 from crescando.query.rewrite.splits import UnsplittableError, signature_of
 from crescando.query.rewrite.uniqueness import identify_joined_rows, keeps_each_row
 from crescando.query.typer import Typing
+
+_PAGED = SELECTION | {Feature.WINDOW, Feature.SORT, Feature.LIMIT, Feature.WITH}
+"""A query with only these passes each filtered row to its limit once."""
+
+_LIMITING_UNION = PROJECTION | {Feature.SORT, Feature.LIMIT, Feature.WITH}
+
+_LIMITABLE_BRANCH = SELECTION | PLAIN_GROUPS | WINDOWS | {Feature.GROUPING_SETS, Feature.DISTINCT}
+"""A sort and a limit can be added to a query with only these."""
 
 
 class PageQueries(NamedTuple):
@@ -41,7 +57,7 @@ def page_below(query: plan.Query, typing: Typing) -> PageQueries:
     pipeline, steps = query.pipeline, walk.join_steps(query.pipeline.source)
     if not (steps and pipeline.limit and rows_through(pipeline.limit) is not None) or query.outer:
         raise UnsplittableError
-    if pipeline.aggregate or pipeline.distinct or pipeline.window_filter or returns_sets(query):
+    if not has_only(query, _PAGED):
         raise UnsplittableError
     if isinstance(pipeline.source, plan.OneRow) or (not pipeline.sort and has_ordered_input(query)):
         raise UnsplittableError
@@ -64,9 +80,11 @@ def limit_branches(query: plan.Query, typing: Typing) -> None:
             UNION ALL (SELECT price FROM refunds ORDER BY 1 LIMIT 2) ORDER BY 1 LIMIT 2
     """
     pipeline, scan = query.pipeline, query.pipeline.source
-    if not (pipeline.sort and pipeline.limit and isinstance(scan, plan.SubqueryScan)) or scan.common:
+    if not (pipeline.sort and pipeline.limit and isinstance(scan, plan.SubqueryScan)):
         return
-    if pipeline.row_filter or pipeline.combines_rows or (n_rows := rows_through(pipeline.limit)) is None:
+    if feature_of(scan) is not Feature.SUBQUERY_SCAN or not has_only(query, _LIMITING_UNION):
+        return
+    if (n_rows := rows_through(pipeline.limit)) is None:
         return
     union = scan.query.root
     order = [*pipeline.sort.keys, *(Ordering(each.term, False, True) for each in pipeline.outputs)]
@@ -81,10 +99,9 @@ def limit_branches(query: plan.Query, typing: Typing) -> None:
         if (
             has_its_types
             and own.project
-            and not (own.sort or own.limit or own.with_ or returns_sets(operand))
+            and has_only(operand, _LIMITABLE_BRANCH)
+            and not is_volatile(operand)
         ):
-            if is_volatile(operand) or (own.distinct and own.distinct.keys):
-                continue
             outputs = (plan.Reference(own.outputs[positions[each]], location) for each in fields)
             keys = [
                 Ordering(x, y.is_descending, y.are_nulls_first) for x, y in zip(outputs, order, strict=True)

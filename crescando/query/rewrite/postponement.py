@@ -22,15 +22,32 @@ from msgspec.structs import replace
 
 from crescando.expressions.expression import Call, ColumnName, Expr, Literal, call, references, with_children
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import selecting, standalone, used_tables, with_limit, with_outputs
+from crescando.query.logical.building import (
+    count_uses,
+    selecting,
+    standalone,
+    used_tables,
+    with_limit,
+    with_outputs,
+)
 from crescando.query.logical.copying import copied
+from crescando.query.logical.determinism import is_deterministic
+from crescando.query.logical.features import (
+    PROJECTION,
+    SELECTION,
+    Feature,
+    has_only,
+)
 from crescando.query.logical.laziness import argument_guards, is_sorted_by_index, may_fail
-from crescando.query.logical.volatility import are_volatile, call_identity, has_effect, is_effect, is_volatile
+from crescando.query.logical.regularity import returns_sets
+from crescando.query.logical.volatility import are_volatile, call_identity, has_effect, is_effect
 from crescando.query.rewrite.branches import branches, only_appends
 from crescando.query.rewrite.normalize import unwrapped
 
 _ROWS_MAX = 1 << 56
 """Replaces a larger bound, so that a sum of bounds cannot overflow."""
+
+_ROW_WISE = SELECTION | {Feature.VOLATILE_CALL, Feature.SORT, Feature.LIMIT, Feature.WITH}
 
 
 class EffectCall(NamedTuple):
@@ -101,7 +118,7 @@ class Postponed(NamedTuple):
         """Whether it is more than one call for all rows, or the calls of a single row."""
         if self.branches or any(isinstance(each, Fetch) for each in self.steps):
             return True
-        if isinstance(self.input.pipeline.source, plan.OneRow) and not _unnests(self.input):
+        if isinstance(self.input.pipeline.source, plan.OneRow) and not returns_sets(self.input):
             return False
         if any(each.pipeline.sort or each.pipeline.limit for each in self.levels):
             return True
@@ -183,13 +200,9 @@ def postponed_outputs(query: plan.Query) -> Postponed | None:
     return None
 
 
-def _unnests(query: plan.Query) -> bool:
-    return any(isinstance(each, plan.Invocation) and each.name == "unnest" for each in query.operands)
-
-
 def _is_row_wise(query: plan.Query) -> bool:
     """Return whether each row that passes a query's filter becomes one row below its limit."""
-    return not (query.pipeline.combines_rows or _unnests(query) or walk.has_variable_bounds(query))
+    return has_only(query, _ROW_WISE)
 
 
 def _streamed_query(query: plan.Query, root: plan.Query) -> plan.Query | None:
@@ -205,14 +218,11 @@ def _streamed_query(query: plan.Query, root: plan.Query) -> plan.Query | None:
     return inner if has_effect(inner) else None
 
 
-def count_uses(query: plan.Query, root: plan.Query) -> int:
-    """Return in how many places a plan reads a query."""
-    return sum(walk.children(each).count(query) for each in walk.queries(root))
-
-
 def _shares_no_rows(part: plan.Query, root: plan.Query) -> bool:
-    """Return whether a part of a plan can run by itself without repeating a volatile WITH query."""
-    return all(count_uses(each, root) <= 1 for each in used_tables(walk.queries(part)) if is_volatile(each))
+    """Return whether a part of a plan can run by itself without reading other rows of a WITH query."""
+    return all(
+        count_uses(each, root) <= 1 or is_deterministic(each) for each in used_tables(walk.queries(part))
+    )
 
 
 def _conditional_subqueries(term: Expr, *, is_conditional: bool) -> Iterator[plan.Subquery]:
@@ -230,9 +240,9 @@ def _conditional_subqueries(term: Expr, *, is_conditional: bool) -> Iterator[pla
 
 def _only_selects(query: plan.Query) -> bool:
     """Return whether a query is just a select list with one row."""
-    pipeline = query.pipeline
-    is_plain = pipeline.only_filters and not (pipeline.row_filter or _unnests(query))
-    return is_plain and isinstance(pipeline.source, plan.OneRow)
+    return isinstance(query.pipeline.source, plan.OneRow) and has_only(
+        query, PROJECTION | {Feature.VOLATILE_CALL}
+    )
 
 
 def _definition(operand: plan.Operand) -> Expr | None:

@@ -12,12 +12,21 @@ from msgspec.structs import replace
 from crescando.expressions.expression import Literal
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
-from crescando.query.logical.regularity import is_regular, returns_sets
+from crescando.query.logical.features import (
+    ORDINARY_SELECT,
+    Feature,
+    feature_of,
+    has_only,
+)
+from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh, used_fields
 from crescando.query.logical.volatility import are_volatile, is_volatile
 from crescando.query.rewrite.branches import only_appends
 from crescando.query.rewrite.uniqueness import identify_rows, keeps_each_row
 from crescando.query.typer import Typing
+
+_PRUNABLE = ORDINARY_SELECT - {Feature.DISTINCT}
+"""In a query with only these, an output that no clause uses matters only if it `_affects_rows`."""
 
 
 def prune(root: plan.Query, typing: Typing) -> None:
@@ -48,7 +57,7 @@ def _prune_table(root: plan.Query, table: plan.CommonTable, typing: Typing) -> N
         for leaf in walk.leaves(reader.root)
         if isinstance(leaf, plan.SubqueryScan) and leaf.common is table
     ]
-    if not (table.is_recursive or table.query.outer):
+    if all(feature_of(scan) is Feature.SHARED_SCAN for _, scan in uses) and not table.query.outer:
         used = {at for reader, scan in uses for at in _used_positions(reader, scan)}
         kept = _needed(table.query, used or {0}, typing)
         _keep_outputs(table.query, kept)
@@ -71,7 +80,7 @@ def _prune_inputs(query: plan.Query, typing: Typing) -> None:
                 _prune_inputs(each, typing)
         elif _remove_join(query, leaf, typing):
             continue
-        elif isinstance(leaf, plan.SubqueryScan) and not leaf.common:
+        elif isinstance(leaf, plan.SubqueryScan) and feature_of(leaf) is Feature.SUBQUERY_SCAN:
             kept = _needed(leaf.query, _used_positions(query, leaf), typing)
             _keep_outputs(leaf.query, kept)
             _prune_inputs(leaf.query, typing)
@@ -118,7 +127,7 @@ def _needed(query: plan.Query, used: Collection[int], typing: Typing) -> list[in
         while (more := {at for each in union.operands for at in _needed(each, kept, typing)}) != kept:
             kept = more
         return sorted(kept)
-    if not pipeline.project or not is_regular(query) or (pipeline.distinct and not pipeline.distinct.keys):
+    if not (pipeline.project and has_only(query, _PRUNABLE) and is_regular(query)):
         return everything
     outputs = pipeline.outputs
     wanted = {outputs[at] for at in (*used, *_tie_breakers(query, used, typing))}
@@ -150,7 +159,7 @@ def _tie_breakers(query: plan.Query, used: Collection[int], typing: Typing) -> r
         return range(0)
     terms = list(map(walk.without_aliases, pipeline.sort.terms()))
     for at in range(max(used, default=0)):
-        if not returns_sets(query) and identify_rows(query, terms, typing):
+        if identify_rows(query, terms, typing):
             return range(at)
         terms.append(walk.without_aliases(pipeline.outputs[at].term))
     return range(max(used, default=0))

@@ -14,12 +14,51 @@ from msgspec.structs import replace
 from crescando.errors import StatementError
 from crescando.expressions.expression import Call, Expr, InList, Literal, identity_of
 from crescando.query.logical import plan, walk
-from crescando.query.logical.regularity import is_regular, returns_sets
+from crescando.query.logical.features import (
+    DISTINCTS,
+    PLAIN_GROUPS,
+    SELECTION,
+    SET_OPERATIONS,
+    WINDOWS,
+    Feature,
+    feature_of,
+    has_only,
+)
+from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import Substitution, used_fields
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.rewrite.flattening import definition, definitions_of
 from crescando.query.typer import Typing
 from crescando.sql.tree import COMPARISON_SYMBOLS
+
+_FILTERED_ON_INPUT = (
+    SELECTION
+    | SET_OPERATIONS
+    | WINDOWS
+    | DISTINCTS
+    | {
+        Feature.GROUPS,
+        Feature.GROUP_FILTER,
+        Feature.SORT,
+        Feature.WITH,
+        Feature.SET_RETURNING_CALL,
+    }
+)
+"""In a query with only these, each row depends only on the input rows of its own group or partition."""
+
+_FILTERED_ON_RESULTS = (
+    (SELECTION - {Feature.SUBQUERY})
+    | PLAIN_GROUPS
+    | WINDOWS
+    | {
+        Feature.GROUPING_SETS,
+        Feature.SORT,
+        Feature.WITH,
+    }
+)
+"""A query with only these returns one row for each that passes the filter of its groups or windows."""
+
+_REDUCIBLE = SELECTION | PLAIN_GROUPS | WINDOWS | DISTINCTS | {Feature.GROUPING_SETS, Feature.WITH}
 
 
 class OnRows(NamedTuple):
@@ -37,7 +76,7 @@ def on_input_rows(scan: plan.SubqueryScan, term: Expr, typing: Typing) -> list[O
     """
     used = walk.fields([term])
     positions = {field: at for field, at in zip(scan.fields, scan.positions, strict=True) if field in used}
-    if scan.common or is_volatile(scan.query):
+    if feature_of(scan) is not Feature.SUBQUERY_SCAN or is_volatile(scan.query):
         return None
     with suppress(StatementError):  # The expression has become too large.
         return _below(scan.query, term, positions, typing)
@@ -48,7 +87,7 @@ def _below(
     query: plan.Query, term: Expr, positions: dict[plan.Field, int], typing: Typing
 ) -> list[OnRows] | None:
     pipeline = query.pipeline
-    if pipeline.limit or not is_regular(query):
+    if not (has_only(query, _FILTERED_ON_INPUT) and is_regular(query)):
         return None
     if not pipeline.only_filters and _may_see_spellings(term, typing):
         return None
@@ -79,8 +118,8 @@ def _may_see_spellings(term: Expr, typing: Typing) -> bool:
 
 def _can_filter_by(query: plan.Query, output: Expr) -> bool:
     """Return whether removing the input rows with one value of a column removes just those output rows."""
-    pipeline, groups = query.pipeline, query.pipeline.aggregate
-    if not walk.is_scalar(output) or (groups and (groups.sets or not groups.keys)):
+    pipeline = query.pipeline
+    if not walk.is_scalar(output):
         return False
     partitions = [each.window.partition for each in pipeline.calls if each.window]
     if pipeline.distinct and pipeline.distinct.keys:
@@ -96,39 +135,35 @@ def _is_local(test: Expr, leaf: plan.Leaf) -> bool:
 
 def local_tests(query: plan.Query, leaf: plan.Leaf) -> list[Expr]:
     """Return the conditions of a query that only select among the rows of one leaf."""
-    tests: list[Expr] = []
-    for operator in reversed(plan.operators(query.pipeline.row_filter or query.pipeline.source)):
-        if isinstance(operator, plan.Filter):
-            tests += walk.tests_of(operator)
-        elif isinstance(operator, plan.Join) and leaf in walk.leaves(operator):
-            side = "RIGHT" if leaf in walk.leaves(operator.right) else "LEFT"
-            if operator.side in ("LEFT", "RIGHT", "FULL") and operator.side != side:
-                tests = []  # A row without a match would take the place of a removed one.
-            if operator.side not in (side, "FULL"):
-                tests += walk.tests_of(operator)
+    tests = (test for each in _filters_of(query, leaf) for test in walk.tests_of(each))
     return [each for each in tests if _is_local(each, leaf)]
 
 
-def without_tests(root: plan.Operator, tests: Sequence[Expr]) -> plan.Operator:
-    """Remove some conjuncts from the conditions of a query's rows."""
-    removed = set(map(id, tests))
+def _filters_of(query: plan.Query, leaf: plan.Leaf) -> list[plan.Filter | plan.Join]:
+    """Return the operators whose conditions can move down to a leaf, from the top."""
+    found: list[plan.Filter | plan.Join] = []
+    for operator in reversed(plan.operators(query.pipeline.row_filter or query.pipeline.source)):
+        if isinstance(operator, plan.Filter):
+            found.append(operator)
+        elif isinstance(operator, plan.Join) and leaf in walk.leaves(operator):
+            side, other = ("RIGHT", "LEFT") if leaf in walk.leaves(operator.right) else ("LEFT", "RIGHT")
+            if operator.side not in ("INNER", plan.COMMA, side):
+                found = []  # A row without a match would take the place of a removed one.
+            if operator.side in ("INNER", plan.COMMA, other):
+                found.append(operator)
+    return found
 
-    def converted(operator: plan.Operator) -> plan.Operator:
-        if not isinstance(operator, plan.Filter | plan.Join):
-            return operator
+
+def _without_tests(query: plan.Query, leaf: plan.Leaf, tests: Sequence[Expr]) -> plan.Operator:
+    """Remove some `local_tests`. Other operators can have the same expression, and must keep it."""
+    root, removed = query.root, set(map(id, tests))
+    for operator in _filters_of(query, leaf) if tests else ():
         kept = [each for each in walk.tests_of(operator) if id(each) not in removed]
-        if len(kept) == len(walk.tests_of(operator)):
-            return operator
         if isinstance(operator, plan.Join):
-            return replace(operator, on=walk.conjunction(kept))
-        return walk.filtered(operator.input, kept, operator.location)
-
-    return walk.transformed(root, converted)
-
-
-def _with_rows(query: plan.Query, moved: Sequence[Expr]) -> plan.Operator:
-    rows = query.pipeline.row_filter or query.pipeline.source
-    return walk.replaced(query.root, rows, without_tests(rows, moved))
+            root = walk.replaced(root, operator, replace(operator, on=walk.conjunction(kept)))
+        else:
+            root = walk.replaced(root, operator, walk.filtered(operator.input, kept, operator.location))
+    return root
 
 
 def push_filters(query: plan.Query, typing: Typing) -> None:
@@ -144,7 +179,7 @@ def push_filters(query: plan.Query, typing: Typing) -> None:
             moved = [
                 each for each in local_tests(query, scan) if _push(scan, walk.without_aliases(each), typing)
             ]
-            query.rewrite(_with_rows(query, moved))
+            query.rewrite(_without_tests(query, scan, moved))
 
 
 def _push(scan: plan.SubqueryScan, test: Expr, typing: Typing) -> bool:
@@ -154,9 +189,9 @@ def _push(scan: plan.SubqueryScan, test: Expr, typing: Typing) -> bool:
             inner.rewrite(walk.with_row_filter(inner, [term]))
         return True
     inner, pipeline = scan.query, scan.query.pipeline
-    if scan.common or not pipeline.calls or pipeline.limit or pipeline.distinct or inner.subqueries:
+    if feature_of(scan) is not Feature.SUBQUERY_SCAN or not has_only(inner, _FILTERED_ON_RESULTS):
         return False
-    if returns_sets(inner) or is_volatile(inner) or not is_regular(inner) or not pipeline.project:
+    if not (pipeline.project and pipeline.calls and is_regular(inner)) or is_volatile(inner):
         return False
     definitions = definitions_of(scan, test, typing)
     if definitions is None:
@@ -175,7 +210,7 @@ def enclose(query: plan.Query, leaf: plan.Leaf) -> plan.Query:
             LEFT JOIN (SELECT shop, price FROM sales WHERE kind = 'a') x ON shop < s.id
     """
     tests, location = local_tests(query, leaf), query.location
-    query.rewrite(_with_rows(query, tests))
+    query.rewrite(_without_tests(query, leaf, tests))
     # The subquery's scan takes over the columns, so that no expression above it changes.
     used = set(used_fields(query))
     inner = {each: replace(each) for each in leaf.fields}
@@ -201,10 +236,8 @@ def reduce_tested_rows(query: plan.Query) -> None:
     for subquery in query.subqueries:
         inner, pipeline = subquery.query, subquery.query.pipeline
         if (
-            not pipeline.project
+            not (pipeline.project and has_only(inner, _REDUCIBLE))
             or inner.outer
-            or pipeline.sort
-            or pipeline.limit
             or walk.has_invocation(inner)
         ):
             continue

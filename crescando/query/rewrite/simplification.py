@@ -8,6 +8,12 @@ from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries, outputs_of, with_outputs
+from crescando.query.logical.features import (
+    ORDINARY_SELECT,
+    SET_OPERATIONS,
+    Feature,
+    has_only,
+)
 from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh, used_fields
@@ -17,6 +23,9 @@ from crescando.query.rewrite.pruning import prune
 from crescando.query.rewrite.pushdown import push_filters
 from crescando.query.rewrite.unsharing import unshared
 from crescando.query.typer import Typing
+
+SIMPLIFIABLE = ORDINARY_SELECT | SET_OPERATIONS | {Feature.VALUES, Feature.INFERRED_GROUPS}
+"""What a plan can have at any depth, since the rules move conditions and columns between its queries."""
 
 
 def simplified(query: plan.Query, typing: Typing) -> plan.Query:
@@ -28,15 +37,19 @@ def simplified(query: plan.Query, typing: Typing) -> plan.Query:
     for each in evaluated_queries(root):
         _add_select_list(refresh(each), typing)
         _add_determined_keys(each)
-        if each.pipeline.project and is_regular(each):
+        if _is_ordinary_select(each):
             flatten(each, typing)
     for each in reversed(evaluated_queries(root)):
-        if each.pipeline.project and is_regular(each):
+        if _is_ordinary_select(each):
             normalize_joins(each)
             push_filters(each, typing)
     prune(root, typing)
     typing.forget_queries()
     return root
+
+
+def _is_ordinary_select(query: plan.Query) -> bool:
+    return query.pipeline.project is not None and has_only(query, ORDINARY_SELECT) and is_regular(query)
 
 
 def _add_select_list(query: plan.Query, typing: Typing) -> None:

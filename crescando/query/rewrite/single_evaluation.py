@@ -18,6 +18,12 @@ from crescando.expressions.expression import Call, Expr, Literal, call, identity
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of
 from crescando.query.logical.copying import PlanCopier, copied
+from crescando.query.logical.features import (
+    LIMITS,
+    SELECTION,
+    Feature,
+    has_only,
+)
 from crescando.query.logical.laziness import argument_guards, is_sorted_by_index
 from crescando.query.logical.volatility import (
     are_volatile,
@@ -30,6 +36,9 @@ from crescando.query.rewrite.branches import skip_branches_beyond_limit
 from crescando.schema import TableSchema
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})
+
+_LIMITED_ROWS = SELECTION | LIMITS | {Feature.VOLATILE_CALL, Feature.SORT, Feature.WITH}
+"""In a query with only these, the select list has no part in choosing the rows."""
 
 
 def evaluate_once(root: plan.Query) -> None:
@@ -329,14 +338,9 @@ def _select_after_limit(query: plan.Query) -> None:
     ``SELECT f(kind) FROM (SELECT kind FROM sales ORDER BY id LIMIT 2) stage``.
     """
     pipeline = query.pipeline
-    if not (pipeline.project and pipeline.limit) or pipeline.combines_rows:
+    if not (pipeline.project and pipeline.limit and has_only(query, _LIMITED_ROWS)):
         return
-    unnests = any(isinstance(each, plan.Invocation) and each.name == "unnest" for each in query.operands)
-    if (
-        unnests
-        or isinstance(pipeline.source, plan.OneRow)
-        or (pipeline.sort and are_volatile(pipeline.sort.terms()))
-    ):
+    if isinstance(pipeline.source, plan.OneRow) or (pipeline.sort and are_volatile(pipeline.sort.terms())):
         return
     stage = _Stage(query, {}, is_grouped=False)
     project = stage.with_terms(pipeline.project)

@@ -21,6 +21,13 @@ from crescando.expressions.expression import (
     with_columns,
 )
 from crescando.query.logical import plan, walk
+from crescando.query.logical.determinism import is_deterministic
+from crescando.query.logical.features import (
+    PLAIN_SELECT,
+    Feature,
+    feature_of,
+    has_only,
+)
 from crescando.query.logical.laziness import is_strict
 from crescando.query.logical.substitution import Substitution, refresh
 from crescando.query.rewrite.divisions import Division
@@ -29,6 +36,9 @@ from crescando.schema import DataType
 
 _SUM_FORMS = "widen", "float8up"
 """Calls that select the kind of a sum, and so must stay directly below it."""
+
+_SPLITTABLE = PLAIN_SELECT | {Feature.GROUPING_SETS, Feature.VOLATILE_CALL, Feature.SET_RETURNING_CALL}
+"""Volatile and set-returning calls stay in the upper query."""
 
 _Halves = tuple[plan.Operator, plan.Operator]
 
@@ -64,9 +74,7 @@ class Split:
         self._lower_fields = division.fields
         groups = query.pipeline.aggregate
         self._keys = list(map(walk.without_aliases, groups.terms())) if groups else []
-        if (groups and groups.infers_keys) or not all(map(walk.is_scalar, self._keys)):
-            raise UnsplittableError
-        if walk.has_constant_in_sets(query) or walk.has_variable_bounds(query):
+        if not (has_only(query, _SPLITTABLE) and all(map(walk.is_scalar, self._keys))):
             raise UnsplittableError
         self._outputs: list[plan.Output] = []
         self._exported: dict[str, plan.Field] = {}
@@ -158,6 +166,8 @@ class GroupsBelow(Split):
         groups = query.pipeline.aggregate
         if division.upper_joins or division.upper_conditions or not groups:
             raise UnsplittableError
+        if not walk.fields(self._keys) <= self._lower_fields:
+            raise UnsplittableError  # The lower query must not be correlated.
         having = list(map(walk.without_aliases, walk.tests_of(query.pipeline.group_filter)))
         lower_tests = [each for each in having if self._can_export(each)]
         upper_tests = [self._above(each) for each in having if not self._can_export(each)]
@@ -326,6 +336,9 @@ def below_union(split: Split, types_of: Callable[[plan.Query], object]) -> list[
             continue
         union = scan.query.root
         if not isinstance(union, plan.SetOperation) or set(union.operators) != {"UNION ALL"}:
+            continue
+        can_be_repeated = feature_of(scan) is Feature.SHARED_SCAN and is_deterministic(scan.query)
+        if not (feature_of(scan) is Feature.SUBQUERY_SCAN or can_be_repeated):
             continue
         operands = list(map(unwrapped, union.operands))
         are_reduced = all(each.pipeline.aggregate for each in operands)

@@ -7,8 +7,18 @@ from collections.abc import Collection, Mapping
 from crescando.expressions.expression import Call, Expr, Literal, Placeholder, identity_of
 from crescando.expressions.parameters import Value
 from crescando.query.logical import plan, walk
-from crescando.query.logical.regularity import returns_sets
+from crescando.query.logical.features import (
+    DISTINCTS,
+    PLAIN_SELECT,
+    PROJECTION,
+    Feature,
+    has_only,
+)
 from crescando.query.typer import Typing
+
+_KEEPING_ONE_ROW = (
+    PROJECTION | DISTINCTS | {Feature.WINDOW, Feature.SORT, Feature.WITH, Feature.VOLATILE_CALL}
+)
 
 
 def row_count(term: Expr | None, values: Mapping[int | str, Value]) -> int | None:
@@ -23,18 +33,15 @@ def row_count(term: Expr | None, values: Mapping[int | str, Value]) -> int | Non
 
 def always_has_one_row(query: plan.Query) -> bool:
     """Return whether a query aggregates all its rows, or has no tables and no conditions."""
-    pipeline = query.pipeline
-    if pipeline.limit or pipeline.group_filter or pipeline.window_filter or returns_sets(query):
-        return False
-    if pipeline.aggregate:
-        return not pipeline.aggregate.has_keys
-    return isinstance(pipeline.source, plan.OneRow) and not pipeline.row_filter
+    if query.pipeline.aggregate:
+        return has_only(query, _KEEPING_ONE_ROW | {Feature.ROW_FILTER, Feature.TOTAL})
+    return isinstance(query.pipeline.source, plan.OneRow) and has_only(query, _KEEPING_ONE_ROW)
 
 
 def always_matches_once(step: walk.JoinStep) -> bool:
     """Return whether a join has no condition, and its subquery `always_has_one_row`."""
     item = step.item
-    if not isinstance(item, plan.SubqueryScan) or (item.common and item.common.is_recursive):
+    if not isinstance(item, plan.SubqueryScan):
         return False
     is_unconditional = all(isinstance(each, Literal) and each.value is True for each in step.conditions)
     return is_unconditional and always_has_one_row(item.query)
@@ -65,20 +72,22 @@ def is_unique(item: plan.Operator, fields: Collection[plan.Field | None], typing
     if isinstance(item, plan.Scan):
         names = {name for field, name in zip(item.fields, item.names, strict=True) if field in fields}
         return bool(item.schema.unique_key) and names.issuperset(item.schema.unique_key)
-    if not isinstance(item, plan.SubqueryScan) or (item.common and item.common.is_recursive):
+    if not isinstance(item, plan.SubqueryScan):
         return False
     query, pipeline = item.query, item.query.pipeline
     count = row_count(pipeline.limit.count, typing.values) if pipeline.limit else None
     if count is not None and count <= 1:
         return True
-    if not pipeline.project or returns_sets(query):
+    if not pipeline.project:
         return False
     positions = [at for field, at in zip(item.fields, item.positions, strict=True) if field in fields]
     return identify_rows(query, [walk.without_aliases(pipeline.outputs[at].term) for at in positions], typing)
 
 
 def identify_rows(query: plan.Query, terms: Collection[Expr], typing: Typing) -> bool:
-    """Return whether no two rows of a SELECT without set-returning calls agree in some expressions."""
+    """Return whether no two rows of a SELECT agree in some expressions."""
+    if not has_only(query, PLAIN_SELECT):
+        return False
     pipeline, known = query.pipeline, set(map(identity_of, terms))
 
     def are_known(keys: Collection[Expr]) -> bool:
@@ -87,7 +96,7 @@ def identify_rows(query: plan.Query, terms: Collection[Expr], typing: Typing) ->
     if pipeline.distinct and are_known(pipeline.distinct.keys or [each.term for each in pipeline.outputs]):
         return True
     if groups := pipeline.aggregate:
-        return not (groups.sets or groups.infers_keys) and are_known(groups.terms())
+        return are_known(groups.terms())
     if isinstance(pipeline.source, plan.OneRow):
         return True
     steps = walk.join_steps(pipeline.source)

@@ -15,8 +15,21 @@ from crescando.expressions.expression import Expr
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
 from crescando.query.logical.copying import PlanCopier
+from crescando.query.logical.features import (
+    Feature,
+    has_only,
+)
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.volatility import is_volatile
+
+_CONSTANT = {
+    Feature.NO_TABLE,
+    Feature.ROW_FILTER,
+    Feature.SELECT_LIST,
+    Feature.STABLE_CALL,
+    Feature.SET_RETURNING_CALL,
+}
+"""Each copy of a query with only these has the same rows."""
 
 
 def unshared(root: plan.Query) -> plan.Query:
@@ -39,7 +52,7 @@ def _can_inline(table: plan.CommonTable, n_uses: int) -> bool:
         return all(map(is_regular, walk.queries(query)))
     if table.is_recursive or query.outer or is_volatile(query):
         return False
-    return n_uses == 1 or (isinstance(query.pipeline.source, plan.OneRow) and not query.subqueries)
+    return n_uses == 1 or has_only(query, _CONSTANT)
 
 
 class _Unsharer(PlanCopier):
@@ -79,6 +92,11 @@ class _Unsharer(PlanCopier):
             case plan.SubqueryScan() if operator.view or operator.common in self._inlined:
                 query = _Unsharer(self._inlined, self).query(operator.query)
                 return plan.SubqueryScan(list(map(self._field, operator.fields)), query, operator.positions)
+            case plan.SubqueryScan(common=plan.CommonTable() as table):
+                # `normalize` may have given the scan a simpler variant, which later rules would not update.
+                operator = replace(
+                    operator, fields=list(map(self._field, operator.fields)), query=table.query
+                )
             case plan.Leaf():
                 operator = replace(operator, fields=list(map(self._field, operator.fields)))
         return super()._with_queries(operator)

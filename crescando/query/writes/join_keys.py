@@ -15,7 +15,8 @@ from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries, selecting, with_limit
-from crescando.query.logical.volatility import is_repeatable, is_volatile
+from crescando.query.logical.determinism import is_deterministic
+from crescando.query.logical.volatility import is_repeatable
 from crescando.query.writes.one_position import Plans, on_one_state
 from crescando.query.writes.row_source import plan_without_locks
 from crescando.schema import DataType
@@ -86,8 +87,8 @@ def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _J
             continue
         keys = selecting(rows, [other], location)
         used = [*keys.operands, *(x.target for each in walk.children(keys) for x in each.outer)]
-        if not own.isdisjoint(used) or is_volatile(keys):  # The write's own query would find other keys.
-            return None
+        if not own.isdisjoint(used) or not is_deterministic(keys):
+            return None  # The write's own query could find other keys.
         keys = with_limit(keys.with_root(plan.Distinct(keys.root)), Literal(KEYS_MAX + 1))
         leaves = (leaf for each in evaluated_queries(keys) for leaf in walk.leaves(each.pipeline.source))
         can_change = any(isinstance(each, plan.Scan) and not each.rows for each in leaves)

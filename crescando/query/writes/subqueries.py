@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import nullcontext
 from functools import cached_property
 
 from crescando.client.data.answer import Answer
 from crescando.errors import ReadFailedError
 from crescando.expressions.binder.template import Params
+from crescando.query.execute.one_state import reading_one_state, stored_tables
 from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb
 from crescando.query.logical import plan
 from crescando.query.logical.building import evaluated_queries, standalone, used_tables
+from crescando.query.logical.determinism import is_deterministic
 from crescando.query.logical.given_rows import first_row_of, materialized
 from crescando.query.logical.locks import locking_queries
-from crescando.query.logical.volatility import has_effect, is_volatile
+from crescando.query.logical.volatility import has_effect
 from crescando.query.logical.writes import Insert, Write
 from crescando.query.typer import Typing
 from crescando.query.writes.failures import Failure, depends_on_rows
@@ -65,10 +68,17 @@ class Subqueries:
         readers = Counter(x for each in self._queries.values() for x in evaluated_queries(each))
         common = used_tables(list(readers))
         shared = [each for each in readers if each in common and readers[each] > 1 and not each.outer]
-        return [each for each in shared if is_volatile(each) or locking_queries(each)]
+        return [each for each in shared if locking_queries(each) or not is_deterministic(each)]
 
     def results(self, run: StatementRun, params: Params) -> dict[int | str, Answer | Failure]:
         """Run the subqueries, and return their results by parameter."""
+        if not (self._shared and self.only_read):
+            return self._results(run, params)
+        tables = {table for each in self._queries.values() for table in stored_tables(each)}
+        with reading_one_state(run, tables) if tables else nullcontext():
+            return self._results(run, params)
+
+    def _results(self, run: StatementRun, params: Params) -> dict[int | str, Answer | Failure]:
         plans, context = self._plans, self._context
         if self._shared:
             copier = materialized(self._shared, lambda x: plan_row_source(context, x).run(run, params))

@@ -113,7 +113,7 @@ class Sources(CallBinder, ABC):
         """Return the output that a key of GROUP BY names, or else the key."""
         if key.key == "number":
             return next((x for n, x in enumerate(outputs, 1) if str(n) == key.value), key)
-        if key.key != "column" or any(each.name == key.name for each in self.scope.columns):
+        if key.key != "column" or key.table or any(each.name == key.name for each in self.scope.columns):
             return key
         return next((x for x in outputs if key.name == (x.alias if x.key == "alias" else x.this)), key)
 

@@ -20,7 +20,14 @@ from crescando.query.execute.interpreter.vectors import (
     spelling_of,
 )
 from crescando.query.logical import plan, walk
-from crescando.query.logical.regularity import returns_sets
+from crescando.query.logical.features import (
+    LIMITS,
+    SELECTION,
+    Feature,
+    has_only,
+)
+
+_LIMITED_ROWS = SELECTION | LIMITS | {Feature.SORT, Feature.WITH}
 
 
 def projected(expressions: Expressions, query: plan.Query, rows: VectorRows) -> Result:
@@ -62,7 +69,7 @@ def chosen(expressions: Expressions, query: plan.Query, rows: VectorRows) -> Res
 def first_rows(expressions: Expressions, query: plan.Query, rows: VectorRows) -> FirstPartners | None:
     """Return which of its filtered rows a query needs for each owner, if a column and a limit decide that."""
     pipeline = query.pipeline
-    if not (pipeline.sort and pipeline.limit) or pipeline.combines_rows or returns_sets(query):
+    if not (pipeline.sort and pipeline.limit and has_only(query, _LIMITED_ROWS)):
         return None
     first, (_, stop) = pipeline.sort.keys[0], _bounds(expressions, pipeline.limit)
     field = walk.as_field(walk.without_aliases(first.term))

@@ -27,6 +27,7 @@ from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import SCALAR, JoinBinder, JoinColumn, tables_of
 from crescando.query.execute.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
 from crescando.query.logical import plan, walk
+from crescando.query.logical.regularity import has_outer_aggregate
 from crescando.query.rewrite.first_rows import RowsWanted
 from crescando.query.typer import Typing
 from crescando.schema import TableSchema
@@ -249,6 +250,8 @@ class JoinQuery(Select):
                     self.conditions += self._conjuncts(each)
 
     def _nested(self, subquery: plan.Subquery) -> JoinQuery:
+        if has_outer_aggregate(subquery.query):  # Merging may turn its outer columns into constants.
+            raise UnshareableError("a subquery aggregates the outer query's columns")
         query = JoinQuery(subquery.query, self)
         if query.order_by:  # Never bound, it could hide a type error.
             raise UnshareableError("a subquery has ORDER BY")
