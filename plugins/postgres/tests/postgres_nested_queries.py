@@ -1,13 +1,15 @@
-"""Generates nested queries, and compares their results with PostgreSQL's.
+"""Generates nested queries and writes, and compares their results with PostgreSQL's.
 
 The queries combine lateral joins, correlated subqueries with limits and aggregates, views, series, functions,
-set operations and pages. The tables have NULL and duplicate keys, and one is empty. Each limit follows an
-order that is total for what the query returns.
+set operations, pages, recursion, grouping sets and set-returning calls. The tables have NULL and duplicate
+keys, and one is empty. Each limit follows an order that is total for what the query returns.
 
-usage: postgres_nested_queries.py [--count N] [--seed N] [--storages N]
+usage: PYTHONPATH=plugins/postgres/tests python -m tests.thresholds postgres_nested_queries
+           [--count N] [--seed N] [--storages N]
 """
 
 import argparse
+import gc
 import sys
 from collections import Counter
 from contextlib import closing
@@ -15,14 +17,20 @@ from decimal import Decimal
 from random import Random
 from typing import NamedTuple
 
-import psycopg
 from crescando_postgres.follow import Follower
 
 import crescando
-from crescando.errors import CrescandoError
-from crescando.query.cut import schedule
 
-COLUMNS = {"id": "int", "k": "int", "v": "int", "s": "text", "d": "date", "n": "numeric", "f": "float8"}
+COLUMNS = {
+    "id": "int",
+    "k": "int",
+    "v": "int",
+    "s": "text",
+    "d": "date",
+    "n": "numeric",
+    "f": "float8",
+    "b": "bool",
+}
 SIZES = {"parents": 9, "children": 40, "notes": 25, "nothing": 0}
 
 VIEWS = """
@@ -53,6 +61,24 @@ CREATE FUNCTION first_notes(parent bigint) RETURNS TABLE (id int, s text) LANGUA
     AS 'SELECT n.id, n.s FROM notes n WHERE n.k = parent ORDER BY n.id LIMIT 2'
 """
 
+VOLATILE = (
+    "SELECT c0 + floor(random()) + 1, count(*) FROM {} GROUP BY c0 + floor(random())",
+    "SELECT max(c0 + (SELECT floor(random()) FROM parents LIMIT 1)) FROM {}",
+    "SELECT c0, nextval('tickets') > 0 FROM {} ORDER BY 1 LIMIT 2",
+    "SELECT (SELECT nextval('tickets') > 0 FROM notes WHERE k = c0 ORDER BY id LIMIT 1) FROM {}",
+    "SELECT (SELECT true FROM notes WHERE k = c0 UNION ALL SELECT nextval('tickets') > 0 LIMIT 1) FROM {}",
+)
+"""Queries of an item of FROM, whose volatile calls do not change their results."""
+
+CREATE_WRITTEN = "CREATE TABLE drafts (id int PRIMARY KEY, k int, v int, s text, d date)"
+FILL_WRITTEN = "DELETE FROM drafts", "INSERT INTO drafts SELECT id, k, v, s, d FROM notes WHERE id < 12"
+WRITTEN_COLUMNS = {name: COLUMNS[name] for name in ("id", "k", "v", "s", "d")}
+
+
+class Statement(NamedTuple):
+    sql: str
+    is_write: bool
+
 
 class Column(NamedTuple):
     sql: str
@@ -66,6 +92,7 @@ def constant(rng, kind):
         "date": f"DATE '2025-01-0{rng.randrange(1, 9)}'",
         "numeric": rng.choice(["1.5", "1.50", "2.0", "3.25", "4"]) + "::numeric",
         "float8": f"{rng.choice(['0', '-0', '0.5', '2', '3'])!r}::float8",
+        "bool": rng.choice(["true", "true", "false"]),
     }[kind]
 
 
@@ -90,23 +117,88 @@ class Generator:
 
     def __init__(self, seed, has_functions=False):
         self._rng, self._has_functions = Random(seed), has_functions
-        self._n_aliases, self._common = 0, {}
+        self._n_aliases, self._common, self._tables = 0, {}, set()
 
     def statement(self):
-        clauses = []
-        for number in range(self._rng.choice([0, 0, 0, 1, 2])):
-            kinds = self._kinds()
-            body = self._constants(kinds, []) if self._chance(0.3) else self._query(kinds, [], 1)
-            clauses.append(f"w{number} AS ({body})")
-            self._common[f"w{number}"] = {f"c{n}": kind for n, kind in enumerate(kinds)}
-        body = self._query(self._kinds(), [], 2, is_statement=True)
-        return f"WITH {', '.join(clauses)} {body}" if clauses else body
+        # Deeper statements combine more rules, but most of them have an empty result, which hides a fault.
+        depth, is_write = self._rng.choice([1, 1, 1, 1, 2]), self._chance(0.12)
+        tables = [self._common_table([], depth - 1) for _ in range(self._rng.choice([0, 0, 0, 1, 1, 2]))]
+        if is_write:
+            sql = self._write(depth - 1)
+        elif self._chance(0.03):
+            sql = self._rng.choice(VOLATILE).format(f"({self._query(['int'], [], 0)}) given")
+        else:
+            sql = self._query(self._kinds(), [], depth, is_statement=True)
+        if tables:
+            is_recursive = any(each.startswith("walk") for each in tables)
+            sql = f"WITH {'RECURSIVE ' * is_recursive}{', '.join(tables)} {sql}"
+        return Statement(sql, is_write)
+
+    def _common_table(self, outer, depth):
+        """Return a WITH query, which later items of FROM can read."""
+        self._n_aliases += 1
+        if self._chance(0.4):
+            name, kinds = f"walk{self._n_aliases}", ["int", "int"]
+            body = self._recursion(name, outer, depth)
+        else:
+            name, kinds = f"w{self._n_aliases}", self._kinds()
+            body = self._constants(kinds, outer) if self._chance(0.3) else self._query(kinds, outer, depth)
+        self._common[name] = {f"c{n}": kind for n, kind in enumerate(kinds)}
+        return f"{name} AS {self._enclosed(body)}"
+
+    def _recursion(self, name, outer, depth):
+        """Return a walk of up to three steps. Its columns are a key, and the number of steps."""
+        rng, table = self._rng, self._rng.choice(["parents", "notes"])
+        start = rng.choice(
+            [
+                f"SELECT k AS c0, 0 AS c1 FROM {table} WHERE id = {self._column(outer, 'int')}",
+                f"SELECT {self._column(outer, 'int')}::int AS c0, 0 AS c1",
+                f"SELECT c0::int, 0 AS c1 FROM ({self._query(['int'], outer, 0, limit=2)}) first",
+            ]
+        )
+        previous = rng.choice([name, name, f"(SELECT DISTINCT * FROM {name})", f"(SELECT * FROM {name})"])
+        reached = [Column(f"{name}_before.c0", "int")]
+        item, own, _ = self._item(reached + outer, depth)
+        link = rng.choice(["{} = {}", "{} = {}", "{} = ANY (ARRAY[{}])", "{} IN (SELECT {})"])
+        tests = [link.format(self._column(own, "int"), reached[0].sql)]
+        tests += [self._test(own, reached + outer, depth)] if self._chance(0.3) else []
+        step = (
+            f"SELECT DISTINCT {self._value(own, 'int')}::int, {name}_before.c1 + 1 "
+            f"FROM {previous} {name}_before "
+            f"{rng.choice(['', '', 'LEFT '])}JOIN {item} ON {' AND '.join(tests)} WHERE {name}_before.c1 < 3"
+        )
+        return f"{start} {rng.choice(['UNION', 'UNION ALL'])} {step}"
+
+    def _write(self, depth):
+        own = [Column(f"drafts.{name}", kind) for name, kind in WRITTEN_COLUMNS.items()]
+        rng, key = self._rng, self._column(own, "int")
+        match rng.randrange(5):
+            case 0:
+                rows = self._query(["int", "text"], [], depth)
+                numbered = f"SELECT 100 + row_number() OVER (ORDER BY c0, c1), c0, c1 FROM ({rows}) given"
+                return f"INSERT INTO drafts (id, k, s) {numbered}"
+            case 1:
+                value = self._scalar_subquery(own, "int", depth)
+                return f"UPDATE drafts SET v = {value}{self._where(own, [], 1)}"
+            case 2:
+                verb = rng.choice(
+                    ["UPDATE drafts SET v = drafts.id + given.c0 FROM", "DELETE FROM drafts USING"]
+                )
+                return f"{verb} ({self._query(['int'], [], depth)}) given WHERE {key} = given.c0"
+        verb = rng.choice(["UPDATE drafts SET v = -id", "DELETE FROM drafts"])
+        rows = self._query(["int"], own if self._chance(0.3) else [], depth)
+        return f"{verb} WHERE {key} {rng.choice(['IN', 'NOT IN'])} ({rows})"
+
+    def _enclosed(self, query):
+        return f"(({query}))" if self._chance(0.1) else f"({query})"
 
     def _chance(self, probability):
         return self._rng.random() < probability
 
     def _kinds(self):
-        others = self._rng.choices(["int", "text", "date", "numeric"], [4, 3, 2, 1], k=self._rng.randrange(3))
+        others = self._rng.choices(
+            ["int", "text", "date", "numeric", "bool"], [4, 3, 2, 1, 1], k=self._rng.randrange(3)
+        )
         return ["int", *others]
 
     def _column(self, columns, kind):
@@ -133,10 +225,15 @@ class Generator:
     def _scalar_subquery(self, outer, kind, depth):
         if kind == "text" and self._chance(0.3):
             return f"ARRAY({self._query(['int'], outer, depth, limit=None)})::text"
+        if self._chance(0.06):
+            return f"((SELECT CAST({self._column(outer, kind)} AS {kind})))"
         if self._chance(0.5):
             return f"({self._query([kind], outer, depth, limit=1)})"
         source, own = self._from(outer, depth)
-        return f"(SELECT {self._aggregate(own, kind)} FROM {source}{self._where(own, outer, depth)})"
+        value = self._aggregate(own, kind)
+        if kind == "int" and self._chance(0.2):  # It then has one row or none.
+            value = f"unnest(array_remove(ARRAY[{value}], NULL))"
+        return f"(SELECT {value} FROM {source}{self._where(own, outer, depth)})"
 
     def _aggregate(self, columns, kind):
         """An aggregate without its own columns would belong to an enclosing query."""
@@ -150,6 +247,8 @@ class Generator:
                 f"string_agg({value}, ',' ORDER BY {value})",
                 f"json_agg({number} ORDER BY {number})::text",
             )
+        elif kind == "bool":
+            forms = [f"bool_and({value})", f"bool_or({number} > 2)"]
         elif kind == "numeric":
             forms += f"sum({value})", f"round(avg({number}), 4)"
         return self._rng.choice(forms)
@@ -157,6 +256,7 @@ class Generator:
     def _comparison(self, own, others):
         rng = self._rng
         kind = rng.choices(["int", "text", "date", "numeric", "float8"], [12, 3, 3, 1, 1])[0]
+        kind = kind if any(each.kind == kind for each in own) else "int"
         a, b = (
             self._value(own, kind),
             self._value(others, "int" if kind == "numeric" and self._chance(0.5) else kind),
@@ -174,11 +274,13 @@ class Generator:
         if depth > 0 and self._chance(0.45):
             negation, number = rng.choice(["", "", "NOT "]), self._value(own, "int")
             seen = scope if self._chance(0.5) else []
-            match rng.randrange(3):
+            match rng.randrange(7):
                 case 0:
+                    test = f"{negation}EXISTS ({self._query(['int'], scope, depth - 1)})"
+                case 1 | 2:
                     source, inner = self._from(scope, depth - 1)
                     test = f"{negation}EXISTS (SELECT FROM {source}{self._where(inner, scope, depth - 1)})"
-                case 1:
+                case 3 | 4:
                     operator = rng.choice([f"{negation}IN", "<> ALL" if negation else "= ANY"])
                     rows = self._query(["int"], seen, depth - 1)
                     is_array = not operator.endswith("IN") and self._n_aliases % 3 == 0
@@ -189,7 +291,9 @@ class Generator:
                     value = f"coalesce({value}, {constant(rng, 'int')})" if self._chance(0.3) else value
                     test = f"{number} {rng.choice('=<>')} {value}"
             return f"({test} OR {self._test(own, outer, 0)})" if self._chance(0.25) else test
-        kind = rng.choice(["int", "int", "text", "date"])
+        if self._chance(0.12):
+            return self._column(own, "bool")
+        kind = rng.choice([each.kind for each in own if each.kind in ("int", "text", "date")])
         value = self._value(own, kind)
         if self._chance(0.15):
             return f"{value} IS {rng.choice(['', 'NOT '])}NULL"
@@ -211,7 +315,7 @@ class Generator:
         alias, kinds, seen = f"t{self._n_aliases}", self._kinds(), outer if self._chance(0.65) else []
         columns = {f"c{n}": kind for n, kind in enumerate(kinds)}
         if depth > 0 and self._chance(0.45):
-            sql = f"LATERAL ({self._query(kinds, seen, depth - 1)}) {alias}"
+            sql = f"LATERAL {self._enclosed(self._query(kinds, seen, depth - 1))} {alias}"
         elif self._chance(0.05):
             sql = f"LATERAL ({self._constants(kinds, seen)}) {alias}"
         elif self._chance(0.04):
@@ -233,6 +337,8 @@ class Generator:
             is_common = self._common and self._chance(0.5)
             name = rng.choice(list(self._common)) if is_common else rng.choices(list(RELATIONS), WEIGHTS)[0]
             sql, columns, seen = f"{name} {alias}", (RELATIONS | self._common)[name], []
+            if name in SIZES:
+                self._tables.add(alias)
         return sql, [Column(f"{alias}.{name}", kind) for name, kind in columns.items()], bool(seen)
 
     def _from(self, outer, depth):
@@ -259,6 +365,15 @@ class Generator:
 
     def _query(self, kinds, outer, depth, limit=0, is_statement=False):
         """Return a query with the columns c0, c1 and so on. With a `limit` of None it is only sorted."""
+        if is_statement or not self._chance(0.04):
+            return self._body(kinds, outer, depth, limit, is_statement)
+        known = dict(self._common)
+        table = self._common_table(outer, 0)
+        sql = f"WITH RECURSIVE {table} {self._body(kinds, outer, depth, limit, is_statement)}"
+        self._common = known
+        return sql
+
+    def _body(self, kinds, outer, depth, limit, is_statement):
         rng = self._rng
         sql, keys = self._select(kinds, outer, depth, is_statement)
         if self._chance(0.08):
@@ -268,7 +383,7 @@ class Generator:
             return sql
         keys += (str(n) for n in range(1, len(kinds) + 1))
         sql += f" ORDER BY {', '.join(key + rng.choice(['', ' DESC']) for key in keys)}"
-        if limit is None:
+        if limit is None or (limit == 0 and self._chance(0.1)):
             return sql
         return f"{sql} LIMIT {limit or rng.choice([1, 1, 2, 4])}" + rng.choice(["", "", "", " OFFSET 1"])
 
@@ -277,16 +392,14 @@ class Generator:
         rng = self._rng
         source, own = self._from(outer, depth)
         where, distinct, groups, keys = self._where(own, outer, depth), "", "", []
-        form = rng.choices(["rows", "groups", "total", "distinct", "window"], [10, 3, 3, 1, 2])[0]
+        form = rng.choices(["rows", "groups", "total", "distinct", "window"], [10, 5, 3, 1, 2])[0]
         if form == "groups":
             key = rng.choice([each for each in own if each.kind == "int"])
-            outputs = (
-                [key.sql, *(self._aggregate(own, kind) for kind in kinds[1:])] if kinds[0] == "int" else None
-            )
-            outputs = outputs or [self._aggregate(own, kind) for kind in kinds]
+            grouping, grouped = self._grouping(key, own, outer)
+            outputs = [self._of_group(grouped, own, kind, 0.2 if n else 0.9) for n, kind in enumerate(kinds)]
             if depth > 0 and kinds[1:] and self._chance(0.3):
                 outputs[-1] = self._scalar_subquery([key], kinds[-1], depth - 1)
-            groups = f" GROUP BY {key.sql}" + rng.choice(["", "", " HAVING count(*) > 1"])
+            groups = f" GROUP BY {grouping}" + rng.choice(["", "", " HAVING count(*) > 1"])
         elif form == "total":
             outputs = [self._aggregate(own, kind) for kind in kinds]
         else:
@@ -301,8 +414,37 @@ class Generator:
             elif self._chance(0.7):
                 first = rng.choice([each for each in own if each.kind in ("int", "date", "text")])
                 keys = [first.sql, *([own[0].sql] if is_statement and self._chance(0.6) else [])]
+        if kinds[0] == "int" and self._chance(0.1):
+            outputs[0] = self._set_of(outputs[0])
         items = ", ".join(f"{each} AS c{n}" for n, each in enumerate(outputs))
         return f"SELECT {distinct}{items} FROM {source}{where}{groups}", keys
+
+    def _grouping(self, key, own, outer):
+        """Return the items of GROUP BY, and the columns that the select list can use."""
+        if self._chance(0.45):
+            table, _, name = key.sql.partition(".")
+            is_primary = name == "id" and table in self._tables
+            return key.sql, [each for each in own if each.sql.startswith(f"{table}.")] if is_primary else [
+                key
+            ]
+        others = [each for each in (outer if self._chance(0.2) else own) if each.kind in ("int", "text")]
+        other = self._rng.choice(others or [key])
+        forms = "{}, {}", "ROLLUP ({}, {})", "CUBE ({}, {})", "GROUPING SETS ({}, {})", "{}, ROLLUP ({})"
+        # Whether a set makes an outer column NULL depends on PostgreSQL's plan, so no output shows one.
+        return self._rng.choice(forms).format(key.sql, other.sql), [key] if other in outer else [key, other]
+
+    def _of_group(self, grouped, own, kind, share_of_keys):
+        is_key = any(each.kind == kind for each in grouped) and self._chance(share_of_keys)
+        return self._value(grouped, kind) if is_key else self._aggregate(own, kind)
+
+    def _set_of(self, number):
+        """Return a call that can remove its row or repeat it."""
+        forms = (
+            "generate_series(2, least({}, 4))",
+            "unnest(ARRAY[{}, 2])",
+            "unnest(array_remove(ARRAY[{}], NULL))",
+        )
+        return self._rng.choice(forms).format(number)
 
 
 def comparable(rows, is_sorted):
@@ -311,18 +453,46 @@ def comparable(rows, is_sorted):
     return found if is_sorted else Counter(found)
 
 
-def differences(run, theirs, seeds, has_functions=False):
-    """Yield each statement for which `run` returns other rows than a connection to PostgreSQL."""
-    for seed in seeds:
-        statement = Generator(seed, has_functions).statement()
-        is_sorted = " LIMIT " in statement.rpartition(")")[2]
-        expected = comparable(theirs.execute(statement).fetchall(), is_sorted)
-        try:
-            found = comparable(run(statement), is_sorted)
-        except (CrescandoError, psycopg.Error) as error:
-            found = error
-        if found != expected:
-            yield f"seed {seed}: {statement}\n  expected {str(expected)[:300]}\n  found {str(found)[:300]}"
+def outcome(run, statement):
+    """Return the rows of a query, those that a write leaves, or an error."""
+    try:
+        rows = run(statement.sql)
+        if not statement.is_write:
+            return comparable(rows, is_sorted="ORDER BY" in statement.sql.rpartition(")")[2])
+        rows = run("SELECT * FROM drafts")
+        for each in FILL_WRITTEN:
+            run(each)
+        return comparable(rows, is_sorted=False)
+    except Exception as error:  # noqa: BLE001 - an internal error is a difference too
+        return error
+
+
+def differences(store, theirs, seeds, has_functions=False):
+    """Yield each statement whose outcome, with or without rewrites, differs from that in PostgreSQL."""
+
+    def in_postgres(sql):
+        cursor = theirs.execute(sql)
+        return cursor.fetchall() if cursor.description else []
+
+    theirs.execute("SET jit = off")
+    with (
+        store.subsession(dialect="postgres") as rewriting,
+        store.subsession(dialect="postgres", execution="duckdb") as plain,
+    ):
+        for sql in ("CREATE SEQUENCE tickets", CREATE_WRITTEN, *FILL_WRITTEN):
+            theirs.execute(sql.replace("CREATE", "CREATE TEMPORARY"))  # It must not be published.
+            rewriting.sql(sql)
+        for seed in seeds:
+            statement = Generator(seed, has_functions).statement()
+            expected = outcome(in_postgres, statement)
+            sessions = [("without rewrites", plain), ("with rewrites", rewriting)]
+            if seed % 8 == 0:
+                sessions += ("keeping results", rewriting), ("reusing results", rewriting)
+            for name, session in sessions:
+                found = outcome(lambda sql, session=session: session.sql(sql).rows(), statement)
+                if found != expected:
+                    outcomes = f"expected {expected!r:.300}\n  {name} {found!r:.300}"
+                    yield f"seed {seed}: {statement.sql}\n  {outcomes}"
 
 
 def main():
@@ -332,9 +502,9 @@ def main():
     for name, default in {"count": 10_000, "seed": 0, "storages": 1}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
     options, n_different = parser.parse_args(), 0
-    schedule.SMALL_ROWS = 0  # Keys must restrict the reads of these small tables too.
+    gc.set_threshold(100_000)
     with (
-        closing(SourceServer(jit="off")) as server,
+        closing(SourceServer(statement_timeout="60s")) as server,
         server.database() as source,
         source.connect() as theirs,
         crescando.open(dialect="postgres", storages=options.storages, timeout_s=60) as store,
@@ -344,7 +514,7 @@ def main():
         with closing(Follower(store, source.url, "p", partition_by=keys)) as follower:
             follower.wait(60)
             seeds = range(options.seed, options.seed + options.count)
-            for difference in differences(lambda x: store.sql(x).rows(), theirs, seeds, has_functions=True):
+            for difference in differences(store, theirs, seeds, has_functions=True):
                 n_different += 1
                 print(difference, flush=True)
     print(f"{options.count:,} statements, {n_different} different")

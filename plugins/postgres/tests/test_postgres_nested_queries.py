@@ -1,4 +1,4 @@
-"""Generated nested queries agree with PostgreSQL, although keys restrict all their reads."""
+"""Generated nested statements agree with PostgreSQL, on the paths of large tables."""
 
 from unittest.mock import patch
 
@@ -6,13 +6,9 @@ import pytest
 from postgres_nested_queries import FUNCTIONS, differences, setup
 
 import crescando
-from crescando.query.cut import key_filters, schedule
+from crescando.query.cut import key_filters
 from tests.scale import full_only, quick_cases, scaled
-
-
-@pytest.fixture(autouse=True)
-def keys_restrict_small_reads(monkeypatch):
-    monkeypatch.setattr(schedule, "SMALL_ROWS", 0)
+from tests.thresholds import lowered_thresholds  # noqa: F401
 
 
 @quick_cases("3")
@@ -20,27 +16,19 @@ def keys_restrict_small_reads(monkeypatch):
 def test_results_agree(source, storages):
     seeds = range(storages * 100_000, storages * 100_000 + scaled(20, 2_000))
     with source.connect() as theirs, crescando.open(dialect="postgres", storages=storages) as store:
-        theirs.execute("SET jit = off")
         for statement in setup():
             theirs.execute(statement)
             store.sql(statement)
 
-        assert list(differences(lambda statement: store.sql(statement).rows(), theirs, seeds)) == []
+        assert list(differences(store, theirs, seeds)) == []
 
 
 @pytest.fixture
 def follower_differences(pair):
     pair.start(";".join([*setup(), FUNCTIONS]))
     pair.check("parents")
-    with pair.source.connect() as theirs, pair.store.subsession(dialect="postgres") as session:
-        theirs.execute("SET jit = off")
-
-        def found(seeds):
-            return differences(
-                lambda statement: session.sql(statement).rows(), theirs, seeds, has_functions=True
-            )
-
-        yield found
+    with pair.source.connect() as theirs:
+        yield lambda seeds: differences(pair.store, theirs, seeds, has_functions=True)
 
 
 def test_results_agree_on_a_follower_with_functions(follower_differences):
