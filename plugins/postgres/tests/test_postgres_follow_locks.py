@@ -143,7 +143,7 @@ def test_the_lag_is_not_zero_before_the_catalog_confirms_it(pair, monkeypatch):
     beat_arrives(pair)  # A table's first change makes the follower read the catalog.
     monkeypatch.setattr(replication, "CATALOG_S", 1000)
     pair.check()
-    pair.source.execute("ALTER TABLE tree ADD w int")
+    pair.source.execute("ALTER TABLE tree RENAME v TO w")
     altered_s = time.monotonic()
     beat_arrives(pair)
     until(lambda: pair.follower.status.lag_bytes == 0 or beat_arrives(pair), "the stream is complete")

@@ -14,8 +14,8 @@ from crescando_postgres.follow import (
     acknowledgments,
     driver,
     follower,
-    polling,
     verify,
+    versions,
 )
 from postgres_failover import SYNC_VERSION, Site
 from postgres_pair import WAIT_S, warnings_of
@@ -174,7 +174,7 @@ def test_random_outages(site, tmp_path, seed):
 
 @full_only
 def test_a_planted_synchronous_follower_is_found(site, tmp_path, monkeypatch):
-    monkeypatch.setattr(polling, "role_of", lambda *_: "named")
+    monkeypatch.setattr(versions, "role_of", lambda *_: "named")
     monkeypatch.setattr(driver, "SILENCE_S", 60)
     monkeypatch.setitem(globals(), "COMMIT_S", 0.5)
     with trial(site, tmp_path) as running:

@@ -120,12 +120,16 @@ def small_families(tables: Collection[Table], sizes: Mapping[int, int], room: in
     return {each.oid for each in tables if each.root in roots}
 
 
-def read_sizes(link: Link, tables: Collection[Table]) -> dict[int, int]:
-    """Return the bytes of each table's rows on the source; for a locked one, those at its last VACUUM."""
+def read_sizes(link: Link, tables: Collection[Table], roots: Collection[int] | None = None) -> dict[int, int]:
+    """Return the bytes of each table's rows on the source.
+
+    A table that is locked, or has none of the given ``roots``, has those of its last VACUUM or ANALYZE.
+    """
+    measured = [oid for table in tables if roots is None or table.root in roots for oid, _ in table.files]
     files = [oid for table in tables for oid, _ in table.files]
     sizes = _sizes(link, files, "relpages * current_setting('block_size')::int8")
     with suppress(LockedError):
-        sizes |= _sizes(link, files, "coalesce(pg_relation_size(oid), 0)")
+        sizes |= _sizes(link, measured, "coalesce(pg_relation_size(oid), 0)")
     return {table.oid: sum(sizes.get(oid, 0) for oid, _ in table.files) for table in tables}
 
 

@@ -15,7 +15,7 @@ from crescando_postgres.follow.driver import Link
 from crescando_postgres.follow.publication import Table, read_definitions
 from crescando_postgres.follow.relations import Relation, read_relations
 from crescando_postgres.follow.status import Omission
-from crescando_postgres.follow.versions import Kind, Totals, Version, read_versions
+from crescando_postgres.follow.versions import Kind, Totals, Version, prepare_versions, read_versions
 
 T = TypeVar("T")
 
@@ -88,6 +88,7 @@ class Poller:
         self._versions: _Versions = {}
         self._definitions: dict[int, Table] = {}
         self._tables: dict[int, Table] = {}
+        prepare_versions(link, publication)
 
     def tables(self) -> dict[int, Table]:
         """Poll, and return the tables by OID. Equal results are the same object."""
@@ -114,7 +115,7 @@ class Poller:
         return found != [[str(heads), str(n_links)]]
 
     def _poll(self) -> None:
-        poll = read_versions(self.link, self._publication, self._totals)
+        poll = read_versions(self.link, self._totals)
         self.cost_s, self.is_synchronous = poll.cost_s, poll.is_synchronous
         if poll.versions is not None:
             self._update(poll.totals, {(each.kind, each.oid): each for each in poll.versions})

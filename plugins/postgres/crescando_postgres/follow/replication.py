@@ -244,7 +244,9 @@ class Replication:
     def _copy(self, suspects: Set[int], wait_s: int | None, *, needs_slot: bool) -> None:
         tables, started_s = self._tables, monotonic()
         self._read_settings()
-        if not needs_slot:
+        if needs_slot:  # No answer may precede what gives it its meaning.
+            self._objects.record_definitions(self._poller.relations, tables.published)
+        else:
             tables.rename_enums()
             tables.rename_labels()
         self._mapper.prepare(tables.followed(), self._mirror)
@@ -350,7 +352,7 @@ class Replication:
     ) -> Replacement:
         if arriving:
             published = self._tables.published.values()
-            sizes = read_sizes(self._link, published)
+            sizes = read_sizes(self._link, published, {each.root for each in arriving})
             self._mapper.small_tables = small_families(published, sizes, self._mirror.room())
             # A copy that gives way keeps its finished tables. Materialized views get the remaining memory.
             arriving = sorted(arriving, key=lambda each: (each.is_materialized, sizes[each.oid]))

@@ -142,17 +142,20 @@ def _rows(version: int) -> str:
         UNION ALL
         SELECT 'schema', oid, oid, xmin::text::int8, 0, false, NULL
         FROM pg_namespace WHERE NOT {_IS_TEMPORARY}"""
+    # The shift keeps the sums within 64 bits.
     others = (
-        f"""SELECT '{x.kind}', {x.owner}, NULL, NULL, hashtextextended({x.hashed}, 0), NULL, {x.parent}
-        FROM {x.catalog} WHERE {x.condition}"""
+        f"""SELECT '{x.kind}', {x.owner}, NULL, NULL, sum(hashtextextended({x.hashed}, 0) >> 24)::int8,
+            NULL, {x.parent}
+        FROM {x.catalog} WHERE {x.condition} GROUP BY 2, 7"""
         for x in parts
     )
     return " UNION ALL ".join([heads, *others])
 
 
-def read_versions(link: Link, publication: str, known: Totals) -> Poll:
-    """Poll the catalog, which has had some totals before."""
-    [[objects, shared, routines, settings, versions, standbys, own, cost_s]] = link.run(f"""
+def prepare_versions(link: Link, publication: str) -> None:
+    """Prepare a connection for `read_versions`, whose planning can cost more than its execution."""
+    link.run_when_unlocked(f"""
+        PREPARE crescando_versions (text) AS
         WITH publication AS (
             SELECT oid, xmin, puballtables FROM pg_publication WHERE pubname = {literal(publication)}),
         own_role AS (SELECT rolsuper, rolinherit, rolbypassrls FROM pg_roles WHERE rolname = current_user),
@@ -169,13 +172,20 @@ def read_versions(link: Link, publication: str, known: Totals) -> Poll:
         SELECT objects,
             ROW({_sums(_SHARED)}, current_setting('lc_monetary'), (SELECT own_role FROM own_role)),
             ROW({_sums(_ROUTINES)}), ROW(({_SETTINGS}), pg_conf_load_time()),
-            CASE WHEN objects <> {literal(known.objects)} THEN to_json(ARRAY(
+            CASE WHEN objects <> $1 THEN to_json(ARRAY(
                 SELECT json_build_array(
                     kind, owner::int8, schema::int8, head, parts::text, may_be_stored,
                     coalesce(parents, '{{}}'))
                 FROM versions)) END,
             {NAMES}, extract(epoch FROM clock_timestamp() - statement_timestamp())
         FROM total""")
+
+
+def read_versions(link: Link, known: Totals) -> Poll:
+    """Poll the catalog, which has had some totals before."""
+    [[objects, shared, routines, settings, versions, standbys, own, cost_s]] = link.run(
+        f"EXECUTE crescando_versions ({literal(known.objects)})"
+    )
     return Poll(
         Totals(objects, shared, routines, settings),
         msgspec.json.decode(versions, type=list[Version]) if versions else None,
