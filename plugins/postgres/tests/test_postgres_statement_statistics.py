@@ -24,11 +24,36 @@ def listed(connection, columns="calls, rows"):
         ("/* id 7 */ SELECT\n E'\\'x', $a$ ' $a$, 'cut", "SELECT $1, $2, $3"),
         ("SELECT a IN (1, -2), b GROUP BY 1, 2", "SELECT a IN ($1 /*, ... */), b GROUP BY 1, 2"),
         ("INSERT INTO t VALUES (1, 'a'), (2, NULL), (3", "INSERT INTO t VALUES ($1, $2) /*, ... */"),
+        ("SELECT a ORDER BY 1 DESC,\n  2 LIMIT 3", "SELECT a ORDER BY 1 DESC, 2 LIMIT $1"),
         ("ALTER ROLE a PASSWORD 'secret'", "ALTER ROLE a PASSWORD <redacted>"),
     ],
 )
 def test_a_shape_has_no_constants(statement, shape):
     assert statements.shape_of(statement) == shape
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT /* a /* 77 */ isn't 77 */ 'x77'",
+        "SELECT -- 77\r 'a\nx77', 77",
+        "SELECT E'a\\' x77', e'\\\\', 'x77', N'x77', 'a'\n -- x77'\n 'x77'",
+        "SELECT $€$ x77 $€$, $a$ $A$ x77 $a$, $$x77$$",
+        "SELECT U&'x77!0077' UESCAPE '!', a$b$, \"a'\"\"\", 'x77', .77e77",
+        "SELECT a ORDER BY  (77), 77 + a",
+    ],
+)
+def test_no_constant_remains_wherever_a_statement_is_truncated(statement):
+    for length in range(len(statement) + 1):
+        assert "7" not in statements.shape_of(statement[:length])
+
+
+@pytest.mark.parametrize(
+    "statement",
+    ["SELECT a ORDER BY 77 - a", "SELECT a ORDER BY 77 IN (a)", "CREATE SEQUENCE s INCREMENT BY 77"],
+)
+def test_only_a_column_number_remains_after_by(statement):
+    assert statements.shape_of(statement) == statement.replace("77", "$1")
 
 
 def test_every_protocol_counts_towards_one_shape(admin):

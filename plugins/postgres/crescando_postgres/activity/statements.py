@@ -6,6 +6,7 @@ A shape is a statement without its constants and comments.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import count
@@ -13,7 +14,11 @@ from math import inf
 from time import perf_counter, time
 from typing import TYPE_CHECKING
 
+from crescando.errors import PostgresError
 from crescando.sql.bound import Bound
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
+from crescando.sql.tokens import Token
 from crescando_postgres.auth import without_password
 
 if TYPE_CHECKING:
@@ -27,27 +32,63 @@ LENGTH_MAX, INSERT_LENGTH_MAX = 8_192, 1_024
 
 _RECENT_MAX = 8_192
 
-# A token may lack its end, since long statements are cut.
-_TOKENS = re.compile(
-    r"""(?P<blank> (?: \s | --[^\n]* | /\*.*?(?:\*/|\Z) )+ )
-    | (?P<constant> e'(?:[^'\\]|\\.?|'')*'? | '(?:[^']|'')*'? | \$\d+
-        | (?P<tag>\$\w*\$) .*? (?:(?P=tag)|\Z) | (?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)? )
-    | "[^"]*"? | by\ \d+\b(?:(?:\ asc|\ desc)?,\ ?\d+\b)* | \w[\w$]*""",
-    re.VERBOSE | re.IGNORECASE | re.DOTALL,
-)
 _MARK = "\0"  # No statement contains it.
-_REPLACEMENTS: dict[str | None, str] = {"blank": " ", "constant": _MARK}
+_CONSTANTS = ("string", "number", "parameter")
+# fmt: off
+_AFTER_POSITION = frozenset({
+    ",", ")", ";", "asc", "desc", "nulls", "having", "window", "order", "limit", "offset", "fetch", "for",
+    "union", "intersect", "except", "on", "returning", "with",
+})
+# fmt: on
 _LISTS = re.compile(r"(\bin ?\(|\barray ?\[) ?-?\0(?: ?, ?-?\0)* ?(?=[])])", re.IGNORECASE)
 _ROWS = re.compile(r"(\bvalues ?\([^()]*\))(?: ?, ?(?:\([^()]*(?:\)|\Z)|\Z))+", re.IGNORECASE)
 
 
 def shape_of(statement: str) -> str:
     """Replace constants and parameters with ``$1``, ``$2`` and so on, and lists with their first item."""
-    marked = _TOKENS.sub(lambda x: _REPLACEMENTS.get(x.lastgroup, x[0]), without_password(statement))
+    marked = _marked(_tokens(without_password(statement)))
     marked = _LISTS.sub(rf"\1{_MARK} /*, ... */", marked)
     marked = _ROWS.sub(r"\1 /*, ... */", marked)
     numbers = count(1)
     return re.sub(_MARK, lambda _: f"${next(numbers)}", marked.strip())
+
+
+def _tokens(statement: str) -> list[Token]:
+    """Tokenize a statement that may be truncated. An incomplete token and all after it count as a string."""
+    tokens: list[Token] = []
+    try:
+        for token in scan(statement, POSTGRES):
+            # The lexer reads an incomplete E'...' as a word, and would then end the string at \'.
+            if token.text in ("e", "E") and statement.startswith("'", token.end):
+                return [*tokens, Token("string", "", token.start)]
+            tokens.append(token)
+    except PostgresError:
+        tokens.append(Token("string", "", len(statement)))
+    return tokens
+
+
+def _marked(tokens: list[Token]) -> str:
+    """Join tokens, with `_MARK` for each constant and one space for any spaces and comments."""
+    parts, end, positions = [], 0, set[int]()
+    for n, token in enumerate(tokens):
+        if token.value == "by" and tokens[n - 1].is_word("group", "order"):
+            positions.update(_positions(tokens, n + 1))
+        if token.start > end:
+            parts.append(" ")
+        parts.append(_MARK if token.kind in _CONSTANTS and n not in positions else token.text)
+        end = token.end
+    return "".join(parts)
+
+
+def _positions(tokens: list[Token], first: int) -> Iterator[int]:
+    """Yield the indexes of the column numbers with which a GROUP BY or ORDER BY list begins."""
+    for n in range(first, len(tokens)):
+        token = tokens[n]
+        following = tokens[n + 1].text.lower() if n + 1 < len(tokens) else ";"
+        if token.text.isdecimal() and following in _AFTER_POSITION:
+            yield n
+        elif token.text != "," and not token.is_word("asc", "desc", "nulls", "first", "last"):
+            return
 
 
 @dataclass(slots=True)
