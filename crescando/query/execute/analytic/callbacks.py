@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+from crescando.cgroups import usable_cores
 from crescando.client.data.column_rows import ValueRows
 from crescando.engine.guard import UNCLAIMED_BYTES
 from crescando.engine.statement.functions import Cause
@@ -16,6 +17,7 @@ from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.memory.guard import ClientGuard
 from crescando.query.execute.analytic import lists, short_batches
 from crescando.query.execute.analytic.exchange import array_of, value_of
+from crescando.query.execute.analytic.partition_sizes import PartitionSizes
 from crescando.query.execute.analytic.terms import Callback
 
 _callers: dict[int, Caller] = {}
@@ -26,6 +28,9 @@ class Caller:
 
     def __init__(self, guard: ClientGuard) -> None:
         self._guard = guard
+        self._windows: dict[int, PartitionSizes] = {}
+        self.has_windows = True
+        """False if DuckDB has replaced them with joins, which copy no results."""
         self.refusal: QueryMemoryError | None = None
         """The error of a call that had no memory, of which DuckDB keeps only the message."""
 
@@ -50,6 +55,15 @@ class Caller:
     def claim(self, n_bytes: int) -> None:
         """Claim memory that DuckDB is about to allocate."""
         self._guarded(self._guard.claim, n_bytes)
+
+    def claim_partitions(self, window: int, hashes: Any, sizes: Any) -> None:
+        """Measure some input of a window, and claim the memory of its results."""
+        if not self.has_windows:
+            return
+        if window not in self._windows:
+            self._windows.setdefault(window, PartitionSizes(usable_cores()))
+        if n_bytes := self._windows[window].add(hashes.to_numpy(), sizes.to_numpy()):
+            self.claim(n_bytes)
 
     def evaluate(self, callback: Callback, arrays: Sequence[Any]) -> Any:
         """Apply a callback."""

@@ -106,6 +106,7 @@ class QueryCompiler:
         self._context = CompileContext(self._typing, Pushdown(values), self._query, uses_guards=uses_guards)
         self._relations = (f"r{n}" for n in count())
         self._session: SystemSession | None = None
+        self._recursion_depth = 0
         self._names: list[str] = []
         self._stored: dict[tuple[int, str], dict[str, str]] = {}
         """The generated column names of each table."""
@@ -234,7 +235,9 @@ class QueryCompiler:
         start = self._query(union.operands[0])
         fields = _named_like(start, self._typing.common_table(table))
         self._common[table] = known = QuerySql(relation, fields)
+        self._recursion_depth += 1
         step = self._query(union.operands[1])
+        self._recursion_depth -= 1
         first, later = (self._context.projected(each, [x.type for x in fields]) for each in (start, step))
         if union.operators[0] == "UNION" and any(each.type.descriptor.canonical for each in fields):
             return QuerySql(self._recursion_by_keys(known, first, later), fields)
@@ -299,6 +302,7 @@ class QueryCompiler:
         source = self._joins(pipeline.source, input_need)
         scalars, bindings = ScalarCompiler(self._context), self._context.bindings
         scalars.names_lists = input_need is Need.KEYS and isinstance(pipeline.source, plan.OneRow)
+        scalars.is_repeated = bool(query.outer or self._recursion_depth)
         if source.order:
             scalars.input_order = dict.fromkeys(sensitive_calls(query), source.order)
         sql, fields = self._select_list(query, scalars, is_transparent)

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from itertools import count
 from typing import Any
 
-from crescando.query.execute.analytic import measuring, routines
+from crescando.query.execute.analytic import measuring, partition_sizes, routines
 from crescando.query.execute.analytic.compiler import CompiledQuery
 
 IDLE_MAX = 128
@@ -51,6 +51,7 @@ class Connection:
             *(each.name for each in program.bindings.callbacks),
             *routines.NAMES.values(),
             *measuring.NAMES,
+            partition_sizes.CLAIM,
         ):
             self._sql = self._sql.replace(f'"{name}"(', f'"{name}"({self.number}, ')
         self._slots: list[_Slot] = []

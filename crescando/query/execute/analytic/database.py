@@ -27,7 +27,14 @@ from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError
 from crescando.expressions.values.columns import null_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL, PoolReservation, revocation
-from crescando.query.execute.analytic import lists, long_values, measuring, memory_limit, routines
+from crescando.query.execute.analytic import (
+    lists,
+    long_values,
+    measuring,
+    memory_limit,
+    partition_sizes,
+    routines,
+)
 from crescando.query.execute.analytic.admission import RunningQueries
 from crescando.query.execute.analytic.callbacks import Caller
 from crescando.query.execute.analytic.cancellation import Cancellation
@@ -162,10 +169,13 @@ class Database:
         for is_volatile, name in routines.NAMES.items():
             options = {"null_handling": "special", "side_effects": is_volatile}
             self.root.create_function(name, _call_routine, [*arguments], result, **options)
-        *arguments, result = map(self.root.sqltype, ("BIGINT", "BIGINT", "BOOLEAN"))
+        *arguments, result = map(self.root.sqltype, ("BIGINT", "BIGINT", "UBIGINT", "BOOLEAN"))
         for name in measuring.NAMES:
             options = {"type": "arrow", "side_effects": name == measuring.CLAIM_EACH}
             self.root.create_function(name, _claim_strings, [*arguments], result, **options)
+        *arguments, result = map(self.root.sqltype, ("BIGINT", "BIGINT", "UBIGINT", "BIGINT", "BOOLEAN"))
+        options = {"type": "arrow"}
+        self.root.create_function(partition_sizes.CLAIM, _claim_partitions, [*arguments], result, **options)
         if is_fallback:
             known = self.root.execute("SELECT name FROM duckdb_optimizers()").fetchall()
             names = ",".join(name for (name,) in known if name in _FRAGILE_OPTIMIZERS)
@@ -255,7 +265,10 @@ class Database:
                 try:
                     ended.clear()
                     cancellation.check()
-                    result = self._fetch(connection.relation(tables, program.parameters), n_rows)
+                    relation = connection.relation(tables, program.parameters)
+                    if partition_sizes.CLAIM in program.sql:
+                        caller.has_windows = "window" in relation.explain().lower()
+                    result = self._fetch(relation, n_rows)
                 except (self._duckdb.Error, OSError) as error:  # Arrow's reader raises the latter.
                     cancellation.check()
                     raise caller.refusal or self._translated(error, program) from error
@@ -337,12 +350,20 @@ class Database:
         return ReadFailedError(message, sqlstate=sqlstate)
 
 
-def _claim_strings(connections: Any, lengths: Any) -> Any:
+def _claim_strings(connections: Any, lengths: Any, _other_operands: Any) -> Any:
     import pyarrow as pa
 
     if len(lengths):
         Caller.of(connections[0].as_py()).claim(_RESULT_COPIES * int(lengths.to_numpy().sum()))
     return pa.repeat(True, len(lengths))
+
+
+def _claim_partitions(connections: Any, windows: Any, hashes: Any, sizes: Any) -> Any:
+    import pyarrow as pa
+
+    if len(sizes):
+        Caller.of(connections[0].as_py()).claim_partitions(windows[0].as_py(), hashes, sizes)
+    return pa.repeat(True, len(sizes))
 
 
 def _call_routine(connection: int, key: int, arguments: list[str | None]) -> str | None:

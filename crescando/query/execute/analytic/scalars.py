@@ -21,7 +21,7 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.interval import UNITS, parts_of, steps_of
 from crescando.expressions.parameters import UNBOUND
-from crescando.query.execute.analytic import lists
+from crescando.query.execute.analytic import lists, measuring, partition_sizes, routines
 from crescando.query.execute.analytic.aggregates import checked_sum, corrected, percentile_of, wide_sum
 from crescando.query.execute.analytic.draws import Draws, is_random
 from crescando.query.execute.analytic.fields import CompiledField, QuerySql, SortKey, order_by
@@ -128,6 +128,8 @@ class ScalarCompiler:
         """The SQL of each unnested list, and what stands for it in expressions."""
         self.names_lists = False
         """Whether the caller computes the `unnested` lists in a FROM clause."""
+        self.is_repeated = False
+        """Whether the query runs for each outer row or step of a recursion, with new partitions each time."""
         self.has_checked_window_key = False
         """Whether a key of a window checks for floating-point overflow."""
         self._conjuncts: set[plan.Operand] = set()
@@ -372,7 +374,8 @@ class ScalarCompiler:
         tail += " IGNORE NULLS" * aggregate.ignores_nulls + ")"
         if within:
             tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
-        tail += guard and f" FILTER (WHERE {guard})"
+        row_filter = self._measuring_filter(aggregate, args, kinds, guard) or guard
+        tail += row_filter and f" FILTER (WHERE {row_filter})"
         if aggregate.window:
             tail += f" OVER ({self._window(aggregate.window, implied)})"
         if name == "array_agg":
@@ -411,6 +414,21 @@ class ScalarCompiler:
         ):
             sql = checked_sum(sql, args[0], call)
         return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
+
+    def _measuring_filter(
+        self, call: plan.Aggregation, args: Sequence[str], kinds: Sequence[DataType], guard: str
+    ) -> str:
+        """Return the filter of a call that needs `partition_sizes`, or else an empty string."""
+        if self.is_repeated or not call.window or not partition_sizes.collects_partitions(call, call.window):
+            return ""
+        keys = ", ".join(map(self._window_key, call.window.partition))
+        sizes = [
+            f"CASE WHEN {guard or 'true'} THEN {each} END" for each in map(measuring.size_of, args, kinds)
+        ]
+        sql = partition_sizes.measuring_filter(keys, sizes)
+        if routines.NAMES[True] in sql:  # Its effects must not be repeated.
+            return ""
+        return f"CASE WHEN {sql} THEN {guard} END" if guard else sql
 
     def _guarded(self, typed: TypedExpression, operands: _Operands, guard: str) -> CompiledField:
         """Compile an aggregate's argument, which DuckDB evaluates even on rows that FILTER rejects."""

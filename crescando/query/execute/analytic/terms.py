@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeGuard
 from crescando.datatypes.vardecimal import VARDECIMAL, pack, scale_of, unpack
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE
-from crescando.engine.functions import FUNCTIONS, GROWING
+from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
@@ -38,6 +38,9 @@ LIST_MAX = 32
 
 _JUNCTION_MAX = 128
 """A longer AND or OR is hidden from DuckDB's optimizer, which takes quadratic time for its operands."""
+
+_DIGESTS = "md5", "bytes_md5"
+"""The native functions that return a string without copying their operands."""
 
 _EQUIVALENTS = {
     "not": "(NOT {})",
@@ -159,9 +162,11 @@ class Bindings:
     def call(self, callback: Callback, arguments: Iterable[str]) -> str:
         """Return the SQL that calls back into the engine's evaluator."""
         self.callbacks.add(callback)
-        if callback.op not in LIST_INPUTS:
-            arguments = map(marked, arguments, callback.arguments)
-        return f'"{callback.name}"({", ".join(arguments)})'
+
+        def write(operands: Iterable[str]) -> str:
+            return f'"{callback.name}"({", ".join(operands)})'
+
+        return marked(write, list(arguments), callback.arguments, are_lists=callback.op in LIST_INPUTS)
 
     def key(self, sql: str, kind: DataType) -> str:
         """Return what values are compared by, which need not be a value of their type."""
@@ -290,7 +295,10 @@ class TermWriter:
             return self._membership(term)
         if op in ("greatest", "least", "neg") and kind.descriptor.canonical:
             return None
-        if op in ("coalesce", "greatest", "least", "neg"):
+        if op in ("greatest", "least"):
+            choices = [self.write(arg, kind) for arg in args]
+            return marked(lambda operands: f"{op}({', '.join(operands)})", choices, [kind] * len(args))
+        if op in ("coalesce", "neg"):
             listed = ", ".join(self.write(arg, kind) for arg in args)
             return f"(- {listed})" if op == "neg" else f"{op}({listed})"
         if op == "case":
@@ -311,9 +319,13 @@ class TermWriter:
         if template is None:
             return None
         written = list(map(self.write, args))
-        if op in GROWING:
-            written = [marked(sql, arg.type) for sql, arg in zip(written, args, strict=True)]
-        return template.format(*written, all=", ".join(written), type=sql_type(kind))
+
+        def call(operands: Sequence[str]) -> str:
+            return template.format(*operands, all=", ".join(operands), type=sql_type(kind))
+
+        if kind.is_textual and op not in _DIGESTS:
+            return marked(call, written, [arg.type for arg in args])
+        return call(written)
 
     def _arithmetic(self, term: Apply) -> str | None:
         op, args, kind = term.op, term.args, term.type
