@@ -23,7 +23,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindabl
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.locks import ddl_waits
 from crescando.client.execution.subsessions import refuse_change
-from crescando.client.futures.pending import Pending
+from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.engine.statement.shape import Kind
@@ -47,7 +47,7 @@ from crescando.transactions.commit import leave_snapshot
 from crescando.transactions.completion import complete
 from crescando.transactions.ending import Ending
 from crescando.transactions.enforcement import Enforcement
-from crescando.transactions.flights import QueuedStatement, StatementFlight
+from crescando.transactions.flights import QueuedStatement, StatementFlight, without_frames
 from crescando.transactions.interrupts import Finalizer
 from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_reads import StoredRow as StoredRow
@@ -165,7 +165,7 @@ class TransactionDispatcher(Dispatcher):
         if (locker := self._locker) is not None:
             locker.active_s, self._work.fatal = time.monotonic(), self._work.fatal or locker.error
         if self._work.fatal is not None:
-            raise self._work.fatal
+            raise copied_error(self._work.fatal)
         if self.draft is not None:
             self.draft.check()
         if self._remaining_s is not None:
@@ -191,7 +191,7 @@ class TransactionDispatcher(Dispatcher):
         try:
             yield
         except ConflictError as error:
-            self._work.fatal = error
+            self._work.fatal = without_frames(error)
             self._release_locks()
             raise
         finally:
@@ -612,16 +612,16 @@ class TransactionDispatcher(Dispatcher):
                 statement, self._awaited = self._queue[0], None
                 try:
                     if self._work.fatal is not None:
-                        raise self._work.fatal
+                        raise copied_error(self._work.fatal)
                     self._awaited = next(statement.steps)
                     continue
                 except StopIteration as stop:
                     statement.outcomes = stop.value
                 except RECOVERABLE as error:
-                    statement.error = error
+                    statement.error = without_frames(error)
                     self._failed.append(statement)
                 except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                    statement.error = self._work.fatal = self._work.translated(error)
+                    statement.error = self._work.fatal = without_frames(self._work.translated(error))
                     self._release_locks()
                 except BaseException:
                     self._work.fatal = RefusedError(
@@ -663,7 +663,7 @@ class TransactionDispatcher(Dispatcher):
         while (awaited := self.advance()) is not None:
             yield awaited
         if self._work.fatal is not None:
-            raise self._work.fatal
+            raise copied_error(self._work.fatal)
 
     def commit_steps(self) -> Steps[int | None]:
         """Commit, and return the log position if anything was written."""
@@ -678,7 +678,7 @@ class TransactionDispatcher(Dispatcher):
             yield from self._drain()
             for statement in self._failed:
                 if statement.error is not None and statement.is_write and not statement.is_seen:
-                    raise statement.error
+                    raise copied_error(statement.error)
             if self._work.used_enforcement is not None:
                 yield from self.verify_deferred()
         except RECOVERABLE:
@@ -699,7 +699,7 @@ class TransactionDispatcher(Dispatcher):
         fatal, is_consistent = self._work.fatal, self._sender.snapshot is not None
         self.rollback()
         if isinstance(fatal, (ConflictError, SnapshotExpiredError)):
-            raise fatal
+            raise copied_error(fatal)
         if (
             fatal is None
             and self.is_retried
@@ -728,6 +728,8 @@ class TransactionDispatcher(Dispatcher):
             self._work.read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
+            # They lead back here through handles that the garbage collector does not track.
+            self._worker_handles.clear()
             # It is still unsettled if the caller has stopped waiting.
             if self._runner.generation is not None:
                 self._runner.generation.settle()

@@ -6,9 +6,25 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from crescando._signals import refuse_reentry
-from crescando.client.futures.pending import Pending
+from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
+from crescando.errors import CrescandoError
+from crescando.protocol.requests import SchemaChanged
+
+
+def without_frames(error: Exception) -> Exception:
+    """Return an error in the form that a transaction stores. Raise only a `copied_error` of it.
+
+    Its frames would lead back to the transaction through a handle, which the garbage collector does not
+    track, so that the rows would never be freed. Only an unexpected error keeps its traceback.
+    """
+    if not isinstance(error, CrescandoError | SchemaChanged):
+        return error
+    copy = copied_error(error).with_traceback(None)
+    if isinstance(error.__cause__, Exception):
+        copy.__cause__ = without_frames(error.__cause__)
+    return copy
 
 
 @dataclass(slots=True, eq=False)
@@ -86,7 +102,7 @@ class StatementFlight:
                 yield awaited
         if statement.error is not None:
             statement.is_seen = True
-            raise statement.error
+            raise copied_error(statement.error)
         return self.peek()
 
     def stable_steps(self) -> Steps[None]:

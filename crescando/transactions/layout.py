@@ -50,6 +50,7 @@ from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.infallible import fixed_columns
+from crescando.transactions.row_memory import claim_rows
 from crescando.types import FULL_RING, KeyRange
 
 Name = tuple[int, tuple[int, ...], tuple[Any, ...]]
@@ -313,6 +314,8 @@ class TableLayout:
     def inserted_rows(self, request: Request) -> list[Values]:
         """Return the rows of an insert or upsert, with NULL in omitted columns."""
         values = request.parameters
+        if type(values) is not Row:
+            claim_rows(len(values[0]), len(self.ids))
         lists = zip(values.values) if type(values) is Row else map(Column.to_list, values)
         columns = dict(zip(request.shape.columns, lists, strict=False))
         return list(zip(*[columns.get(column, repeat(None)) for column in self.ids], strict=False))

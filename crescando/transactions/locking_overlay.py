@@ -366,6 +366,9 @@ class LockingOverlay(KeyedOverlay):
     def _keys(self, search: Request) -> Steps[list[Values]]:
         outcome = yield from self._read_stored(search)
         self.reads.position = outcome.position
+        # A statement that cannot fetch its rows must fail before it has locked them all.
+        if (n_rows := sum(map(len, outcome.pages))) > LISTED_MAX:
+            self._require_room(n_rows, max(n_rows - len(self.locker.held), 0))
         return list(map(hashable, physical_rows(outcome)))
 
     def _claim_following(

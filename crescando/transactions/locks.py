@@ -50,6 +50,7 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions.interrupts import run_uninterrupted
 from crescando.transactions.layout import Name, TableLayout, Values
 from crescando.transactions.lock_modes import LockMode
+from crescando.transactions.row_memory import LOCKS_PER_CLAIM, claim_locks
 from crescando.types import NO_POSITION
 
 LOCKS_MAX = 100_000
@@ -445,6 +446,7 @@ class Locker:
         self._table, self._settings, self.party = table, settings, party or Party()
         self._is_in_party = party is not None
         self.thread = threading.get_ident()
+        self._n_requests = 0
         self.held: dict[Name, LockStrength] = {}
         self.tables: dict[tuple[int, LockMode], None] = {}
         self.rows: dict[Name, LockedRow] = {}
@@ -539,6 +541,9 @@ class Locker:
         """Take a lock if that needs no wait."""
         if self.held.get(name, -1) >= strength:
             return True
+        self._n_requests += 1
+        if not self._n_requests % LOCKS_PER_CLAIM:
+            claim_locks(len(self.held))
         table = self._table
         with table.mutex:
             if self._is_closed:

@@ -51,6 +51,7 @@ from crescando.transactions.layout import (
 from crescando.transactions.locks import Locker
 from crescando.transactions.moves import Moves
 from crescando.transactions.reads import ReadSet, RecordedRead
+from crescando.transactions.row_memory import claim_rows
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
 
@@ -59,9 +60,6 @@ CHANGED_MAX = 1 << 20
 
 _SLICE_ROWS = 128
 """An update that computes strings can pause after so many rows."""
-
-_ROW_BYTES, _VALUE_BYTES = 300, 64
-"""The approximate memory of a changed row as Python objects, and of each of its values."""
 
 FETCHES_MAX = 4 * FEW
 """After so many predicates, a table without a key is fetched whole, since each read must exclude them all."""
@@ -292,13 +290,16 @@ class Overlay:
         return self._rows_of((yield from self.reads.run(exclude(request, skipped), is_cached=True)))
 
     def _rows_of(self, outcome: ReadOutcome) -> list[Values]:
-        if (n_rows := sum(map(len, outcome.pages))) > CHANGED_MAX:
+        self._require_room(sum(map(len, outcome.pages)))
+        return physical_rows(outcome)
+
+    def _require_room(self, n_rows: int, n_locks: int = 0) -> None:
+        if n_rows > CHANGED_MAX:
             raise TransactionTooLargeError(
                 f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
                 f"{self.layout.schema.name!r}; change them in parts"
             )
-        guard.claim_whole(n_rows * (_ROW_BYTES + _VALUE_BYTES * len(self.layout.indices)))
-        return physical_rows(outcome)
+        claim_rows(n_rows, len(self.layout.indices), n_locks)
 
     def _matching(
         self, where: Term | None, parameters: Values, local: LocalRows

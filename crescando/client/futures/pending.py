@@ -54,12 +54,12 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         assert self._is_done
         if (error := self._error) is None:
             return self._value
-        raise _copied(error)
+        raise copied_error(error)
 
     def fail(self, error: Exception) -> None:
         """See `Promise.fail`. A failed read loses its traceback, whose frames can refer to this object."""
         Promise.fail(
-            self, _copied(error).with_traceback(None) if isinstance(error, ReadFailedError) else error
+            self, copied_error(error).with_traceback(None) if isinstance(error, ReadFailedError) else error
         )
 
     @property
@@ -144,7 +144,8 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         stable.notify()
 
 
-def _copied(error: Exception) -> Exception:
+def copied_error(error: Exception) -> Exception:
+    """Return a copy of a stored error, whose traceback can grow without being stored too."""
     copy = type(error).__new__(type(error), *error.args)  # Constructors need not accept `args`.
     copy.args, copy.__cause__ = error.args, error.__cause__
     vars(copy).update(vars(error))

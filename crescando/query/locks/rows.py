@@ -39,6 +39,7 @@ from crescando.transactions.layout import Values, identity_columns, layout_of
 from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LISTED_MAX
 from crescando.transactions.moves import Trail
+from crescando.transactions.row_memory import claim_rows
 
 _LIMIT, _KEYS = "\0locked rows", "\0locked keys"
 
@@ -211,6 +212,7 @@ class LockedRows:
 
 def stored_rows(tables: Mapping[int, LockedTable], columns: Sequence[Column]) -> list[Row]:
     """Return the rows to lock, given the `LockedTable.columns` of some numbered tables."""
+    claim_rows(len(columns[0]), len(tables))
     rows: list[list[StoredRow]] = [[] for _ in range(len(columns[0]))]
     for number, table in tables.items():
         identities = _tuples(columns[: len(identity_columns(table.schema))])
