@@ -6,6 +6,13 @@ import re
 
 from crescando.datatypes.registry import DataError
 
+_ESCAPES = {0x5C: "\\\\"} | {byte: f"\\{byte:03o}" for byte in (*range(0x20), *range(0x7F, 0x100))}
+
+
+def escaped(data: bytes) -> str:
+    """Write bytes in the escape format."""
+    return data.decode("latin-1").translate(_ESCAPES)
+
 
 def from_hex(data: bytes) -> bytes:
     """Read pairs of hexadecimal digits."""

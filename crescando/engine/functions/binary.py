@@ -98,6 +98,14 @@ def _output(data: bytes) -> str:
     return "\\x" + _encode(data, "hex")
 
 
+@_define("bytes_to_escaped_string", "_: bytea -> text", size=lambda data: 4 * data)
+def _escaped_output(data: bytes) -> str:
+    """Printable ASCII characters, and an octal escape for any other byte."""
+    check_length(len(data))
+    check_length(len(string := bytea.escaped(data)))
+    return string
+
+
 @_define("string_to_bytes", "cast: text -> bytea")
 def parse_bytea(string: str) -> bytes:
     """Reads the hex format or the escape format."""

@@ -9,12 +9,12 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
-from crescando.datatypes import vardecimal
+from crescando.datatypes import bytea, vardecimal
 from crescando.datatypes.registry import DataError
 from crescando.engine.functions import record_vectors
 from crescando.engine.functions.registry import define
 
-NUMBER, STRING, PADDED, INSTANT = "n", "s", "c", "z"
+NUMBER, STRING, PADDED, INSTANT, BYTES = "n", "s", "c", "z", "b"
 """The ways in which a field is compared."""
 
 _define = partial(define, "arrays")
@@ -64,6 +64,7 @@ _KEYS: dict[str, Callable[[str], bytes]] = {
     STRING: lambda field: field.encode() + b"\0",
     PADDED: lambda field: field.rstrip(" ").encode() + b"\0",
     INSTANT: _instant_key,
+    BYTES: lambda field: bytea.parse(field).hex().encode() + b"\0",
 }
 """No key is a prefix of another, so that their concatenations compare field by field."""
 

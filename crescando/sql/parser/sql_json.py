@@ -1,7 +1,8 @@
 """Parses the constructors of SQL/JSON, and IS JSON.
 
 Each becomes a call whose name has the clauses after a space, such as ``json_array absent on null``. No
-statement can name such a function. RETURNING becomes a cast of a call that is ``returning json``.
+statement can name such a function. RETURNING becomes a cast of a call that is ``returning json``
+or ``returning jsonb``.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class SqlJson(ExpressionParser, ABC):
         if (is_object or name == "json") and self.has_unique_keys():
             clauses.append("with unique keys")
         if (kind := self._returned_type()) and name in CONSTRUCTORS:
-            clauses.append("returning json")
+            clauses.append("returning jsonb" if kind.name == "jsonb" else "returning json")
         args["this"] = " ".join([name, *clauses])
         return kind
 

@@ -219,7 +219,7 @@ def keys(array: Value, is_ordered: bool) -> Value | None:
 
 def printable(array: Value) -> Value:
     """Return an array whose elements the store writes as the session does."""
-    needs_session = array.type.element.is_alias or array.type.name == "timestamptz"
+    needs_session = array.type.element.is_alias or array.type.name in ("timestamptz", "bytea")
     return whole(converted(array, TEXT.array) if needs_session else array)
 
 

@@ -9,14 +9,17 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import arrays, long_lists, meanings, operators
+from crescando.sql.postgres import arrays, long_lists, meanings, operators, rows
 from crescando.sql.postgres.array_items import liftable_items
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.sets import unnested
-from crescando.sql.postgres.types import BOOL, FLOAT8, TEXT, UNKNOWN, VARDECIMAL, Type
+from crescando.sql.postgres.types import BOOL, BYTEA, FLOAT8, TEXT, UNKNOWN, VARDECIMAL, Type
 from crescando.sql.postgres.values import NULL, Value, converted, invoked, scalar
 from crescando.sql.tree import COMPARISON_SYMBOLS, Node, binary, connected, literal
+
+_LISTED_ROWS_MAX = 16
+"""Up to so many rows are compared field by field."""
 
 
 def quantified(
@@ -39,6 +42,10 @@ def quantified(
     if not arrays.is_array(array):
         raise PostgresError("42809", "op ANY/ALL (array) requires array on right side")
     array, kind = arrays.with_items(array, liftable_items), array.type.element
+    if kind.fields is not None and symbol in COMPARISON_SYMBOLS and value.type.category == "record":
+        return _among_rows(value, symbol, array, operation, is_all=is_all)
+    if kind.fields is not None and value.is_null:
+        return _among_rows(converted(value, kind), symbol, array, operation, is_all=is_all)
     is_membership = symbol == ("<>" if is_all else "=")
     if array.is_listed:
         if not array.items:
@@ -64,6 +71,40 @@ def quantified(
     if is_membership and (found := _membership(value, array)):
         return predicate(found.node, is_negated=is_all)
     return tested_each
+
+
+def _among_rows(
+    row: Value, symbol: str, array: Value, operation: Callable[[Value, Value], Value], *, is_all: bool
+) -> Value:
+    """Compare composite values, in which a null field equals another. That is not so for IN."""
+    row, fields = rows.expanded(row), rows.fields_of(array.type)
+    if len(row.items) != len(fields):
+        raise PostgresError("42804", "cannot compare record types with different numbers of columns")
+    # A key is cheaper for a long list, but some types have none.
+    has_key = meanings.UNORDERED not in map(rows.comparison_kind, (*row.items, *fields))
+    if array.is_listed and array.items and (len(array.items) <= _LISTED_ROWS_MAX or not has_key):
+        tests = [operation(row, each).node for each in array.items]
+        return predicate(connected("and" if is_all else "or", tests))
+    items = [_like_field(item, field) for item, field in zip(row.items, fields, strict=True)]
+    # Both sides have the same keys, so they must agree on each collation.
+    shared = [replace(x, meaning=meanings.common([x, y])) for x, y in zip(fields, items, strict=True)]
+    kinds = Value(literal(rows.key_kinds(shared, "comparing", is_ordered=symbol not in ("=", "<>"))), TEXT)
+    key = invoked("record_key", replace(row, items=items), kinds, result=BYTEA)
+    keys = invoked("record_keys", arrays.whole(array), kinds, result=BYTEA.array)
+    return quantified(key, symbol, keys, operation, is_all=is_all)
+
+
+def _like_field(item: Value, field: Value) -> Value:
+    """Give an item of a row the type of a field. Integers or strings may differ in size."""
+    if item.type == UNKNOWN:
+        return converted(item, field.type.base)
+    a, b = item.type, field.type
+    is_alike = a.name == b.name or (a.is_integer and b.is_integer) or {a.name, b.name} == {"text", "varchar"}
+    if not is_alike or (a.is_array, a.enum) != (b.is_array, b.enum):
+        raise PostgresError(
+            "42804", f"cannot compare dissimilar column types {a} and {b}", hint="Add a cast."
+        )
+    return item
 
 
 def _needs_no_conversion(value: Value, kind: Type) -> bool:
@@ -100,8 +141,8 @@ def _membership(value: Value, array: Value) -> Value | None:
 def _with_rows(value: Value, symbol: str, array: Value, quantifier: str) -> Value:
     """Compare with the elements as rows, so that DuckDB does not pass a long array once per row."""
     value, element = operators.comparable((value, unnested(array)), symbol)
-    rows = Node("subquery", this=Node("select", expressions=select_list([replace(element, name="element")])))
-    test = binary(value.node, symbol, Node(quantifier, this=rows))
+    query = Node("subquery", this=Node("select", expressions=select_list([replace(element, name="element")])))
+    test = binary(value.node, symbol, Node(quantifier, this=query))
     is_known = Node("not", this=Node("is", this=array.node, expression=NULL.node))
     return predicate(Node("case", ifs=[Node("if", this=is_known, true=test)]))
 

@@ -16,9 +16,9 @@ from crescando.sql.postgres import arrays, meanings, rules
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import BOOL, BYTEA, RECORD, TEXT, UNKNOWN, RowField, Type
 from crescando.sql.postgres.values import NULL, Value, cast, converted, invoked, padded, range_checked, scalar
-from crescando.sql.tree import Node, binary, connected, function, literal
+from crescando.sql.tree import Node, connected, function, literal
 
-_SORTED_AS_TEXT = ("bool", "bytea", "uuid", "date", "time", "timestamp")
+_SORTED_AS_TEXT = ("bool", "uuid", "date", "time", "timestamp")
 """The types, other than strings, whose text forms sort as their values do."""
 
 
@@ -55,8 +55,6 @@ def _text(field: Value) -> Value:
     """Return the text form of a field, which a cast does not for all types."""
     if field.type == BOOL:
         return Value(function("left", converted(field, TEXT).node, literal(1)), TEXT)
-    if field.type == BYTEA:
-        return Value(binary(literal("\\x"), "||", function("encode", field.node, literal("hex"))), TEXT)
     if field.type.category == "network":
         return cast(field.node, TEXT)
     return converted(range_checked(padded(field)), TEXT)
@@ -134,6 +132,8 @@ def comparison_kind(field: Value) -> str:
         return records.NUMBER
     if kind.category == "string" or kind.name in _SORTED_AS_TEXT:
         return records.PADDED if kind.name == "bpchar" else records.STRING
+    if kind == BYTEA:
+        return records.BYTES
     return records.INSTANT if kind.name == "timestamptz" else meanings.UNORDERED
 
 
@@ -148,15 +148,22 @@ def is_spelled_freely(value: Value) -> bool:
 def _key(value: Value, is_ordered: bool) -> Value | None:
     if not is_stored(value) or not (is_ordered or is_spelled_freely(value)):
         return None
+    kinds = key_kinds(
+        fields_of(value.type), "sorting by" if is_ordered else "grouping by", is_ordered=is_ordered
+    )
+    return invoked("record_key", value, Value(literal(kinds), TEXT), result=BYTEA)
+
+
+def key_kinds(fields: Sequence[Value], operation: str, *, is_ordered: bool) -> str:
+    """Return the second argument of ``record_key``, or refuse the operation."""
     kinds = ""
-    for field in fields_of(value.type):
+    for field in fields:
         kind = comparison_kind(field)
         is_plain = not (is_ordered or is_spelled_freely(field) or meanings.is_loose(field.meaning))
         if kind == meanings.UNORDERED and not is_plain:
-            operation = "sorting" if is_ordered else "grouping"
-            raise unsupported(f'{operation} by a row with the field "{field.name}"', "List its fields.")
+            raise unsupported(f'{operation} a row with the field "{field.name}"', "List its fields.")
         kinds += records.STRING if kind == meanings.UNORDERED else kind
-    return invoked("record_key", value, Value(literal(kinds), TEXT), result=BYTEA)
+    return kinds
 
 
 @rules.CALLS.on(*meanings.EXTREMES)

@@ -10,12 +10,12 @@ from crescando.sql.postgres import operators, rules
 from crescando.sql.postgres.overloads import bound, filtered, plain_call
 from crescando.sql.postgres.types import BOOL, BYTEA, INT8, RECORD, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, converted, invoked, scalar
-from crescando.sql.tree import Node, binary, function, literal
+from crescando.sql.tree import Node, binary, connected, function, literal
 
 _JSON, _JSONB = Type("json"), Type("jsonb")
 
 _ON_NULL, _UNIQUE = (" null on null", " absent on null"), ("", " with unique keys")
-_RETURNING = ("", " returning json")
+_RETURNING = ("", " returning json", " returning jsonb")
 
 
 def _names(*choices: Sequence[str]) -> list[str]:
@@ -40,7 +40,7 @@ def _built(name: str, *arguments: Value, call: rules.Call = plain_call) -> Value
 def _result_type(name: str, values: Sequence[Value]) -> Type:
     """A constructor returns ``jsonb`` if a value has that type."""
     has_binary = " " in name and "returning" not in name and any(each.type == _JSONB for each in values)
-    return _JSONB if has_binary or name.startswith("jsonb") else _JSON
+    return _JSONB if has_binary or "jsonb" in name else _JSON
 
 
 def _finished(name: str, document: Value, kind: Type) -> Value:
@@ -59,16 +59,23 @@ def _is_present(value: Value) -> Node:
     return Node("not", this=Node("is", this=scalar(value).node, expression=NULL.node))
 
 
+def _is_member(value: Value, kind: Type) -> Node:
+    """Test whether an object that omits NULL keeps a value. One of type ``jsonb`` omits JSON's null too."""
+    if kind == _JSONB and value.type in (_JSON, _JSONB):
+        return binary(_built(f"{value.type.name}_typeof", value).node, "<>", literal("null"))
+    return _is_present(value)
+
+
 def _only_if(condition: Node, node: Node) -> Node:
     return Node("case", ifs=[Node("if", this=condition, true=node)])
 
 
-def _without_nulls(brackets: str, members: Sequence[tuple[Value, Value]]) -> Value:
-    """Join the members of an array or object whose values are not NULL. Each is given in its own brackets."""
+def _without_nulls(brackets: str, members: Sequence[tuple[Node, Value]]) -> Value:
+    """Join the members of an array or object whose conditions hold. Each is given in its own brackets."""
     strings = []
-    for value, enclosed in members:
+    for is_kept, enclosed in members:
         inner = function("left", function("substr", converted(enclosed, TEXT).node, literal(2)), literal(-1))
-        strings.append(Value(_only_if(_is_present(value), inner), TEXT))
+        strings.append(Value(_only_if(is_kept, inner), TEXT))
     listed = _built("concat_ws", Value(literal(", "), TEXT), *strings).node if strings else literal("")
     parts = literal(brackets[0]), listed, literal(brackets[1])
     return converted(Value(reduce(lambda a, b: binary(a, "||", b), parts), TEXT), _JSON)
@@ -78,7 +85,7 @@ def _without_nulls(brackets: str, members: Sequence[tuple[Value, Value]]) -> Val
 def _array(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
     values = list(map(_typed, arguments))
     if "absent" in name:
-        document = _without_nulls("[]", [(each, _built("json_build_array", each)) for each in values])
+        document = _without_nulls("[]", [(_is_present(x), _built("json_build_array", x)) for x in values])
     else:
         document = _built("json_build_array", *values)
     return converted(document, _result_type(name, values))
@@ -87,12 +94,15 @@ def _array(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
 @rules.CALLS.on(*_names(["json_object"], _ON_NULL, _UNIQUE, _RETURNING))
 def _object(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
     values = list(map(_typed, arguments))
-    if "absent" in name:
-        pairs = zip(values[::2], values[1::2], strict=True)
-        document = _without_nulls("{}", [(x, _built("json_build_object", key, x)) for key, x in pairs])
-    else:
-        document = _built("json_build_object", *values)
-    return _finished(name, document, _result_type(name, values))
+    kind, complete = _result_type(name, values), _built("json_build_object", *values)
+    if "absent" not in name:
+        return _finished(name, complete, kind)
+    pairs = zip(values[::2], values[1::2], strict=True)
+    members = [(_is_member(value, kind), _built("json_build_object", key, value)) for key, value in pairs]
+    document = _without_nulls("{}", members)
+    if "unique" in name or kind == _JSONB:  # The keys of omitted members are checked too.
+        document = Value(_only_if(_is_present(_finished(name, complete, _JSON)), document.node), _JSON)
+    return converted(document, kind)
 
 
 @rules.CALLS.on(*_AGGREGATES)
@@ -103,12 +113,20 @@ def _aggregate(name: str, arguments: Sequence[Value], call: rules.Call) -> Value
     plain, kind = "json_object_agg" if is_object else "json_agg", _result_type(name, values)
     if "absent" not in name and "strict" not in name:
         return _finished(name, _built(plain, *values, call=call), kind)
-    document = _built(plain, *values, call=filtered(call, _is_present(values[-1])))
+    if is_object:  # A NULL key is an error, whatever its value.
+        is_kept = connected("or", [_is_member(values[1], kind), Node("not", this=_is_present(values[0]))])
+    else:
+        is_kept = _is_present(values[0])
+    document = _built(plain, *values, call=filtered(call, is_kept))
+    if "unique" in name:  # The keys of omitted rows must be unique too.
+        has_rows = _is_present(_finished(name, _built(plain, *values, call=call), _JSON))
+    else:
+        count = call("count", [Value(literal(1), INT8)])
+        count.args.update(order=None, distinct=False)
+        has_rows = binary(count, ">", literal(0))
     # The result is empty for rows that are all omitted, and NULL only without any.
-    count = call("count", [Value(literal(1), INT8)])
-    count.args.update(order=None, distinct=False)
     filled = function("coalesce", document.node, literal("{  }" if is_object else "[]"))
-    return _finished(name, Value(_only_if(binary(count, ">", literal(0)), filled), _JSON), kind)
+    return converted(Value(_only_if(has_rows, filled), _JSON), kind)
 
 
 def _string(value: Value) -> Value | None:

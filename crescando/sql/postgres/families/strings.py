@@ -8,10 +8,12 @@ from msgspec.structs import replace
 
 from crescando.engine.functions.registry import VARIADIC_MAX
 from crescando.errors import PostgresError
+from crescando.sql import bytea_output
+from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import meanings, rules
 from crescando.sql.postgres.overloads import bound, overloaded
-from crescando.sql.postgres.types import BOOL, TEXT, Type
-from crescando.sql.postgres.values import Value, converted, padded, scalar
+from crescando.sql.postgres.types import BOOL, BYTEA, TEXT, Type
+from crescando.sql.postgres.values import Value, converted, invoked, padded, scalar
 from crescando.sql.tree import Node, function, literal
 
 
@@ -59,6 +61,13 @@ def _octets(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value |
 @rules.CALLS.on("quote_literal", "quote_nullable")
 def _quoted(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
     return overloaded(name, [converted(each, TEXT) for each in arguments])
+
+
+@rules.CASTS.on("bytea")
+def _escaped(value: Value, kind: Type) -> Value | None:
+    if value.type == BYTEA and kind.category == "string" and CLOCK.get().path.escapes_bytes:
+        return converted(invoked(bytea_output.ESCAPE, value, result=TEXT), kind)
+    return None
 
 
 def _printed(value: Value) -> Value:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
+from crescando.datatypes.temporal.interval_strings import lacks_space
 from crescando.errors import PostgresError
 from crescando.sql.postgres import literals, rules
 from crescando.sql.postgres.inputs import parser
@@ -34,7 +35,7 @@ def _is_valid(string: str, type_name: str) -> bool:
         if not error.sqlstate.startswith("22"):  # PostgreSQL may accept what the store cannot hold.
             raise
         return False
-    return True
+    return not (kind.name == "interval" and not kind.is_array and lacks_space(string))
 
 
 @rules.CALLS.on("pg_input_is_valid")

@@ -19,6 +19,7 @@ from crescando_postgres import messages
 from crescando_postgres.copy.splitting import BINARY_SIGNATURE
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
 from crescando_postgres.types import ResultField, field_of, vectors
+from crescando_postgres.types.styles import Styles, styled
 
 VALUES_PER_STEP = 1 << 17
 """How many values are encoded before the client must accept them."""
@@ -31,8 +32,9 @@ Page = Answer | Sequence[Sequence[Any]]
 class CopyOut:
     """Produces one COPY. Call `start` or `start_with`, iterate over `messages`, and always call `close`."""
 
-    def __init__(self, session: Session, copy: Copy, *, zone: str = "") -> None:
+    def __init__(self, session: Session, copy: Copy, *, zone: str = "", styles: Styles | None = None) -> None:
         self._session, self._copy, self._zone = session, copy, zone
+        self._styles = styles
         self._thread = ThreadPoolExecutor(1, "crescando-copy")
         self._pinned: Pinned | None = None
         self._is_closed = False
@@ -109,11 +111,15 @@ class CopyOut:
     def _columns(self, page: Page) -> Iterator[list[pa.Array]]:
         step, is_binary = max(1, VALUES_PER_STEP // max(1, self.n_columns)), self._copy.is_binary
         for start in range(0, len(page), step):
-            if isinstance(page, Answer):
-                parts = zip(page.slice(start, start + step).by_column(), self._fields, strict=False)
+            rows = page.slice(start, start + step) if isinstance(page, Answer) else page[start : start + step]
+            fields = self._fields
+            if self._styles:
+                rows, fields = styled(rows, fields, [is_binary] * len(fields), self._styles)
+            if isinstance(rows, Answer):
+                parts = zip(rows.by_column(), fields, strict=False)
                 yield [vectors.encode_column(x, field, is_binary, self._zone) for x, field in parts]
             else:
-                pairs = zip(zip(*page[start : start + step], strict=True), self._fields, strict=False)
+                pairs = zip(zip(*rows, strict=True), fields, strict=False)
                 yield [vectors.encode_values(x, field, is_binary, self._zone) for x, field in pairs]
 
 

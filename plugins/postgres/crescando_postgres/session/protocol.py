@@ -36,13 +36,13 @@ from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, localize, within
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.executor import Executor
-from crescando_postgres.session.interval_style import AS_STRINGS, iso_data_rows
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared, diagnosis
 from crescando_postgres.session.settings import REPORTED, Settings, State
 from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows
 from crescando_postgres.types import data_rows, data_rows_of
 from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.rows import row_bytes
+from crescando_postgres.types.styles import Styles, styled, styles_of
 
 FIRST_SLICE_ROWS, SLICE_ROWS_MAX, SLICE_BYTES = 128, 8192, 256 * 1024
 """Rows are encoded in slices, whose number of rows adapts so that each has about `SLICE_BYTES`."""
@@ -270,8 +270,9 @@ class Session:
             self._answer_describe()
         if indexes := result.indexes:
             portal.position = len(indexes)
+            has_styles = self._settings.has_iso_intervals or self._settings.path.escapes_bytes
             # Without a command, the result is a whole answer.
-            if portal.plan.command is None and not (portal.formats[1:] or self._settings.has_iso_intervals):
+            if portal.plan.command is None and not (portal.formats[1:] or has_styles):
                 write(data_rows(result.rows, result.fields, portal.formats, zone=self._settings.zone))  # type: ignore[arg-type]
             else:
                 write(_data_rows(result.rows, indexes, result.fields, portal.formats, self._settings))
@@ -649,7 +650,8 @@ class Session:
         return ""
 
     async def _copy_out(self, copy: Copy, is_last: bool) -> str:
-        source, output = CopyOut(self._store, copy, zone=self._settings.zone), self._output
+        source = CopyOut(self._store, copy, zone=self._settings.zone, styles=_styles(self._settings))
+        output = self._output
         try:
             if copy.query:
                 result = await self._executor.query(copy.query, is_last)
@@ -746,11 +748,19 @@ def _data_rows(
     start, stop = (indexes.start, indexes.stop) if indexes.step > 0 else (indexes[-1], indexes[0] + 1)
     if formats[1:]:
         messages.expand_formats(formats, len(fields))  # The fields may have changed since Bind.
+    if settings.has_iso_intervals or settings.path.escapes_bytes:
+        part = rows.slice(start, stop) if isinstance(rows, crescando.Answer) else rows[start:stop]
+        codes = messages.expand_formats(formats, len(fields))
+        part, part_fields = styled(part, fields, codes, _styles(settings))
+        if not isinstance(part, crescando.Answer):
+            return data_rows_of(part[:: indexes.step], part_fields, formats, zone=zone)
     if not isinstance(rows, crescando.Answer):
         return data_rows_of(rows[start:stop][:: indexes.step], fields, formats, zone=zone)
-    if settings.has_iso_intervals and any(each.oid in AS_STRINGS for each in fields):
-        return iso_data_rows(rows.slice(start, stop).rows()[:: indexes.step], fields, formats, zone)
     return data_rows(rows, fields, formats, start, stop, is_reversed=indexes.step < 0, zone=zone)
+
+
+def _styles(settings: Settings) -> Styles:
+    return styles_of(has_iso_intervals=settings.has_iso_intervals, escapes_bytes=settings.path.escapes_bytes)
 
 
 def _split(text: str) -> list[ScriptStatement]:
