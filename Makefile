@@ -12,6 +12,13 @@ INSTALL := $(BIN)/python -m pip install --quiet --no-compile --constraint $(LOCK
 PYTEST_ARGS := -m pytest -q -n 2 --dist loadgroup --durations=12
 PYTEST := $(BIN)/python $(PYTEST_ARGS)
 
+SERVER_TESTS = $(patsubst %,plugins/postgres/tests/test_postgres_%.py,$(1))
+SQL_SAMPLE := tests/query/test_composed.py tests/query/test_joined_writes.py tests/query/execute/analytic/test_analytic.py \
+	$(call SERVER_TESTS,query_forms remainders reporting_forms)
+SQL_TESTS := tests/query tests/sql $(call SERVER_TESTS,binder correlated_keys cut dialect edge_values effects evaluation everyday \
+	follow_functions follow_queries groups locked_rows long_lists mixed_types query_forms remainders reporting_forms \
+	resolution row_order spellings ties write_inputs writes)
+
 # The tests start hundreds of processes, which would each compile every module without cached bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
@@ -41,15 +48,19 @@ docs: $(READY) ## Build the manual in build/docs
 
 test: $(READY) ## Run what CI runs: lint, docs and a sample of every kind of test
 	$(MAKE) -j 2 kernels lint docs bytecode
+	$(PYTEST) -p tests.thresholds $(SQL_SAMPLE)
 	$(PYTEST)
 
 # Collection caches the bytecode of the tests, which each worker would otherwise compile.
 bytecode: $(READY)
 	-$(BIN)/python -m pytest --collect-only -q >/dev/null
 
-test-full: $(DBT) ## The same with all seeds and cases, and test-sqlalchemy
+test-full: $(DBT) ## The same with all seeds and cases, test-thresholds and test-sqlalchemy
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test
-	$(MAKE) test-sqlalchemy
+	$(MAKE) test-thresholds test-sqlalchemy
+
+test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones
+	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
 
 test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
 	$(BIN)/python -m pytest -q tests/dbapi/suite
@@ -138,6 +149,10 @@ soak-elastic-seeds: $(READY) ## Simulate clusters that grow, shrink and heal (EL
 
 soak-differential: $(READY) ## Compare random batches on every engine layout with SQLite
 	$(BIN)/python -m tests.engine.soak
+
+STATEMENTS ?= 20000
+soak-rewrites: kernels ## Compare nested statements with PostgreSQL, and count the rules (STATEMENTS=20000)
+	PYTHONPATH=plugins/postgres/tests $(BIN)/python -m tests.thresholds postgres_nested_queries --count $(STATEMENTS)
 
 soak-engine: $(READY) ## Check that memory stays flat during ten minutes of churn
 	$(BIN)/python -m tests.engine.churn

@@ -17,6 +17,7 @@ def recorded(tmp_path_factory):
     return path
 
 
+@pytest.mark.real_thresholds
 def test_a_replay_differs_only_after_a_planted_bug(recorded, tmp_path, capsys):
     def replayed():
         recording.main(["record", str(tmp_path / "new.jsonl"), "--replay", str(recorded)])

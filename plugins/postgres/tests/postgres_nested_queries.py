@@ -10,9 +10,10 @@ usage: PYTHONPATH=plugins/postgres/tests python -m tests.thresholds postgres_nes
 
 import argparse
 import gc
+import re
 import sys
 from collections import Counter
-from contextlib import closing
+from contextlib import ExitStack, closing
 from decimal import Decimal
 from random import Random
 from typing import NamedTuple
@@ -70,6 +71,8 @@ VOLATILE = (
 )
 """Queries of an item of FROM, whose volatile calls do not change their results."""
 
+SORTED = re.compile(r"(ORDER BY|LIMIT)[^)]*$")
+
 CREATE_WRITTEN = "CREATE TABLE drafts (id int PRIMARY KEY, k int, v int, s text, d date)"
 FILL_WRITTEN = "DELETE FROM drafts", "INSERT INTO drafts SELECT id, k, v, s, d FROM notes WHERE id < 12"
 WRITTEN_COLUMNS = {name: COLUMNS[name] for name in ("id", "k", "v", "s", "d")}
@@ -77,7 +80,8 @@ WRITTEN_COLUMNS = {name: COLUMNS[name] for name in ("id", "k", "v", "s", "d")}
 
 class Statement(NamedTuple):
     sql: str
-    is_write: bool
+    is_write: bool = False
+    dialect: str = "postgres"
 
 
 class Column(NamedTuple):
@@ -120,11 +124,16 @@ class Generator:
         self._n_aliases, self._common, self._tables = 0, {}, set()
 
     def statement(self):
+        if self._chance(0.005):  # The translation from PostgreSQL's dialect anticipates some of the rules.
+            rows = f"(SELECT k AS c0 FROM children WHERE v > {constant(self._rng, 'int')}) given"
+            return Statement(self._rng.choice(VOLATILE[:3]).format(rows), dialect="crescando")
         # Deeper statements combine more rules, but most of them have an empty result, which hides a fault.
         depth, is_write = self._rng.choice([1, 1, 1, 1, 2]), self._chance(0.12)
         tables = [self._common_table([], depth - 1) for _ in range(self._rng.choice([0, 0, 0, 1, 1, 2]))]
         if is_write:
             sql = self._write(depth - 1)
+        elif self._chance(0.06):
+            sql = self._page()
         elif self._chance(0.03):
             sql = self._rng.choice(VOLATILE).format(f"({self._query(['int'], [], 0)}) given")
         else:
@@ -168,6 +177,20 @@ class Generator:
             f"{rng.choice(['', '', 'LEFT '])}JOIN {item} ON {' AND '.join(tests)} WHERE {name}_before.c1 < 3"
         )
         return f"{start} {rng.choice(['UNION', 'UNION ALL'])} {step}"
+
+    def _page(self):
+        """Return a query of a few rows of one table, with outputs that do not choose them."""
+        rng, own = self._rng, [Column(f"page.{name}", kind) for name, kind in COLUMNS.items()]
+        source = "children page"
+        outputs = ["page.s", self._value(own, "int", 1), rng.choice(["count(*) OVER ()", "page.d"])]
+        order = f"{self._value(own, 'int')} + 0, page.id"
+        if self._chance(0.6):
+            item, added, _ = self._item(own, 1)
+            source += f" LEFT JOIN {item} ON {added[0].sql} = page.k"
+            outputs.append(self._value(added, "int"))
+            order += ", 4"
+        rows = f"SELECT {', '.join(outputs)} FROM {source}{self._where(own, [], 1)}"
+        return f"{rows} ORDER BY {order} LIMIT 4 OFFSET {rng.randrange(3)}"
 
     def _write(self, depth):
         own = [Column(f"drafts.{name}", kind) for name, kind in WRITTEN_COLUMNS.items()]
@@ -293,6 +316,8 @@ class Generator:
             return f"({test} OR {self._test(own, outer, 0)})" if self._chance(0.25) else test
         if self._chance(0.12):
             return self._column(own, "bool")
+        if self._chance(0.03):
+            return f"{self._column(own, 'int')} >= (SELECT CAST('{rng.randrange(4)}' AS integer))"
         kind = rng.choice([each.kind for each in own if each.kind in ("int", "text", "date")])
         value = self._value(own, kind)
         if self._chance(0.15):
@@ -458,7 +483,7 @@ def outcome(run, statement):
     try:
         rows = run(statement.sql)
         if not statement.is_write:
-            return comparable(rows, is_sorted="ORDER BY" in statement.sql.rpartition(")")[2])
+            return comparable(rows, is_sorted=bool(SORTED.search(statement.sql)))
         rows = run("SELECT * FROM drafts")
         for each in FILL_WRITTEN:
             run(each)
@@ -475,16 +500,21 @@ def differences(store, theirs, seeds, has_functions=False):
         return cursor.fetchall() if cursor.description else []
 
     theirs.execute("SET jit = off")
-    with (
-        store.subsession(dialect="postgres") as rewriting,
-        store.subsession(dialect="postgres", execution="duckdb") as plain,
-    ):
+    with ExitStack() as stack:
+        by_dialect = {
+            dialect: [
+                stack.enter_context(store.subsession(dialect=dialect, execution=x))
+                for x in ("duckdb", "auto")
+            ]
+            for dialect in ("postgres", "crescando")
+        }
         for sql in ("CREATE SEQUENCE tickets", CREATE_WRITTEN, *FILL_WRITTEN):
             theirs.execute(sql.replace("CREATE", "CREATE TEMPORARY"))  # It must not be published.
-            rewriting.sql(sql)
+            by_dialect["postgres"][1].sql(sql)
         for seed in seeds:
             statement = Generator(seed, has_functions).statement()
             expected = outcome(in_postgres, statement)
+            plain, rewriting = by_dialect[statement.dialect]
             sessions = [("without rewrites", plain), ("with rewrites", rewriting)]
             if seed % 8 == 0:
                 sessions += ("keeping results", rewriting), ("reusing results", rewriting)

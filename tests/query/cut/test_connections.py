@@ -27,6 +27,7 @@ def opened(monkeypatch):
         yield counted
 
 
+@pytest.mark.real_thresholds
 def test_rows_and_parameters_change_on_one_connection(store, opened):
     cases = [(50, 1), (0, 1), (120, 1), (120, 2), (50, 1)]
     found = [with_cut(store, RANKED, each).rows() for each in cases]

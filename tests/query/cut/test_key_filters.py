@@ -215,6 +215,7 @@ def test_strings_are_fetched_only_for_a_page(shop):
     ],
     ids=["a product that a later join avoids", "a correlated value", "a correlated IN", "before", "after"],
 )
+@pytest.mark.real_thresholds
 def test_the_interpreter_keeps_its_intermediate_results_small(shop, monkeypatch, query):
     monkeypatch.setattr(vectors, "ROWS_MAX", 4_000)
     lines = shop.sql(f"EXPLAIN ANALYZE {query}").column("QUERY PLAN")

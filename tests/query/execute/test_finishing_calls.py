@@ -31,6 +31,7 @@ def store():
     ],
     ids=["ranking", "rounded", "running"],
 )
+@pytest.mark.real_thresholds
 def test_calls(store, monkeypatch, query, owner, method, calls_max, n_rows):
     def counted(*arguments):
         result, n_calls = count_calls(original, *arguments)

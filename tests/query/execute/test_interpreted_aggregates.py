@@ -54,6 +54,7 @@ def check(store, query):
 
 
 @pytest.mark.parametrize("calls", CALLS)
+@pytest.mark.real_thresholds
 def test_groups(store, calls):
     for n_rows, clause, groups in (
         (700, "", "GROUP BY g"),

@@ -62,6 +62,7 @@ def test_a_write_that_is_too_large_to_number_succeeds_with_a_warning(dialect, li
         assert "200 rows of table 'bag' share their random values" in caplog.text
 
 
+@pytest.mark.real_thresholds
 def test_the_search_for_equal_rows_is_divided_if_it_is_too_large(monkeypatch):
     with crescando.open() as store:
         store.sql("CREATE TABLE large AS SELECT n / 1.0 AS x FROM generate_series(1, 2000) n")

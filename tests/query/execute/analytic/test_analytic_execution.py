@@ -65,6 +65,7 @@ def test_all_tables_are_read_at_one_position(store, monkeypatch):
     assert store.table("b").count("n > 1000") == 2
 
 
+@pytest.mark.real_thresholds
 def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
     def recorded(*args):
         monkeypatch.undo()  # Even one page would exceed the lowered limit.

@@ -163,6 +163,7 @@ def in_the_interpreter(store, query):
 
 @quick_cases(every=2)
 @pytest.mark.parametrize("outputs", COLLECTING)
+@pytest.mark.real_thresholds
 def test_groups_in_the_interpreter(calls_per_row, outputs):
     rows = "(SELECT * FROM $t ORDER BY id LIMIT 9999) r"
     assert calls_per_row(in_the_interpreter, f"SELECT {outputs} FROM {rows} GROUP BY id / 3") < 0.25

@@ -85,6 +85,7 @@ def test_a_join_that_ignores_duplicate_keys_is_found(monkeypatch):
     assert joins.compare(range(30, 60), storages=1)[1]
 
 
+@pytest.mark.real_thresholds
 def test_a_table_is_sent_once_per_version(store, duckdb, monkeypatch):
     monkeypatch.setattr(copies, "whole_table", read := Mock(wraps=copies.whole_table))
     monkeypatch.setattr(reads, "decode_copy", received := Mock(wraps=reads.decode_copy))
