@@ -11,7 +11,7 @@ import pytest
 import crescando
 from crescando.query.logical import features, plan
 from tests.scale import quick_cover
-from tests.sql.paths import with_cut
+from tests.sql.paths import in_duckdb, with_cut
 
 TABLES = """
 CREATE TABLE nodes (id int PRIMARY KEY, parent int, label text, is_open boolean, weight int);
@@ -43,6 +43,11 @@ QUERIES = {
     ),
     "an empty set above an aggregate": (
         "SELECT id FROM nodes WHERE id = coalesce((SELECT unnest(array_agg(id)) FROM marks WHERE id < 0), 7)",
+        [(7,)],
+    ),
+    "a set above a correlated aggregate without input": (
+        """SELECT (SELECT generate_series(7, coalesce(max(id), 7)) FROM nodes WHERE parent = -m.id)
+        FROM marks m WHERE id = 1""",
         [(7,)],
     ),
     "a rollup by an outer column": (
@@ -130,6 +135,7 @@ def test_a_query_has_the_rows_of_postgres(tree, name):
     query, expected = QUERIES[name]
 
     assert Counter(tree.sql(query).rows()) == Counter(expected)
+    assert Counter(in_duckdb(tree, query).rows()) == Counter(expected)
 
 
 @quick_cover

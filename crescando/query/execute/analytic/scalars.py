@@ -253,7 +253,11 @@ class ScalarCompiler:
     def _unnest(self, array: CompiledField, element: DataType) -> CompiledField:
         listed = self._context.bindings.call(Callback(lists.TO_LIST, (array.type,), element), [array.sql])
         listed = self.unnested.setdefault(listed, f"list{len(self.unnested)}" if self.names_lists else listed)
-        return CompiledField("unnest()", f"unnest({listed})", element)
+        sql = f"unnest({listed})"
+        if self.is_repeated:
+            # DuckDB drops the row of a correlated aggregate without input, unless an output can hide a NULL.
+            sql = f"coalesce({sql}, NULL)"
+        return CompiledField("unnest()", sql, element)
 
     def _array(self, op: str, listed: str, element: DataType) -> CompiledField:
         """Convert a list of DuckDB to an array."""
