@@ -24,7 +24,7 @@ from crescando.catalog.names import (
     has_database,
 )
 from crescando.errors import StatementError
-from crescando.schema import TableSchema
+from crescando.schema import TableSchema, sources_of
 
 SETTING = "source."
 """Begins each of the `options` of a mirror's entry that is a setting of its source."""
@@ -179,6 +179,19 @@ def gap_of(entry: TableSchema) -> Gap | None:
     """Return the gap that an entry is marked with."""
     since, _, reason = dict(entry.options).get(GAP, "").partition(" ")
     return Gap(reason, float(since)) if reason else None
+
+
+def gap_warnings(catalog: Mapping[str, TableSchema], entries: Iterable[TableSchema]) -> tuple[str, ...]:
+    """Return a warning for each stall or gap of some entries, and of those that their queries read."""
+    read = {each.name: each for each in entries}
+    read |= {name: catalog[name] for name in sources_of(catalog, read.values())}
+    warnings = []
+    for name, entry in read.items():
+        if entry.stalled_at:
+            warnings.append(f'{entry.kind} "{name}" is behind its source')
+        elif gap := gap_of(entry):
+            warnings.append(f'{entry.kind} "{name}" {gap.reason}')
+    return tuple(warnings)
 
 
 def with_gap(entry: TableSchema, gap: Gap | None) -> TableSchema:

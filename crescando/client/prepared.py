@@ -17,6 +17,8 @@ import msgspec
 from crescando._arguments import former_arguments
 from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
+from crescando.catalog.sources import gap_warnings
+from crescando.client.data.answer import with_warnings
 from crescando.client.data.parameter_sets import parameter_sets
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -98,7 +100,12 @@ class _Origin(msgspec.Struct, frozen=True):
 
 
 def _origin(dispatcher: Dispatcher, build: Build, schema: TableSchema) -> _Origin:
-    return _Origin(dispatcher, build, schema, build(schema))
+    statement = build(schema)
+    if schema.options and (finish := statement.finish) and (warnings := gap_warnings({}, [schema])):
+        statement = ResolvedStatement(
+            statement.template, lambda outcome: with_warnings(finish(outcome), warnings)
+        )
+    return _Origin(dispatcher, build, schema, statement)
 
 
 def builder(build: Callable[..., ResolvedStatement], *arguments: object) -> Build:

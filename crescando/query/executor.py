@@ -20,6 +20,7 @@ from typing import Any, NoReturn
 
 import msgspec
 
+from crescando.catalog.sources import gap_warnings
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
@@ -62,6 +63,7 @@ from crescando.query.execute.running import (
     StatementRun,
     verified,
 )
+from crescando.query.execute.warned import WarnedQuery
 from crescando.query.explain import Explain
 from crescando.query.inference import infer
 from crescando.query.literals import lift
@@ -109,9 +111,14 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     context.parsed.own_tree()
     binder = QueryBinder(context.parsed, context.catalog)
     query = binder.plan(tree)
-    return (
+    plan = (
         LockingQuery(context, query) if binder.has_locks else plan_select(context, query, is_statement=True)
     )
+    # In PostgreSQL's dialect, the translation has the warnings.
+    if not binder.may_have_gaps or context.is_postgres or context.parsed.is_explain:
+        return plan
+    warnings = gap_warnings(context.catalog, binder.may_have_gaps)
+    return WarnedQuery(context, plan, warnings) if warnings else plan
 
 
 def _validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager[None]:

@@ -249,3 +249,10 @@ def _to_numpy(column: Column) -> NDArray[Any]:
         return values
     masked: NDArray[Any] = np.ma.MaskedArray(values, mask=~column.valid)
     return masked
+
+
+def with_warnings(result: Any, warnings: tuple[str, ...]) -> Any:
+    """Add warnings to a result, if it is an `Answer`."""
+    if not isinstance(result, Answer):
+        return result
+    return msgspec.structs.replace(result, warnings=(*result.warnings, *warnings))

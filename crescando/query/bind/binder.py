@@ -105,6 +105,8 @@ class QueryBinder:
         self.tables: dict[Node, Scan] = {}
         self.uses: list[Use] = []
         self.has_locks = False
+        self.may_have_gaps: list[TableSchema] = []
+        """The named views, and the tables with options, which all followed ones have."""
         self._locking: dict[Node, Query] = {}
         self._column_names: set[str] = set()
         self._in_step_of: set[CommonTable] = set()
@@ -354,6 +356,8 @@ class QueryBinder:
             )
             return _linked(scan), names
         schema = relation.value if relation else named_table(self._parsed, node, self._catalog)
+        if schema.options or schema.view:
+            self.may_have_gaps.append(schema)
         if schema.options and not schema.view:
             require_current(schema)
         columns = visible_names(schema, self._catalog)

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA_ENTRY
 from crescando.catalog.source_objects import Caveats
-from crescando.catalog.sources import READERS_ZONE
+from crescando.catalog.sources import READERS_ZONE, gap_warnings
 from crescando.datatypes.collations import doubt_about
 from crescando.errors import PostgresError
-from crescando.schema import TableSchema
+from crescando.schema import TableSchema, sources_of
 from crescando.sql.bound import Bound, Source
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import POSTGRES
@@ -96,6 +96,8 @@ class Translated:
     """Whether it contains a function of `mirrors`. It then needs a refresh, except in their own client."""
     caveats: Caveats | None = None
     """What a view of a source must record about its query."""
+    watched: Sequence[TableSchema] = ()
+    """The entries on whose `options` it depends: the `mirrors`, and for `warnings` what its views read."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -112,9 +114,9 @@ class Translated:
         for name, schema in self.used.items():
             if (current := schemas.get(name)) is not schema and current != schema:
                 return False
-        for mirror in self.mirrors:
-            current = schemas.get(mirror.name)
-            if current is not mirror and (current is None or current.options != mirror.options):
+        for entry in self.watched:
+            current = schemas.get(entry.name)
+            if current is not entry and (current is None or current.options != entry.options):
                 return False
         return schemas.keys().isdisjoint(self.absent)
 
@@ -138,6 +140,7 @@ class Translated:
             absent=self.absent,
             warnings=self.warnings,
             mirrors=self.mirrors,
+            watched=self.watched,
             calls_source=self.calls_source,
         )
 
@@ -253,6 +256,11 @@ class Statement:
             if not binder.source.is_view and any(each.is_float for each in types_within(outputs)):
                 binder.source.caveats.settings.add("extra_float_digits")
             warnings += binder.source.warnings()
+        watched = binder.mirrors
+        if binder.mirrors:
+            named = [each for each in binder.used.values() if each]
+            warnings += gap_warnings(schemas, named)
+            watched = [*watched, *(schemas[name] for name in sources_of(schemas, named))]
         is_explain, is_locking = self.kind == "explain", self.reader.locks
         if views := [each for each in binder.used.values() if each and each.view]:
             is_locking = is_locking or has_locking_view(schemas, views)
@@ -298,6 +306,7 @@ class Statement:
             new_owner=self.reader.new_owner,
             warnings=tuple(warnings),
             mirrors=binder.mirrors,
+            watched=watched,
             caveats=binder.source.caveats if binder.source else None,
             calls_source=bool(binder.source_calls),
         )

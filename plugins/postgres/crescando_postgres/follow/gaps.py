@@ -15,11 +15,14 @@ from crescando.mirror import Mirror
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.relations import Relation, leaves
 
+_MIGRATING = "is behind its source until its new definition is applied"
+
 
 class Gaps:
     """The `Gap` of each entry that one mirror affects. `since` is the earliest time of any.
 
-    The caller sets `refreshed` to the materialized views that await a new copy, by OID.
+    The caller sets `refreshed` to the materialized views that await a new copy, and `migrating` to the
+    tables that await other columns, both by OID.
     """
 
     def __init__(self, store: Session, mirror: Mirror) -> None:
@@ -27,6 +30,11 @@ class Gaps:
         self._awaited: set[int] = set()
         self.since = inf
         self.refreshed: set[int] = set()
+        self.migrating: set[int] = set()
+
+    def await_definitions(self, names: Iterable[str]) -> None:
+        """Mark the tables and views whose DDL follows the rows that are about to be stored."""
+        self._mark(dict.fromkeys(names, Gap(_MIGRATING, time())))
 
     def await_partitions(self, new: Iterable[Table], relations: Mapping[int, Relation]) -> None:
         """Mark the parents of the partitions among some new tables."""
@@ -50,6 +58,8 @@ class Gaps:
             gaps[table.stored_name] = Gap(table.gap, 0) if table.gap else None
             if table.oid in self.refreshed:
                 gaps[table.stored_name] = Gap("is behind its source until its refresh is copied", time())
+            elif table.oid in self.migrating:
+                del gaps[table.stored_name]  # It keeps any mark.
         names = {each.stored_name for each in relations.values()}
         for view, former in self._entries.reunite_views().items():
             taken = sorted({each.removesuffix(GENERATED_VIEW) for each in former} & names)

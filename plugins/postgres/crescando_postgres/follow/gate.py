@@ -104,23 +104,24 @@ def sources_read(
 ) -> Sources:
     """Return the `Sources` of a statement that uses some entries, and has `doubts` of its binder."""
     named = [each for each in used if each is not None and (each.options or each.view)]
-    warnings = [PgError("01000", each, severity="WARNING") for each in doubts]
+    # By message, since the doubts can include the gaps.
+    warnings = {each: PgError("01000", each, severity="WARNING") for each in doubts}
     if not named:
-        return Sources((), (), warnings)
+        return Sources((), (), list(warnings.values()))
     tables = {each.name: each for each in (*named, *map(catalog.__getitem__, sources_of(catalog, named)))}
     publications, behind = tuple({each.followed for each in tables.values()} - {""}), []
     for name, entry in tables.items() if publications else ():
         subject = f'{entry.kind} "{name}"'
         if entry.stalled_at:
-            warnings.append(
-                PgError("01000", f"{subject} is behind its source", hint=HINT, severity="WARNING")
-            )
-            behind.append((f"{subject} is behind its source", 0.0))
+            message = f"{subject} is behind its source"
+            warnings[message] = PgError("01000", message, hint=HINT, severity="WARNING")
+            behind.append((message, 0.0))
         elif gap := gap_of(entry):
-            warnings.append(PgError("01000", f"{subject} {gap.reason}", severity="WARNING"))
+            message = f"{subject} {gap.reason}"
+            warnings[message] = PgError("01000", message, severity="WARNING")
             if gap.since:
                 behind.append((f"{subject} lacks rows of its source", gap.since))
-    return Sources(publications, tuple(behind), warnings)
+    return Sources(publications, tuple(behind), list(warnings.values()))
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from crescando_postgres.follow.contents import contents_of
 from crescando_postgres.follow.driver import Link
+from crescando_postgres.follow.invalidations import Invalidations
 from crescando_postgres.follow.publication import Table, read_definitions
 from crescando_postgres.follow.relations import Relation, read_relations
 from crescando_postgres.follow.status import Omission
@@ -76,6 +77,9 @@ class Poller:
         Whether ``synchronous_standby_names`` lists this follower by name.
     omissions : list of Omission
         Those of the latest `Contents`.
+    altered_views : set of int
+        The changed views, and the tables with other columns, which can have views in the store.
+        The caller clears it once they have followed.
     """
 
     def __init__(self, link: Link, publication: str) -> None:
@@ -88,15 +92,27 @@ class Poller:
         self._versions: _Versions = {}
         self._definitions: dict[int, Table] = {}
         self._tables: dict[int, Table] = {}
+        self.altered_views: set[int] = set()
+        self._invalidations = Invalidations(link)
+        self._latest_invalidation: list[str] = []
+        self._polled_invalidation: list[str] = []
         prepare_versions(link, publication)
 
     def tables(self) -> dict[int, Table]:
         """Poll, and return the tables by OID. Equal results are the same object."""
         self.link.in_snapshot(self._poll)
-        self.polled_s = monotonic()
+        self.polled_s, self._polled_invalidation = monotonic(), self._latest_invalidation
         if self.polled_s > self._expiry_s:
             self.link.definitions, self._expiry_s = {}, self.polled_s + _REUSE_S
         return self._tables
+
+    def may_have_missed_ddl(self) -> bool:
+        """Return whether a table, view or enum may have changed since the latest poll."""
+        oids = {oid for table in self._tables.values() for oid, _ in table.files}
+        oids |= {oid for oid, each in self.relations.items() if each.kind == "v"}
+        self._latest_invalidation = self._invalidations.version(oids)
+        # A commit sends its invalidations just after it becomes visible, so the catalog's rows count too.
+        return self._latest_invalidation != self._polled_invalidation or self.has_altered_tables()
 
     def has_altered_tables(self) -> bool:
         """Return whether a table was rewritten, renamed, widened or dropped, or has other partitions.
@@ -163,6 +179,10 @@ class Poller:
             self._expiry_s = -inf
         if has_other_routines or altered or definitions != self._definitions:
             self.version += 1
+        for old in (self.relations[oid] for oid in altered & self.relations.keys()):
+            new = relations.get(old.oid, old)
+            if old.kind == "v" or (old.columns, old.generated) != (new.columns, new.generated):
+                self.altered_views.add(old.oid)
         self._totals, self._versions = totals, versions
         self.relations, self._definitions = relations, definitions
 

@@ -509,9 +509,14 @@ class Replication:
         relations |= self._partition_views(relations, current.keys())
         followed = Followed(current, changing, behind, new, tables.published)
         self._objects.gaps.refreshed = {each.oid for each in tables.refreshed()}
+        self._objects.gaps.migrating = tables.migrating()
         omissions = self._objects.update(
             relations, followed, self._problems.keys() - tables.note.tables.keys()
         )
+        if outdated or self._objects.gaps.migrating:
+            self._objects_version = 0  # Views and marks must follow those tables.
+        else:
+            self._poller.altered_views.clear()
         self._tracker.omissions = (
             *omissions,
             *self._poller.omissions,
@@ -760,7 +765,7 @@ class Replication:
             or tables.may_be_outdated
             or now_s > self._next_catalog_s
             or self._tracker.wanted_s > self._described_s
-            or (self._n_transactions and self._poller.has_altered_tables())
+            or (self._n_transactions and self._poller.may_have_missed_ddl())
         ):
             tables.refresh()
             if self._settings_version != self._poller.settings_version:
@@ -792,7 +797,18 @@ class Replication:
             self._mapper.notice(doubt)
         return tables
 
+    def _mark_migrations(self) -> None:
+        """Warn readers of DDL that is not applied yet, since the batch may have its transaction."""
+        names = list(self._tables.names(self._tables.migrating()).values())
+        if altered := self._poller.altered_views:
+            names += (name for oid, name in self._own_views().items() if abs(oid) in altered)
+        if names:
+            self._objects.gaps.await_definitions(names)
+            self._next_objects_s = -inf
+
     def _flush(self, position: int) -> None:
+        if self._n_transactions:
+            self._mark_migrations()
         self._mirror.flush(position)
         while self._notices:
             _log.warning("%s", self._notices.pop(0))

@@ -224,6 +224,11 @@ class Tables:
             if not {each.number for each in table.columns}.issuperset(self.note.tables[oid].numbers)
         }
 
+    def migrating(self) -> set[int]:
+        """Return the followed tables whose added, renamed or dropped columns wait for the stream."""
+        widened = {x.oid for x in self.followed() if len(x.columns) > self.note.tables[x.oid].n_columns}
+        return widened | self.waiting.keys()
+
     def _stored_names(self, table: Table) -> dict[int, str]:
         record = self.note.tables[table.oid]
         return stored_names(record, self._mirror.tables[record.name], table)

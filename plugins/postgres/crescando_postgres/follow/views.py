@@ -274,9 +274,11 @@ class Views:
         settings = [
             self._mirror.settings.get(each) for each in (FORMATS_SETTING, DOMAINS_SETTING, "datestyle")
         ]
-        collations = (
-            self._generated_collations(tables.published[-view.oid]) if -view.oid in tables.published else {}
-        )
+        collations: dict[str, str] = {}
+        # A partition or its parent can have another expression than the stored table, but the same collation.
+        if view.oid < 0 or view.kind == "p" or view.is_partition:
+            for each in (x for x in sources if x.oid in tables.published):
+                collations |= self._generated_collations(tables.published[each.oid])
         # A partitioned table computes the generated columns of its partitions.
         table = tables.published.get(-view.oid)
         owners = [oid for oid, _ in table.files] if table else [abs(view.oid)]

@@ -1,0 +1,98 @@
+"""A reader gets the source's answer or a warning: in an embedded session, and during a migration."""
+
+import time
+
+import psycopg
+import pytest
+from crescando_postgres.follow import replication
+from postgres_pair import PARTED, TABLES, UNMERGED, rows, warnings_of
+
+from tests.nodes.clusters import until
+from tests.scale import quick_cases
+
+VIA_ROOT = "ALL TABLES WITH (publish_via_partition_root = true)"
+
+
+@pytest.mark.parametrize("published", ["ALL TABLES", VIA_ROOT], ids=["union", "root"])
+def test_embedded_queries_warn_of_an_absent_partition(pair, published):
+    def answers():
+        for session in (pair.store, postgres):
+            assert session.sql("SELECT * FROM t").warnings == ()
+            for bound in (1, 2, 2, 2):  # Plans are shared, and then cached.
+                for source in ("sales", "total", "sales JOIN t USING (id)", "(SELECT id FROM sales) s"):
+                    query = f"SELECT id FROM {source} WHERE id <= {bound}"
+                    yield session.sql(query)
+                    yield session.sql_nowait(query).result()
+            session.sql("BEGIN")
+            yield session.sql("SELECT id FROM t JOIN sales USING (id)")
+            session.sql("COMMIT")
+        if published == VIA_ROOT:
+            table = pair.store.table("sales")
+            assert table.count("id = 1") == 1
+            yield table.select(["id"], where="id = 1")
+            yield table.prepare_select(["id"], where="id = ?")([1]).result()
+
+    pair.start(f"{TABLES} {PARTED}; CREATE VIEW total AS SELECT min(id) AS id FROM sales", published)
+    pair.check()
+    with pair.store.subsession(dialect="postgres") as postgres:
+        for persistence, n_warnings in (("LOGGED", 0), ("UNLOGGED", 1), ("LOGGED", 0)):
+            pair.change(f"ALTER TABLE high SET {persistence}")
+            expected = warnings_of(pair, "TABLE sales")
+            assert len(expected) == n_warnings
+            for answer in answers():
+                assert (answer.rows(), list(answer.warnings)) == ([(1,)], expected)
+
+
+@pytest.mark.parametrize("schema", [PARTED, UNMERGED], ids=["merged", "union"])
+def test_a_partitions_virtual_column_keeps_its_collation(pair, schema):
+    with pair.source.connect() as connection:
+        if connection.info.server_version < 180_000:
+            pytest.skip("virtual columns need PostgreSQL 18")
+    pair.start(f"""{schema}; ALTER TABLE sales ADD word text COLLATE "C" DEFAULT 'a',
+            ADD tag text COLLATE "en-x-icu" GENERATED ALWAYS AS (word || 'x') VIRTUAL;
+        ALTER TABLE low ALTER tag SET EXPRESSION AS (word || 'y'); INSERT INTO sales VALUES (2, 2, 'B')""")
+    pair.check("sales", "low")
+    for table in ("sales", "low", "high"):
+        query = f"SELECT min(tag), count(*) FILTER (WHERE tag < 'B') FROM {table}"
+        assert rows(pair.server.url, query) == rows(pair.source.url, query)
+
+
+@quick_cases(every=3)
+@pytest.mark.parametrize(
+    ("name", "migration"),
+    [
+        ("t", "ALTER TABLE t RENAME v TO x; ALTER TABLE t RENAME id TO v; ALTER TABLE t RENAME x TO id"),
+        ("t", "ALTER TABLE t RENAME v TO w"),
+        ("t", "ALTER TABLE t ADD w int DEFAULT 7"),
+        ("report", "CREATE OR REPLACE VIEW report AS SELECT -id AS id FROM u"),
+        ("t", "ALTER TABLE t DROP v"),
+        ("moods", "ALTER TYPE mood RENAME VALUE 'calm' TO 'quiet'"),
+        ("low", "ALTER TABLE sales RENAME v TO w"),
+        ("low", "ALTER TABLE sales ADD w int"),
+    ],
+)
+def test_the_rows_of_a_migration_never_silently_precede_its_ddl(pair, monkeypatch, name, migration):
+    flush, query, observed = replication.Replication._flush, f"TABLE {name}", []
+
+    def flush_and_read(self, position):
+        flush(self, position)
+        if pair.local("SELECT v FROM u") == [(3,)]:
+            try:
+                is_right = rows(pair.server.url, query) == rows(pair.source.url, query)
+                observed.append(is_right or "new definition" in str(warnings_of(pair, query)))
+            except psycopg.errors.ObjectNotInPrerequisiteState:
+                observed.append(True)
+
+    monkeypatch.setattr(replication, "CATALOG_S", 60)
+    pair.start(f"""{TABLES} {PARTED}; CREATE VIEW report AS SELECT id FROM u;
+        CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE moods AS SELECT 'calm'::mood""")
+    pair.check()
+    for value in (0, 1, 2):  # Only the first writes cause a poll.
+        pair.source.execute(f"UPDATE u SET v = {value}")
+        time.sleep(0.3)
+    monkeypatch.setattr(replication.Replication, "_flush", flush_and_read)
+    pair.source.execute(f"{migration}; UPDATE u SET v = 3")
+    until(lambda: observed, "the rows arrive")
+    until(lambda: not warnings_of(pair, query), "the warning ends")
+    pair.check(name)
+    assert all(observed)
