@@ -141,8 +141,8 @@ def skip_nested_scans(scan: plan.SubqueryScan) -> plan.SubqueryScan:
 def fold_subqueries_without_tables(operator: plan.Filter) -> plan.Filter:
     """Replace a subquery without FROM, such as ``(SELECT now())``, with its value.
 
-    Before: SELECT id FROM sales WHERE shop = (SELECT CAST('2' AS integer))
-    After:  SELECT id FROM sales WHERE shop = CAST('2' AS integer)
+    Before: SELECT id FROM sales WHERE weight < (SELECT CAST(0.5 AS float8))
+    After:  SELECT id FROM sales WHERE weight < CAST(0.5 AS float8)
     """
     values: dict[plan.Operand, Expr] = {}
     for use in references(operator.condition):

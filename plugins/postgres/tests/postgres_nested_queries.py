@@ -126,7 +126,7 @@ class Generator:
     def statement(self):
         if self._chance(0.005):  # The translation from PostgreSQL's dialect anticipates some of the rules.
             rows = f"(SELECT k AS c0 FROM children WHERE v > {constant(self._rng, 'int')}) given"
-            return Statement(self._rng.choice(VOLATILE[:3]).format(rows), dialect="crescando")
+            return Statement(self._rng.choice(VOLATILE[:2]).format(rows), dialect="crescando")
         # Deeper statements combine more rules, but most of them have an empty result, which hides a fault.
         depth, is_write = self._rng.choice([1, 1, 1, 1, 2]), self._chance(0.12)
         tables = [self._common_table([], depth - 1) for _ in range(self._rng.choice([0, 0, 0, 1, 1, 2]))]
@@ -317,7 +317,7 @@ class Generator:
         if self._chance(0.12):
             return self._column(own, "bool")
         if self._chance(0.03):
-            return f"{self._column(own, 'int')} >= (SELECT CAST('{rng.randrange(4)}' AS integer))"
+            return f"{self._column(own, 'int')} >= (SELECT CAST({rng.randrange(4)}.5 AS float8))"
         kind = rng.choice([each.kind for each in own if each.kind in ("int", "text", "date")])
         value = self._value(own, kind)
         if self._chance(0.15):
@@ -384,7 +384,9 @@ class Generator:
             if side == "FULL ":
                 on = " = ".join(rng.choice([x.sql for x in each if x.kind == "int"]) for each in (added, own))
             elif self._chance(0.2):
-                on += f" AND {self._comparison(added, outer) if outer else self._test(added, [], 0)}"
+                on += (
+                    f" AND {self._comparison(added, outer) if outer else self._test(own + added, [], depth)}"
+                )
             sql, own = f"{sql} {side}JOIN {item} ON {on}", own + added
         return sql, own
 

@@ -1,5 +1,6 @@
 """Generated nested statements agree with PostgreSQL, on the paths of large tables."""
 
+from collections import Counter
 from unittest.mock import patch
 
 import pytest
@@ -7,7 +8,9 @@ from postgres_nested_queries import FUNCTIONS, differences, setup
 
 import crescando
 from crescando.query.cut import key_filters
+from crescando.query.logical.plan import SubqueryScan
 from tests.scale import full_only, quick_cases, scaled
+from tests.sql.paths import in_duckdb
 from tests.thresholds import lowered_thresholds  # noqa: F401
 
 
@@ -23,6 +26,19 @@ def test_results_agree(source, storages):
         assert list(differences(store, theirs, seeds)) == []
 
 
+def test_a_join_without_an_equality_follows_an_outer_join_with_a_subquery(source):
+    """Unless the outer join has its own select list, DuckDB confuses its columns."""
+    query = """SELECT n.v, p.v FROM notes n
+        LEFT JOIN priced p ON p.id = (SELECT count(*) FROM children WHERE k = n.v)
+        JOIN children c ON c.id < n.k"""
+    with source.connect() as theirs, crescando.open(dialect="postgres") as store:
+        for statement in setup():
+            theirs.execute(statement)
+            store.sql(statement)
+
+        assert Counter(in_duckdb(store, query).rows()) == Counter(theirs.execute(query))
+
+
 @pytest.fixture
 def follower_differences(pair):
     pair.start(";".join([*setup(), FUNCTIONS]))
@@ -33,6 +49,19 @@ def follower_differences(pair):
 
 def test_results_agree_on_a_follower_with_functions(follower_differences):
     assert list(follower_differences(range(scaled(30, 2_000)))) == []
+
+
+@full_only
+def test_a_recursive_step_that_is_taken_for_its_start_is_found(follower_differences):
+    keys_in = key_filters._Finder._keys_in
+
+    def keys_of_start(finder, scan, term):
+        if scan.is_working_table:
+            scan = SubqueryScan(scan.fields, scan.query.root.operands[0], scan.positions)
+        return keys_in(finder, scan, term)
+
+    with patch.object(key_filters._Finder, "_keys_in", keys_of_start):
+        assert next(follower_differences(range(300)), None)
 
 
 @full_only

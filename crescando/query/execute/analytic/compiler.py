@@ -37,6 +37,7 @@ from crescando.query.execute.analytic.terms import Bindings, bounded
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import naming_errors, too_deep
 from crescando.query.logical.row_order import is_ordered, passes_order, sensitive_calls
+from crescando.query.logical.substitution import used_fields
 from crescando.query.logical.volatility import have_effects, subqueries_with_effects
 from crescando.query.typer import KeptTypes, TypedColumn, Typing
 from crescando.schema import DataType, TableSchema
@@ -107,6 +108,8 @@ class QueryCompiler:
         self._relations = (f"r{n}" for n in count())
         self._session: SystemSession | None = None
         self._recursion_depth = 0
+        self._selects: list[plan.Query] = []
+        """The queries whose FROM clauses are being compiled, from the outermost."""
         self._names: list[str] = []
         self._stored: dict[tuple[int, str], dict[str, str]] = {}
         """The generated column names of each table."""
@@ -299,7 +302,9 @@ class QueryCompiler:
     def _select(self, query: plan.Query, need: Need, *, is_transparent: bool = False) -> QuerySql:
         """Compile a SELECT. The caller's filters can reach the tables of one that `is_transparent`."""
         pipeline, input_need = query.pipeline, row_order.input_need(query, need)
+        self._selects.append(query)
         source = self._joins(pipeline.source, input_need)
+        self._selects.pop()
         scalars, bindings = ScalarCompiler(self._context), self._context.bindings
         scalars.names_lists = input_need is Need.KEYS and isinstance(pipeline.source, plan.OneRow)
         scalars.is_repeated = bool(query.outer or self._recursion_depth)
@@ -469,7 +474,7 @@ class QueryCompiler:
             case plan.Series():
                 return self._series(item, need)
         source = self._joins(item, need)
-        return source._replace(sql=f"({source.sql})")
+        return source._replace(sql=f"({source.sql})") if len(source.tables) > 1 else source
 
     @contextmanager
     def _for_outer_rows(self, query: plan.Query) -> Iterator[None]:
@@ -570,7 +575,27 @@ class QueryCompiler:
             fields[each.field] = CompiledField.of(column, f"coalesce({listed})")
         for scan in {"INNER": (), "FULL": both.scans}.get(side, filtered):
             scan.is_nullable = True
-        return both._replace(sql=f"{both.sql} ON {condition}")
+        joined = both._replace(sql=f"{both.sql} ON {condition}")
+        if side != "INNER" and "SELECT " in condition:
+            return self._projected_join(join, joined)
+        return joined
+
+    def _projected_join(self, join: plan.Join, item: FromItem) -> FromItem:
+        """Give an outer join with a subquery in ON its own select list, if it is the input of another join.
+
+        DuckDB adds a column for that subquery, and a later join without an equality reads the wrong ones.
+        """
+        query = self._selects[-1]
+        if join is query.pipeline.source:
+            return item
+        own = set(join.columns())
+        fields = [each for each in used_fields(query) if each in own]
+        values = [self._context.fields[each].use() for each in fields]
+        named = [each._replace(sql=self._column(each.name)) for each in values]
+        outputs = ", ".join(f"{value.sql} AS {name.sql}" for value, name in zip(values, named, strict=True))
+        hidden, order = self._hidden(item.order)
+        sql = f"(SELECT {outputs or 'TRUE'}{hidden} FROM {item.sql})"
+        return self._aliased(sql, named, fields, order)._replace(scans=item.scans)
 
 
 def _implied_order(query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> list[SortKey]:
