@@ -113,12 +113,13 @@ class Caveats(Struct, omit_defaults=True):
 
 
 _FIXES = {
-    "cast": "call its function instead",
-    "operator": "call its function instead",
+    "cast": "write the conversion as an expression, or run the statement on the source",
+    "operator": "write OPERATOR(pg_catalog.{}) to choose a built-in one, or run the statement on the source",
     "operator class": "sort or group by a value of another type",
 }
 
 
-def replacement_warning(kind: str, name: object) -> str:
+def replacement_warning(kind: str, name: object, symbol: str = "") -> str:
     """Return the warning for a statement that uses a cast, an operator or an operator class of the source."""
-    return f"the source's {kind} {name} does not apply here, so the result can differ; {_FIXES[kind]}"
+    fix = _FIXES[kind].format(symbol)
+    return f"the source's {kind} {name} does not apply here, so the result can differ; {fix}"

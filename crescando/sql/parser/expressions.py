@@ -114,6 +114,12 @@ class ExpressionParser(Cursor, ABC):
             return Node("neg" if key == "-" else "plus", start, this=operand)
         if self.is_postgres and key and key[0] in "~!@#&|?":
             return Node("prefix", self.take().start, key, this=self.expression(Level.OTHER))
+        if key == "operator" and self.is_postgres and (self.key(1), self.key(2)) == ("(", "pg_catalog"):
+            start = self.take().start
+            self.expect("(")
+            key, is_qualified = self._operator_name()
+            kind = {"-": "neg", "+": "plus"}.get(key, "prefix")
+            return Node(kind, start, key, this=self.expression(Level.OTHER), is_qualified=is_qualified)
         node = self._primary()
         if self.is_postgres and self.keys[self.at] in ("[", "."):
             node = self._selections(node)
@@ -170,25 +176,36 @@ class ExpressionParser(Cursor, ABC):
                 raise self.unsupported("COLLATE", "strings compare by code point")
             self.collated[left] = self.collation()
             return left
+        flags = {}
         if self.accept("operator ("):
-            self.accept_schema("pg_catalog")
-            if not (key := self.key()) or key[0] not in _OPERATOR_CHARACTERS:
-                raise self.error()
-            self.at += 1
-            self.expect(")")
+            key, flags["is_qualified"] = self._operator_name()
         else:
             self.at += 1
         is_comparison = self.dialect.levels.get(key, Level.OTHER) <= Level.ORDERING
         if (is_comparison or self.is_postgres) and self._is_quantifier():
             other = self._quantifier()
             if not is_comparison:
-                return Node("operator", token.start, key, this=left, expression=other)
+                return Node("operator", token.start, key, this=left, expression=other, **flags)
             if self.is_postgres or other.this.unnest().key == "subquery":
-                return Node(_KEYS[key], token.start, this=left, expression=other)
+                return Node(_KEYS[key], token.start, this=left, expression=other, **flags)
             return self._list_membership(left, f"{_KEYS[key]} {other.key}", other.this.unnest(), token.start)
         return Node(
-            _KEYS.get(key, "operator"), token.start, key, this=left, expression=self.expression(above)
+            _KEYS.get(key, "operator"),
+            token.start,
+            key,
+            this=left,
+            expression=self.expression(above),
+            **flags,
         )
+
+    def _operator_name(self) -> tuple[str, bool]:
+        """Read what follows ``OPERATOR(``, and return the symbol and whether it has a schema."""
+        is_qualified = self.accept_schema("pg_catalog")
+        if not (key := self.key()) or key[0] not in _OPERATOR_CHARACTERS:
+            raise self.error()
+        self.at += 1
+        self.expect(")")
+        return key, is_qualified
 
     def _list_membership(self, left: Node, test: str, listed: Node, start: int) -> Node:
         """Return ``= ANY(?)`` or ``<> ALL(?)`` as IN or NOT IN in the store's dialect."""

@@ -255,7 +255,7 @@ class ScalarBinder(ABC):
             case "neg" | "plus":
                 operand = self.expression(node.this)
                 if self.source and node.this.key != "number":
-                    self.source.operator("-" if key == "neg" else "+", operand)
+                    self.source.operator("-" if key == "neg" else "+", operand, written=node)
                 negative = _operator("-", operand) or operators.negated(operand)
                 return negative if key == "neg" else replace(operand, name="")
             case "nullsafeeq" | "nullsafeneq":
@@ -268,7 +268,7 @@ class ScalarBinder(ABC):
             case "prefix":
                 operand = self.expression(node.this)
                 if self.source:
-                    self.source.operator(node.value, operand)
+                    self.source.operator(node.value, operand, written=node)
                 return _operator(node.value, operand) or operators.prefixed(node.value, operand)
             case "subscript":
                 operands = self.listed((node.this, *node.expressions))
@@ -330,26 +330,26 @@ class ScalarBinder(ABC):
         left, other = self.expression(node.this), node.expression
         if other.key in ("any", "all"):
             if other.this.key == "subquery" and symbol in COMPARISON_SYMBOLS:
-                tested, query = self._with_query(left, other.this, symbol)
+                tested, query = self._with_query(left, other.this, symbol, node)
                 return predicate(binary(tested, symbol, Node(other.key, this=query)))
             array = self.expression(
                 Node("array", query=other.this) if other.this.key == "subquery" else other.this
             )
             if self.source:
                 element = replace(Value.of(array.type.element), domain=array.domain.removesuffix("[]"))
-                self.source.operator(symbol, left, element)
+                self.source.operator(symbol, left, element, written=node)
             return quantified(
                 left, symbol, array, partial(self._operation, symbol), is_all=other.key == "all"
             )
         if symbol in COMPARISON_SYMBOLS and node.this.unnest().key == "tuple":
-            return self._row_compared(left, symbol, other)
+            return self._row_compared(left, symbol, other, node)
         if symbol in _LIKES and other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED:
             return self._operation(
                 symbol, left, *self.listed(list(map(without_text_cast, other.expressions)))
             )
         right = self.expression(other)
         if self.source:
-            self.source.operator(symbol, left, right)
+            self.source.operator(symbol, left, right, written=node)
         return self._operation(symbol, left, right)
 
     def _operation(self, symbol: str, left: Value, right: Value, escape: Value | None = None) -> Value:
@@ -387,7 +387,7 @@ class ScalarBinder(ABC):
         left, args = self.expression(node.this), node.args
         if node.key == "between" and node.this.unnest().key == "tuple":
             ends = (">=", args["low"]), ("<=", args["high"])
-            return connected("and", [self._row_compared(left, *each).node for each in ends])
+            return connected("and", [self._row_compared(left, *each, node).node for each in ends])
         if node.key == "between":
             low, high = self.listed((args["low"], args["high"]))
             if self.source:
@@ -408,7 +408,9 @@ class ScalarBinder(ABC):
             self.source.test(node, "=", left, items)
         return long_lists.among(left, items)
 
-    def _with_query(self, left: Value, node: Node, symbol: str = "=") -> tuple[Node, Node]:
+    def _with_query(
+        self, left: Value, node: Node, symbol: str = "=", written: Node | None = None
+    ) -> tuple[Node, Node]:
         """Return the two sides of a comparison with the rows of a subquery."""
         query = self.query(node.this)
         items = left.items if left.type == RECORD else [left]
@@ -417,7 +419,7 @@ class ScalarBinder(ABC):
             raise PostgresError("42601", f"subquery has too {problem} columns")
         if self.source:
             for pair in zip(items, query.outputs, strict=True):
-                self.source.operator(symbol, *pair)
+                self.source.operator(symbol, *pair, written=written)
 
         def compared(index: int, output: Value) -> Value:
             return operators.comparable((items[index], scalar(output)), symbol)[1]
@@ -428,14 +430,14 @@ class ScalarBinder(ABC):
             "subquery", this=tree
         )
 
-    def _row_compared(self, row: Value, symbol: str, other: Node) -> Value:
+    def _row_compared(self, row: Value, symbol: str, other: Node, written: Node) -> Value:
         """Compare a row constructor. A subquery without a row gives NULL, and one with several an error."""
         if other.unnest().key != "subquery":
             right = self.expression(other)
             if self.source:
-                self.source.operator(symbol, row, right)
+                self.source.operator(symbol, row, right, written=written)
             return operators.compared(row, symbol, right)
-        tested, query = self._with_query(row, other.unnest(), symbol)
+        tested, query = self._with_query(row, other.unnest(), symbol, written)
         if any(map(_has_effect, query.parts())):
             raise unsupported("a row comparison with a subquery that has side effects", "Move it to FROM.")
         # All fields come from one evaluation, which matters if the subquery can choose among rows.

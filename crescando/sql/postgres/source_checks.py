@@ -219,14 +219,15 @@ class SourceChecks:
             for other in others:
                 self.operator(symbol, left, other)
 
-    def operator(self, symbol: str, *operands: Value) -> None:
+    def operator(self, symbol: str, *operands: Value, written: Node | None = None) -> None:
         """Check an operator, whether it is written or implied."""
         if self._classes and symbol in (*COMPARISON_SYMBOLS, "@>", "<@", "&&"):
             self.keys([each for each in operands if each.type.category in ("array", "record")])
-        for objects in () if self.is_resolved else self.objects:
+        is_qualified = written is not None and written.args.get("is_qualified")
+        for objects in () if self.is_resolved or is_qualified else self.objects:
             if overloads := objects.operators.get(symbol):
                 for each in self._own_operators(overloads, operands):
-                    self.caveats.warnings.add(replacement_warning("operator", each))
+                    self.caveats.warnings.add(replacement_warning("operator", each, symbol))
                 if all(each.type == RECORD for each in operands):
                     for fields in zip(*(each.items for each in operands), strict=False):
                         self.operator(symbol, *fields)

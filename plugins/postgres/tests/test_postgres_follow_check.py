@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from crescando_postgres.__main__ import main
 from crescando_postgres.follow import check
-from postgres_pair import TABLES, rows
+from postgres_pair import TABLES, WAIT_S, rows
 from postgres_source import SourceServer
 
 from benchmarks.peers.databases.postgres_server import program_folder
@@ -96,7 +96,8 @@ def test_the_proposed_publication_is_safe_and_has_the_predicted_omissions(pair):
     assert {kind for kind, _ in predicted} >= {"table", "view", "function", "type"}
     pair.source.execute("""CREATE TABLE later (id int); CREATE TABLE events_2 PARTITION OF events DEFAULT;
         CREATE TABLE sales_2 PARTITION OF sales DEFAULT; INSERT INTO sales VALUES (2, 2)""")
-    pair.check("sales")
+    pair.follower.wait(WAIT_S)
+    assert rows(pair.server.url, "TABLE sales") == rows(pair.source.url, "TABLE sales")
     assert refusing(pair.source) == set()
 
 

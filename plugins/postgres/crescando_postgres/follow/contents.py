@@ -13,10 +13,15 @@ from crescando_postgres.follow.status import Omission
 
 
 class Contents(NamedTuple):
-    """The tables to store, by OID, and why others are not stored as tables."""
+    """The tables to store, by OID, and why others are not stored as tables.
+
+    `withheld` has the problem of each materialized view that lacks only partitions of published tables.
+    If the store has such a view, it keeps its name and grants.
+    """
 
     tables: dict[int, Table]
     omissions: list[Omission]
+    withheld: dict[int, str]
 
 
 def read_contents(link: Link, publication: str) -> Contents:
@@ -29,8 +34,8 @@ def contents_of(definitions: Collection[Table]) -> Contents:
     members = {each.oid: each for each in definitions if each.is_member}
     parents = [each for each in definitions if each.is_partitioned and not each.is_member]
     tables, omissions = merge_partitions(members, parents)
-    views, omitted_views = admit_views((each for each in definitions if each.is_materialized), members)
-    return Contents(dict(sorted((tables | views).items())), omissions + omitted_views)
+    views, omitted_views, withheld = admit_views(definitions)
+    return Contents(dict(sorted((tables | views).items())), omissions + omitted_views, withheld)
 
 
 def describe(link: Link, publication: str) -> dict[int, Table]:

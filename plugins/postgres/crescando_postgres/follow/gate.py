@@ -23,6 +23,7 @@ from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.schema import sources_of
 from crescando.sql.postgres.source_settings import ASSUMED, LOCALES
 from crescando_postgres.errors import PgError
+from crescando_postgres.follow import tracker
 from crescando_postgres.follow.freshness import HINT, MAX_LAG
 from crescando_postgres.follow.status import statuses
 
@@ -137,6 +138,14 @@ def naming_omissions(store: crescando.Session, *, shows_reason: bool = False) ->
 
 def _omission_hint(store: crescando.Session, name: str, *, shows_reason: bool) -> str:
     active = [each for each in statuses(store) if each.state != "standby"]
+    for status in active:
+        progress = tracker.active.get((id(store), status.publication))
+        for qualified, table in progress.pending.items() if progress else ():
+            if name in (qualified, qualified.partition(".")[2]):
+                hint = f"The source's table {qualified} is published, and its copy is pending."
+                problem = status.table_problems.get(table) if shows_reason else None
+                shown = f"why: {problem}" if problem else "the progress"
+                return f"{hint} The view crescando_followers shows {shown}."
     for kind, qualified, reason in (omission for each in active for omission in each.omissions):
         if kind.endswith(("table", "view")) and name in (qualified, qualified.partition(".")[2]):
             hint = f"The source's {kind} {qualified} has not arrived. The view crescando_omissions shows why"

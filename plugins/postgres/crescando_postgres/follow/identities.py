@@ -67,8 +67,12 @@ class Identity(Struct, frozen=True, array_like=True):
         return "its primary key is deferrable" if self.has_primary_key else "it has no primary key"
 
     def _fix(self) -> str:
-        if self.listed or self.unpublished:  # These rule out FULL.
-            return "make a key or a unique index of published columns its replica identity"
+        use_key = "make a key or a unique index of published columns its replica identity"
+        if self.listed:
+            return f"its column list rules out REPLICA IDENTITY FULL, so {use_key}"
+        for name, is_virtual in self.unpublished:
+            kind = "virtual" if is_virtual else "unpublished"
+            return f'its {kind} generated column "{name}" rules out REPLICA IDENTITY FULL, so {use_key}'
         return f"run ALTER TABLE {self.name} REPLICA IDENTITY {'DEFAULT' if self.index else 'FULL'}"
 
 

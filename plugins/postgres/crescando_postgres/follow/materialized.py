@@ -5,7 +5,7 @@ One arrives only if all that it reads is published. Otherwise it could reveal wh
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -14,27 +14,41 @@ from crescando.catalog.names import FOLLOWED, RESTORED, SOURCE_VIEW
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.status import Omission
+from crescando_postgres.follow.unpublished import PUBLISH_PARTITION
 
 _KIND = "materialized view"
 
 
-def admit_views(
-    views: Iterable[Table], members: Mapping[int, Table]
-) -> tuple[dict[int, Table], list[Omission]]:
-    """Return the materialized views that can arrive with a publication's members, and why others cannot."""
-    holders = {oid: table for table in members.values() for oid, _ in table.files}
-    admitted, omissions = {}, []
-    for view in views:
-        if obstacle := _obstacle(view, holders):
+def admit_views(definitions: Collection[Table]) -> tuple[dict[int, Table], list[Omission], dict[int, str]]:
+    """Return the materialized views that can arrive, why others cannot, and `Contents.withheld`."""
+    holders = {oid: table for table in definitions if table.is_member for oid, _ in table.files}
+    parents = [
+        table
+        for table in definitions
+        if table.is_partitioned and (table.is_covered or any(oid in holders for oid, _ in table.files))
+    ]
+    unpublished = {oid for table in parents for oid, _ in table.files} - holders.keys()
+    absent = {each.name: each.reason for table in parents for each in table.absent}
+    admitted, omissions, withheld = {}, [], {}
+    for view in (each for each in definitions if each.is_materialized):
+        partitions = {oid: name for oid, name, _ in view.reads if oid in unpublished or name in absent}
+        obstacle = _obstacle(view, holders, partitions)
+        if partitions and not obstacle:
+            name = partitions[min(partitions)]
+            obstacle = f"it reads {name}, which is not published; {absent.get(name, PUBLISH_PARTITION)}"
+            withheld[view.oid] = f"{_KIND} {view} cannot be copied, because {obstacle}"
+        if obstacle:
             omissions.append(Omission(_KIND, str(view), obstacle))
         else:
             # A refresh can replace the file, which is no change of the definition.
             admitted[view.oid] = replace(view, files=((view.oid, 0),), reads=())
-    return admitted, omissions
+    return admitted, omissions, withheld
 
 
-def _obstacle(view: Table, holders: Mapping[int, Table]) -> str:
+def _obstacle(view: Table, holders: Mapping[int, Table], ignored: Collection[int]) -> str:
     for oid, name, column in view.reads:
+        if oid in ignored:
+            continue
         if (table := holders.get(oid)) is None:
             return f"it reads {name}, which is not published"
         if table.filter_oid is not None:

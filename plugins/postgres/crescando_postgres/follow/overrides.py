@@ -123,15 +123,16 @@ _COLUMNS_OF_TYPES = """
 # dependencies.
 _USES = f"""
     SELECT to_json(ARRAY(
-        SELECT DISTINCT jsonb_build_array(classid = 'pg_proc'::regclass, owner::int8, kind, name)
+        SELECT DISTINCT jsonb_build_array(classid = 'pg_proc'::regclass, owner::int8, kind, name, symbol)
         FROM (
-            SELECT 'pg_operator'::regclass, oid, 'operator', oid::regoperator::text FROM ({_OWN_OPERATORS}) o
+            SELECT 'pg_operator'::regclass, oid, 'operator', oid::regoperator::text, oprname::text
+            FROM ({_OWN_OPERATORS}) o
             UNION ALL
             SELECT 'pg_proc'::regclass, oid, 'cast',
-                concat('from ', format_type(proargtypes[0], -1), ' to ', format_type(prorettype, -1))
+                concat('from ', format_type(proargtypes[0], -1), ' to ', format_type(prorettype, -1)), ''
             FROM pg_proc p
             WHERE pronargs BETWEEN 1 AND 3 AND {_is_own("pg_proc", "p.oid", "proargtypes[0], prorettype")}
-        ) used (catalog, id, kind, name),
+        ) used (catalog, id, kind, name, symbol),
             LATERAL (SELECT * FROM pg_depend WHERE (refclassid, refobjid) = (catalog, id) OFFSET 0) d,
             LATERAL (
                 SELECT ev_class, ev_action::text FROM pg_rewrite
@@ -188,8 +189,8 @@ def read_uses(link: Link, *, has_policies: bool) -> StoredUses:
     """Find the definitions that depend on the source's own casts, operators and policies."""
     [[found]] = link.run_when_changed(_USES)
     uses = StoredUses()
-    for is_function, oid, kind, name in msgspec.json.decode(found):
-        warning = replacement_warning(kind, name)
+    for is_function, oid, kind, name, symbol in msgspec.json.decode(found):
+        warning = replacement_warning(kind, name, symbol)
         (uses.of_functions if is_function else uses.of_relations).setdefault(oid, []).append(warning)
     for view, table in link.run_when_unlocked(_RESTRICTED_VIEWS) if has_policies else ():
         warning = f"the row-level security of {table} does not apply here; replace the view with a local one"

@@ -87,6 +87,7 @@ class Poller:
         self.relations: dict[int, Relation] = {}
         self.version = self.settings_version = 0
         self.polled_s, self.cost_s, self.is_synchronous = -inf, 0.0, False
+        self.withheld: dict[int, str] = {}
         self.omissions: list[Omission] = []
         self._totals, self._expiry_s = Totals(), -inf
         self._versions: _Versions = {}
@@ -162,7 +163,7 @@ class Poller:
 
         if definitions != self._definitions:
             contents = contents_of(list(definitions.values()))
-            self.omissions = contents.omissions
+            self.omissions, self.withheld = contents.omissions, contents.withheld
             if contents.tables != self._tables:
                 self._tables = contents.tables
         has_other_settings = has_other_types or totals.settings != self._totals.settings

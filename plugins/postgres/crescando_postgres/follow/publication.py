@@ -257,11 +257,16 @@ class Table(Struct, frozen=True):
             return "lacks the rows of its child tables; combine them in a view"
         return lacking(self.absent)
 
+    @property
+    def is_readable(self) -> bool:
+        """Whether the source's user has the privileges to copy it."""
+        return all(each.is_readable for each in self.columns)
+
     def check(self) -> None:
         """Raise unless the table can be copied and followed."""
         if not self.columns:
             raise FollowError(f"table {self} has no published columns; remove it from the publication")
-        if not all(each.is_readable for each in self.columns):
+        if not self.is_readable:
             raise FollowError(
                 f"the source's user cannot read table {self}; "
                 "GRANT it SELECT on the table and USAGE on its schema"

@@ -33,6 +33,7 @@ class Replacement:
     in turn exclude others. With ``stops_all``, any problem is raised instead.
 
     ``successions`` has the leaving tables that become views instead of being dropped.
+    ``withheld`` has the problems of those that stay, even with ``stops_all``.
 
     Attributes
     ----------
@@ -54,10 +55,11 @@ class Replacement:
         *,
         stops_all: bool,
         successions: Mapping[int, Succession] = {},
+        withheld: Mapping[int, str] = {},
     ) -> None:
         self._mirror, self._mapper, self._stops_all = mirror, mapper, stops_all
-        self.leaving = dict(leaving)
-        self.problems: dict[int, str] = {}
+        self.leaving = {oid: name for oid, name in leaving.items() if oid not in withheld}
+        self.problems = {oid: withheld[oid] for oid in leaving if oid in withheld}
         self.targets: dict[Table, HiddenCopy] = {}
         self.oids = {*leaving, *(each.oid for each in arriving)}
         self._arriving = {each.oid: each for each in arriving}

@@ -46,7 +46,7 @@ from crescando_postgres.follow.problems import (
     retry_delay_s,
 )
 from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.relations import Relation
+from crescando_postgres.follow.relations import KINDS, Relation
 from crescando_postgres.follow.remainders import Remainder, remainder_of
 from crescando_postgres.follow.replacement import Replacement, Succession
 from crescando_postgres.follow.snapshot import Copied, copy_tables
@@ -55,8 +55,9 @@ from crescando_postgres.follow.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
 from crescando_postgres.follow.stream import Stream
 from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError, Tables
-from crescando_postgres.follow.tracker import FULL, REWRITTEN, Tracker, explained
+from crescando_postgres.follow.tracker import COPY_WAITS, FULL, REWRITTEN, Tracker, explained
 from crescando_postgres.follow.turns import Turns
+from crescando_postgres.follow.unpublished import suspended_parents
 from crescando_postgres.follow.values import UnfitValueError
 from crescando_postgres.follow.views import Followed, awaited_version, oid_of
 from crescando_postgres.follow.visibility import hidden_migrations
@@ -366,8 +367,15 @@ class Replication:
             oid: Succession(source, awaited_version(oid, self._tables.note.tables[oid].numbers))
             for oid, source in self._tables.becoming_views().items()
         }
+        withheld = {} if self._tables.note.is_foreign else self._poller.withheld
         return Replacement(
-            self._mirror, self._mapper, leaving, arriving, stops_all=stops_all, successions=successions
+            self._mirror,
+            self._mapper,
+            leaving,
+            arriving,
+            stops_all=stops_all,
+            successions=successions,
+            withheld=withheld,
         )
 
     def _copied(self, replacement: Replacement, *, keeps_slot: bool, wait_s: int | None) -> int:
@@ -422,7 +430,7 @@ class Replication:
         problem = f"the new copy of {names} waits for open transactions on the source; see pg_locks there"
         self._problems |= replacement.problems
         if wait_s is None:
-            self._problems |= dict.fromkeys(replacement.leaving, problem)
+            self._problems |= dict.fromkeys(replacement.leaving, COPY_WAITS)
         else:
             self._tables.postponed = {*replacement.leaving, *(each.oid for each in replacement.arriving)}
             # The wait grows, so that a source that always has a slow transaction cannot starve the copy.
@@ -433,8 +441,10 @@ class Replication:
 
     def _apply(self, replacement: Replacement, position: int) -> None:
         """Have the next flush publish the copies, which were made at a position, and stall the others."""
-        for name in replacement.apply():
-            self._notices.append(f"table {name} was renamed or has left the publication, and is dropped")
+        dropped = set(replacement.apply())
+        self._notices += (
+            self._drop_notice(x, name) for x, name in replacement.leaving.items() if name in dropped
+        )
         whole = [each for each in replacement.arriving if each.oid not in replacement.remainders]
         if replacement.leaving and whole:
             self._notices.append(f"copied again: {', '.join(map(str, whole))}")
@@ -447,6 +457,15 @@ class Replication:
         self._problems = others | replacement.problems
         self._stall()
 
+    def _drop_notice(self, oid: int, name: str) -> str:
+        if relation := self._poller.relations.get(oid):
+            if relation.absence:
+                return f"table {name} is dropped, because {relation.absence.reason}"
+            for each in self._poller.omissions:
+                if (each.kind, each.name) == (KINDS[relation.kind], str(relation)):
+                    return f"{each.kind} {name} is dropped, because {each.reason}"
+        return f"table {name} was renamed or has left the publication, and is dropped"
+
     def _stall(self) -> None:
         # The log does not change a materialized view, so its old contents still combine with other tables.
         refreshed = {each.oid for each in self._tables.refreshed()}
@@ -456,6 +475,8 @@ class Replication:
                 self._displace(oid)
             elif problem in (FULL, REWRITTEN) and oid in self._tables.note.tables:
                 self._tables.free(oid, problem)  # The next attempt may fit without the old copy.
+            elif problem == self._poller.withheld.get(oid) and oid in self._tables.note.tables:
+                self._tables.withhold(oid, problem)
             elif oid not in unaffected:
                 self._tables.stall(oid, problem)
 
@@ -473,6 +494,9 @@ class Replication:
             for oid, problem in self._problems.items()
             if oid in tables.note.tables or oid in tables.published
         }
+        catalog = self._mapper.session.schemas()
+        absent = [each for each in tables.published.values() if each.stored_name not in catalog]
+        self._tracker.pending = {name: each.stored_name for each in absent for name in each.qualified_names}
         names = tables.names(self._problems)
         self._tracker.report_tables({names[x]: problem for x, problem in self._problems.items()}, started_s)
 
@@ -522,6 +546,9 @@ class Replication:
             *self._poller.omissions,
             *self._conflicts.values(),
             *self._doubts,
+        )
+        self._tracker.parent_problems = suspended_parents(
+            relations, tables.published.values(), self._mapper.session.schemas()
         )
         self._tracker.incomplete_since = self._objects.gaps.since
         self._next_objects_s = self._objects_s + (monotonic() - self._objects_s) / OBJECTS_SHARE
@@ -871,8 +898,7 @@ class Replication:
     def _fail_addition(self, oids: Set[int], error: CrescandoError) -> None:
         problem = explained(error)
         if isinstance(error, LockedError):
-            names = ", ".join(sorted(self._tables.names(oids & self._tables.published.keys()).values()))
-            problem = f"the copy of {names} waits for open transactions on the source; see pg_locks there"
+            problem = COPY_WAITS
             self._addition_wait_s = min(2 * self._addition_wait_s, _COPY_WAIT_S_MAX)
         if is_transient(error):
             self._delays.add(problem)

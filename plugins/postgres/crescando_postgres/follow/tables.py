@@ -329,6 +329,12 @@ class Tables:
         self._mirror.free(self.note.tables[oid].name)
         self.has_changed = True
 
+    def withhold(self, oid: int, problem: str) -> None:
+        """Stall a materialized view, and remove its rows, which could reveal what is no longer published."""
+        self.stall(oid, problem)
+        self._mirror.free(self.note.tables[oid].name, problem)
+        self.has_changed = True
+
     def displace(self, oid: int) -> None:
         """Leave a materialized view without rows, also a new one, so that its readers get the cause."""
         if oid in self.note.tables:

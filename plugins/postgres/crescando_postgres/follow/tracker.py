@@ -22,6 +22,9 @@ FULL = "the store's memory is full; give it more, or publish fewer tables, colum
 
 REWRITTEN = "a large change needs more memory than is free, so the table is copied again"
 
+_WAITS = "waits for open transactions on the source; see pg_locks there"
+COPY_WAITS = f"its copy {_WAITS}"
+
 active: dict[tuple[int, str], Tracker] = {}
 """The followers of this process that are not standing by, by the id of the store and the publication."""
 
@@ -46,6 +49,10 @@ class Tracker:
         self.omissions: tuple[Omission, ...] = ()
         self.partitions: dict[str, str] = {}
         """By the name of each partition that is a view, that of the table with its rows."""
+        self.pending: dict[str, str] = {}
+        """By the qualified name of each published table or partition that has no copy, its table's name."""
+        self.parent_problems: dict[str, str] = {}
+        """See `suspended_parents`. All published tables are current nevertheless."""
         self.slot_problem: str | None = None
         """Why the source cannot free its log. The tables are current nevertheless."""
         self.incomplete_since = inf
@@ -103,7 +110,12 @@ class Tracker:
         )
 
     def _any_problem(self) -> str | None:
-        others = dict.fromkeys([*self._table_problems.values(), self.slot_problem])
+        tables = self._table_problems
+        problems = [each for each in tables.values() if each != COPY_WAITS]
+        if waiting := sorted(name for name, each in tables.items() if each == COPY_WAITS):
+            problems.append(f"the copy of {', '.join(waiting)} {_WAITS}")
+        problems += (f"table {name} is behind its source: {x}" for name, x in self.parent_problems.items())
+        others = dict.fromkeys([*problems, self.slot_problem])
         return self._problem or "; ".join(filter(None, others)) or None
 
     def report_tables(self, problems: dict[str, str], started_s: float = -inf) -> None:
@@ -145,6 +157,7 @@ class Tracker:
         """Record that another follower is active, which alone knows the lag."""
         self.state, self.end, self.current_s, self.progressed_s = "standby", 0, -inf, monotonic()
         self._table_problems, self.omissions = {}, ()
+        self.pending, self.parent_problems = {}, {}
         self.slot_problem, self.incomplete_since = None, inf
         self._deactivate()
         self.recover()

@@ -25,6 +25,7 @@ from crescando_postgres.follow.materialized import name_conflicts
 from crescando_postgres.follow.problems import FollowError, TransientError
 from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import Note
+from crescando_postgres.follow.relations import read_relations
 from crescando_postgres.follow.replacement import Replacement
 from crescando_postgres.follow.snapshot import copy_tables
 from crescando_postgres.follow.source import Options
@@ -32,6 +33,7 @@ from crescando_postgres.follow.stream import Progress, streaming
 from crescando_postgres.follow.tables import OutdatedError, TableError, Tables
 from crescando_postgres.follow.tracker import Tracker
 from crescando_postgres.follow.turns import Turns
+from crescando_postgres.follow.unpublished import suspended_parents
 from crescando_postgres.follow.values import UnfitValueError, convert_changed
 
 BATCH_ROWS = 1 << 22
@@ -84,10 +86,9 @@ def verify(
             raise FollowError(f"{OTHER_SOURCE}; correct it")
         _wait_until(store, publication, link, source.probe(link)[0])
         published, note = describe(link, publication), followed_note(store, publication)
-        found = [
-            Comparison(note.tables[oid].name, f"it is behind its source: {problem}")
-            for oid, problem in note.stalled.items()
-        ]
+        behind = {note.tables[oid].name: problem for oid, problem in note.stalled.items()}
+        behind |= suspended_parents(read_relations(link), published.values(), store.schemas())
+        found = [Comparison(name, f"it is behind its source: {problem}") for name, problem in behind.items()]
         omitted = name_conflicts(published.values(), store.schemas(), publication)
         compared = [x for x in published.values() if x.oid not in note.stalled and x.oid not in omitted]
         for batch in _batches(store, compared):

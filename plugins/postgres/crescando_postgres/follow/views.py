@@ -6,6 +6,7 @@ partitions share a commit until another view reads one of them.
 
 from __future__ import annotations
 
+import logging
 import secrets
 from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
@@ -44,6 +45,9 @@ from crescando_postgres.follow.publication import Table
 from crescando_postgres.follow.records import digest
 from crescando_postgres.follow.relations import Relation, leaves, query_of
 from crescando_postgres.follow.unions import union_query
+from crescando_postgres.follow.unpublished import PUBLISH, PUBLISH_PARTITION
+
+_log = logging.getLogger(__name__)
 
 
 class _OmittedError(Exception):
@@ -164,7 +168,7 @@ class Views:
                 else:
                     if is_parent and not needs:
                         raise _OmittedError(f"it {view.gap or 'reads no followed table'}")
-                    sources = _sources(needs, relations, tables.current, available)
+                    sources = _sources(needs, relations, tables, available)
                     available.add(view.oid)
                     if arriving := self._new_version(view, sources, tables):
                         pending[view.oid] = arriving
@@ -250,6 +254,7 @@ class Views:
         if self._own[name].digest != reason:
             self._own[name] = replace(self._own[name], digest=reason)
             self._mirror.entries.suspend_view(name, self._own[name].encode(), reason)
+            _log.warning("view %s is behind its source: %s", name, reason)
 
     def _new_version(self, view: Relation, sources: list[Relation], tables: Followed) -> ArrivingView | None:
         """Return None if the store has the present version."""
@@ -382,7 +387,7 @@ def _needs(view: Relation, relations: Mapping[int, Relation], tables: Followed) 
 def _sources(
     needs: Sequence[int],
     relations: Mapping[int, Relation],
-    tables: Mapping[int, Table],
+    tables: Followed,
     available: Set[int],
 ) -> list[Relation]:
     """Return what a view reads, if the store has all of it."""
@@ -391,7 +396,16 @@ def _sources(
             raise _OmittedError(f"it needs {relations[oid]}, and {absence.reason}")
         if oid not in available or oid not in relations:
             name = relations.get(oid, "a sequence or a system relation")
-            raise _OmittedError(f"it needs {name}, which is not followed")
-        if oid in tables and tables[oid].has_children:
+            raise _OmittedError(f"it needs {name}, which is not followed{_fix_for(oid, relations, tables)}")
+        if oid in tables.current and tables.current[oid].has_children:
             raise _OmittedError(f"it needs {relations[oid]}, which lacks the rows of its child tables")
     return [relations[oid] for oid in needs]
+
+
+def _fix_for(oid: int, relations: Mapping[int, Relation], tables: Followed) -> str:
+    """Return the end of the message about a relation that is not followed."""
+    if oid not in relations or oid in tables.new:
+        return ""
+    if relations[oid].kind != "r" or oid in tables.published:
+        return "; crescando_omissions shows why"
+    return f"; {PUBLISH_PARTITION if relations[oid].bound else PUBLISH}"

@@ -1,4 +1,4 @@
 """``--check``: examine a source before it is followed, without changing it.
 
-Read `inspection` first. It uses `proposal`, `rehearsal` and `sizing`, and returns a `report`.
+Read `inspection` first. It uses `privileges`, `proposal`, `rehearsal` and `sizing`, and returns a `report`.
 """

@@ -6,24 +6,29 @@ import threading
 from collections.abc import Collection, Iterable, Iterator, Set
 from itertools import chain, count
 
+from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow import source
 from crescando_postgres.follow.acknowledgments import lacks_standby
 from crescando_postgres.follow.contents import contents_of
 from crescando_postgres.follow.driver import Address, Link, Secret
 from crescando_postgres.follow.follower import check_as_text, check_name
+from crescando_postgres.follow.preflight.privileges import as_granted, grants, needing_grants
 from crescando_postgres.follow.preflight.proposal import (
     Repairs,
     correction,
     creation,
     find_repairs,
     publishable,
+    script,
 )
 from crescando_postgres.follow.preflight.rehearsal import Rehearsal, rehearse
 from crescando_postgres.follow.preflight.report import Report
 from crescando_postgres.follow.preflight.sizing import estimate_bytes
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.publication import Table, publication_problem, read_assumed
+from crescando_postgres.follow.relations import read_relations
 from crescando_postgres.follow.status import Omission
+from crescando_postgres.follow.unpublished import unpublished_partitions
 
 _DEFAULT_NAME = "live"
 
@@ -56,29 +61,57 @@ def check(
         definitions = read_assumed(link, name if name in existing else None)
         check_as_text(columns, definitions)
         broken = [each for table in definitions for each in table.identities if each.problem]
-        repairs = find_repairs(link, broken)
+        partitions = _missing_partitions(link, name, definitions) if name in existing else []
+        repairs = find_repairs(
+            link, broken + [x for each in partitions for x in each.identities if x.problem]
+        )
+        if name not in existing and repairs.needs_generated:
+            definitions = read_assumed(link, None, has_generated=True)
+        unreadable = needing_grants(definitions, is_proposed=name not in existing)
+        definitions = as_granted(definitions, unreadable)
         if name in existing:
             rehearsal = rehearse(link, contents_of(definitions), columns)
-            statements = correction(name, repairs)
+            statements = correction(name, repairs, partitions)
         else:
-            if repairs.needs_generated:
-                definitions = read_assumed(link, None, has_generated=True)
             definitions, rehearsal = _propose(link, definitions, repairs, columns)
-            statements = creation(name, definitions, repairs)
-        if name in existing or not rehearsal.tables:
-            unmet += rehearsal.refused.values()
+            statements = creation(name, definitions, repairs) if rehearsal.tables else []
+        [[user]] = link.run("SELECT current_user")
+        granted = [unreadable[oid] for each in rehearsal.tables for oid, _ in each.files if oid in unreadable]
+        unmet += (f"the source's user cannot read table {each}; run the GRANT below" for each in granted)
+        granted += (each for each in partitions if not each.is_readable)
         refused = {str(table): problem for table, problem in rehearsal.refused.items()}
         omissions = [each for each in rehearsal.omissions if each.name not in refused]
+        if name in existing or not rehearsal.tables:
+            unmet += refused.values()
+        else:
+            omissions += (Omission("table", *each) for each in refused.items())
+        notes = list(_notes(link, definitions, repairs))
+        if partitions:
+            notes.append("The SQL publishes missing partitions in full; remove those that must stay private.")
+        if not (name in existing or rehearsal.tables):
+            notes.append("No table can be followed, so no publication is proposed.")
         return Report(
             publication=name,
             is_proposed=name not in existing,
             prerequisites=tuple(unmet),
             identity_problems=dict(sorted((each.name, each.problem) for each in broken)),
-            omissions=tuple(sorted([*omissions, *(Omission("table", *each) for each in refused.items())])),
+            omissions=tuple(sorted(omissions)),
             table_bytes={str(each): estimate_bytes(link, each) for each in rehearsal.tables},
-            statements=statements,
-            notes=tuple(_notes(link, definitions, repairs)),
+            statements=tuple(script(grants(granted, user) + statements)),
+            notes=tuple(notes),
         )
+
+
+def _missing_partitions(link: Link, publication: str, definitions: Collection[Table]) -> list[Table]:
+    """Return the definitions that the `unpublished_partitions` would have in a publication."""
+    members = [each for each in definitions if each.is_member]
+    oids = set(chain.from_iterable(unpublished_partitions(read_relations(link), members).values()))
+    if not oids:
+        return []
+    generated = link.run(
+        f"SELECT to_jsonb(p) ->> 'pubgencols' FROM pg_publication p WHERE pubname = {literal(publication)}"
+    )
+    return [each for each in read_assumed(link, None, has_generated=generated == [["s"]]) if each.oid in oids]
 
 
 def _unused_name(existing: Set[str]) -> str:

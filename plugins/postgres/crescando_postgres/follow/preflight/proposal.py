@@ -87,7 +87,7 @@ def publishable(definitions: Iterable[Table], excluded: Collection[int]) -> list
     return found
 
 
-def creation(publication: str, definitions: Collection[Table], repairs: Repairs) -> tuple[str, ...]:
+def creation(publication: str, definitions: Collection[Table], repairs: Repairs) -> list[str]:
     """Return the statements that publish a result of `publishable`."""
     covered = {each.oid for each in definitions if each.is_covered}
     listed = [x for x in definitions if x.is_covered or (x.is_member and x.root not in covered)]
@@ -101,18 +101,26 @@ def creation(publication: str, definitions: Collection[Table], repairs: Repairs)
             ready.append(f"\n    {item}")
     tables = f" FOR TABLE{','.join(ready)}" if ready else ""
     options = f" WITH {_GENERATED}" if repairs.needs_generated else ""
-    return tuple(_script([f"CREATE PUBLICATION {name}{tables}{options};", *additions]))
+    return [f"CREATE PUBLICATION {name}{tables}{options};", *additions]
 
 
-def correction(publication: str, repairs: Repairs) -> tuple[str, ...]:
-    """Return the statements that repair the tables of an existing publication."""
-    statements = list(repairs.statements.values())
+def correction(publication: str, repairs: Repairs, partitions: Collection[Table]) -> list[str]:
+    """Return the statements that repair the tables of an existing publication, and add some partitions."""
+    name, added = quoted(publication), {each.oid for each in partitions}
+    statements = [each for oid, each in repairs.statements.items() if oid not in added]
     if repairs.needs_generated:
-        statements.append(f"ALTER PUBLICATION {quoted(publication)} SET {_GENERATED};")
-    return tuple(_script(statements)) if statements else ()
+        statements.append(f"ALTER PUBLICATION {name} SET {_GENERATED};")
+    for table in publishable(partitions, {each.oid for each in repairs.impossible}):
+        addition = f"ALTER PUBLICATION {name} ADD TABLE {table.sql};"
+        repair = repairs.statements.get(table.oid)
+        statements += ["BEGIN;", repair, addition, "COMMIT;"] if repair else [addition]
+    return statements
 
 
-def _script(statements: list[str]) -> Iterator[str]:
+def script(statements: list[str]) -> Iterator[str]:
+    """Yield some statements in a form that is safe to paste, with the settings that they need."""
+    if not statements:
+        return
     if not all(map(str.isascii, statements)):
         yield "SET client_encoding = 'UTF8';"
     yield "SET lock_timeout = '2s';"  # The application's statements queue behind a waiting ALTER TABLE.

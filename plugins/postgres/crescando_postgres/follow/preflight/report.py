@@ -35,7 +35,7 @@ class Report:
     table_bytes : mapping of str to int or None
         The estimated memory of each table, or None if it is locked or unreadable.
     statements : tuple of str
-        The SQL that creates the publication safely, or repairs its replica identities.
+        The SQL that creates the publication safely, or repairs it, and grants what its user lacks.
     notes : tuple of str
         Further advice.
     """
