@@ -21,14 +21,13 @@ from crescando.datatypes.temporal.units import (
 )
 
 _LENGTH_MAX = 256
-_TOKEN = r"(?a)[-+]\s*\d[-\d:.]*|\d+:[\d:.]*|\d+-[-\d]*|\d+/|\d+\.[\d.]*|\d+|\.\d*|[a-z]+|[-+]|[^ -~\s]"
+_TOKEN = r"(?a)(?:[-+]\s*)?\d[-\d:./]*|\.\d*|[a-z]+|[-+]|[^ -~\s]"
 _CLOCK = r"([-+]?)(\d+):(\d*)(?::(\d*))?(\.\d*)?"
-_NUMBER = r"([-+]?)(\d*)(?:(\.\d*)|-(\d*))?"
+_NUMBER = r"([-+]?)(\d*)(?:(\.\d*)|-(\d+))?"
 _ISO_NUMBER = r"-?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
 _ISO_UNITS = {"Y": "year", "M": "month", "D": "day", "W": "week"}, {"H": "hour", "M": "minute", "S": "second"}
-_JOINED = r"[a-z][-/.]|(?<![a-z])(?!(?:[dhmsy]|mon|dec|at|on)[+\d])[a-z]+[+\d]"
+_JOINED = r"[a-z][-/.]|(?<![a-z])(?!(?:[dhmsy]|mon|dec)[+\d])[a-z]+[+\d]"
 """PostgreSQL takes such a word for the start of a date."""
-_NOISE_WORDS = "at", "on"
 _DAYS = {"day": 1, "week": 7}
 
 _Part = tuple[int, int, int, int]
@@ -48,14 +47,29 @@ def parse_interval(string: str, fields: str = "") -> Span:
         ):
             raise OverflowError
     except ValueError:
-        raise DataError("22007", f'invalid input syntax for type interval: "{string:.100}"') from None
+        raise _invalid(string) from None
     except OverflowError:
         raise DataError("22015", f'interval field value out of range: "{string:.100}"') from None
     return 12 * years + months, days, micros
 
 
+def read_interval(string: str, fields: str = "") -> Span:
+    """Like `parse_interval`, but each unit needs a number, and ``ago`` must come last.
+
+    `parse_interval` cannot require that, because stored expressions use it.
+    """
+    span = parse_interval(string, fields)
+    tokens = [] if string.startswith("P") else re.findall(_TOKEN, string.lower())
+    follows_number = False
+    for token in tokens[:-1] if tokens[-1:] == ["ago"] else tokens:
+        if token == "ago" or (token.isalpha() and not follows_number):
+            raise _invalid(string)
+        follows_number = not token.isalpha()
+    return span
+
+
 def lacks_space(string: str) -> bool:
-    """Return whether PostgreSQL would require another space, as in ``1day2h``. `parse_interval` does not."""
+    """Return whether PostgreSQL would require another space, as in ``1day2h``. `read_interval` does not."""
     if string.startswith("P"):
         return False
     for token in re.finditer(_TOKEN, string := string.lower()):
@@ -65,31 +79,27 @@ def lacks_space(string: str) -> bool:
     return re.search(_JOINED, string) is not None
 
 
+def _invalid(string: str) -> DataError:
+    return DataError("22007", f'invalid input syntax for type interval: "{string:.100}"')
+
+
 def _parts(string: str, fields: str) -> Iterator[_Part]:
     tokens = ["".join(each.split()) for each in re.findall(_TOKEN, string)]
-    sign = -1 if tokens[-1:] == ["ago"] else 1
-    default_unit = fields.rpartition(" ")[2] or "second"
-    unit, seen, needs_number = default_unit, set[str](), False
-    if sign < 0:  # A number before it has no unit.
-        tokens, unit = tokens[:-1], ""
+    unit, seen, sign = fields.rpartition(" ")[2] or "second", set[str](), -1 if "ago" in tokens else 1
     # A unit follows its number, and a bare number before hours counts days.
     for token in reversed(tokens):
         if token.isalpha():
-            if needs_number:
-                raise ValueError
-            needs_number = token not in _NOISE_WORDS
-            if not (unit := unit_named(token) if needs_number else default_unit):
+            if not (unit := unit_named(token)) and token != "ago":
                 raise ValueError
             continue
-        needs_number = False
         if clock := re.fullmatch(_CLOCK, token):
             part, used = (0, 0, 0, _clock(clock, has_hours=fields != "minute to second")), set(MICROS)
         elif (number := re.fullmatch(_NUMBER, token)) and token not in "+-":
             whole, fraction = int(f"{number[1]}0{number[2]}"), float(f"{number[1]}0{number[3] or ''}")
-            if number[4] is not None:
-                if int(number[4] or 0) > 11:
+            if number[4]:
+                if int(number[4]) > 11:
                     raise OverflowError
-                unit, whole = "month", whole * 12 + int(f"{number[1]}0{number[4]}")
+                unit, whole = "month", whole * 12 + int(number[1] + number[4])
             part = _amount(whole, fraction, unit)
             used = {unit, "millisecond", "microsecond"} if unit == "second" and fraction else {unit}
         else:
@@ -99,8 +109,6 @@ def _parts(string: str, fields: str) -> Iterator[_Part]:
         seen |= used
         unit = "day" if "hour" in used else unit
         yield sign * part[0], sign * part[1], sign * part[2], sign * part[3]
-    if needs_number:
-        raise ValueError
 
 
 def _clock(found: re.Match[str], *, has_hours: bool) -> int:

@@ -13,7 +13,7 @@ import numpy as np
 from crescando.datatypes.intervals import length
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal import fields
-from crescando.datatypes.temporal.interval_strings import parse_interval
+from crescando.datatypes.temporal.interval_strings import parse_interval, read_interval
 from crescando.datatypes.temporal.to_char import interval_to_char
 from crescando.datatypes.temporal.units import (
     DAY,
@@ -261,9 +261,15 @@ def _rounded(span: Span, digits: int) -> Span:
     return span[0], span[1], rounded(span[2], digits)
 
 
-@_define("parse_interval", "cast: text -> interval")
-def _parsed(string: str) -> Span:
+@_define("read_interval", "cast: text -> interval")
+def _read(string: str) -> Span:
     """Reads a string as an interval literal."""
+    return read_interval(string)
+
+
+@_define("parse_interval", "_: text -> interval")
+def _parsed(string: str) -> Span:
+    """Like `read_interval`, but ignores a unit without a number."""
     return parse_interval(string)
 
 

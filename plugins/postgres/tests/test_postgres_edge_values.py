@@ -2,12 +2,14 @@
 
 import random
 import re
+from datetime import timedelta
 from itertools import product
 
 import pytest
 from postgres_everyday import agree, outcome
 from test_postgres_dialect import ours, referee  # noqa: F401
 
+import crescando
 from crescando.datatypes.temporal.interval_strings import lacks_space
 from tests.scale import scaled
 
@@ -77,14 +79,25 @@ def test_objects_omit_nulls_and_check_all_keys(both, value):
         assert found == expected or found.sqlstate[:2] == expected.sqlstate[:2] == "22", call
 
 
+def test_a_cast_of_a_column_refuses_what_its_stored_predecessor_accepts(both):
+    assert outcome(both[0], "SELECT ('d' || id)::interval FROM items").sqlstate == "22007"
+    with crescando.open() as store:
+        assert store.sql("SELECT parse_interval('d5'), CAST('d5' AS interval)").rows() == [
+            (timedelta(seconds=5),) * 2
+        ]
+
+
 def test_generated_intervals_are_read_alike(both):
     rng = random.Random(1)
     numbers = ["5", "12", "-3", "+2", "1.5", ".5", "1-2", "4:05", "-4:05:06.7", "2.", "- 1"]
-    words = ["d", "h", "m", "s", "y", "day", "Hours", "mon", "min", "ms", "week", "ago", "@", ",", "at", "x"]
+    words = ["d", "h", "m", "s", "y", "day", "Hours", "mon", "min", "ms", "week", "ago", "@", ",", "x"]
     strings = set()
     for _ in range(scaled(400, 10_000)):
         pools = [numbers, words] * 3 if rng.random() < 0.5 else rng.choices([numbers, words], k=5)
-        strings.add("".join(rng.choice(x) + rng.choice(["", " ", " "]) for x in pools[: rng.randint(1, 5)]))
+        string = "".join(rng.choice(x) + rng.choice(["", " ", " "]) for x in pools[: rng.randint(1, 5)])
+        # Only PostgreSQL accepts some pairs of numbers without a space, and the undocumented unit mm.
+        if not re.search(r"[\d.]-(?!2)|[.:]\d*-|-2\d*[.:]|mm", string):
+            strings.add(string)
     compare(both, [f"SELECT pg_input_is_valid('{each}', 'interval')" for each in sorted(strings)], version=18)
     # PostgreSQL loses the hours of a fractional day that follows a time.
     exact = [

@@ -13,7 +13,7 @@ from crescando.catalog.sources import READERS_ZONE
 from crescando.datatypes.precisions import ROUNDING, with_precision
 from crescando.datatypes.temporal import fields
 from crescando.datatypes.temporal.datetime_strings import RELATIVE
-from crescando.datatypes.temporal.interval_strings import format_interval, parse_interval
+from crescando.datatypes.temporal.interval_strings import format_interval, read_interval
 from crescando.datatypes.temporal.zones import zone_of
 from crescando.schema import DataType
 from crescando.sql.clock import CLOCK
@@ -188,7 +188,7 @@ def _interval_fields(_name: str, arguments: Sequence[Value], _call: rules.Call) 
     value, (names, _, digits) = arguments[0], arguments[1].node.value.rstrip(")").partition("(")
     unit = names.split()[-1].replace("second", "microsecond")
     if value.literal and value.type == UNKNOWN:
-        span = fields.truncated_interval(unit, parse_interval(value.literal.pinned(), names))
+        span = fields.truncated_interval(unit, read_interval(value.literal.pinned(), names))
         result = string(LiteralSlot(value.literal.inputs, format_interval(span)))
     else:
         result = Value(

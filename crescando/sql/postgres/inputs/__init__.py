@@ -11,6 +11,7 @@ from crescando.datatypes import TYPES
 from crescando.datatypes.array_literals import ELEMENTS_MAX, mapped, split_array
 from crescando.datatypes.elements import BOOLEANS as BOOLEANS
 from crescando.datatypes.floats import parse_float
+from crescando.datatypes.temporal.interval_strings import read_interval
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.strings import format_value
 from crescando.errors import PostgresError
@@ -85,6 +86,11 @@ def _parse_described(oid: int, string: str) -> Any:
     return python_value(kind, stored) if not kind.is_textual else format_value(stored, kind)
 
 
+def _parse_interval(string: str) -> Any:
+    read_interval(string.strip(SPACE))  # The descriptor accepts more, as stored casts always have.
+    return _parse_described(oids.INTERVAL, string)
+
+
 _PARSERS: dict[int, Callable[[str], Any]] = {
     **{oid: partial(_parse_described, oid) for oid in DESCRIBED},
     **dict.fromkeys(PLAIN, str),
@@ -95,6 +101,7 @@ _PARSERS: dict[int, Callable[[str], Any]] = {
     **{oid: partial(_parse_array, element) for oid, element in oids.ELEMENTS.items()},
     **{oid: partial(_parse_vector, element) for oid, element in VECTORS.items()},
     oids.BOOL: _parse_bool,
+    oids.INTERVAL: _parse_interval,
     oids.NUMERIC: numbers.parse_numeric,
     oids.BYTEA: strings.parse_bytea,
     # Trailing spaces are not significant, so they are not stored; the output is padded instead.
