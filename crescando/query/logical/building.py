@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from crescando.expressions.expression import Expr
 from crescando.query.logical import plan, walk
 
@@ -54,6 +56,9 @@ def standalone(query: plan.Query) -> plan.Query:
     if isinstance(root, plan.With):
         tables += root.tables
         root = root.input
+    elif query in used:  # A recursive union iterates only if it is read as a WITH query.
+        scan = replace(plan.SubqueryScan.of(query), common=used[query])
+        root = plan.Project(scan, outputs_of(scan.fields, query.location))
     elif isinstance(root, plan.Values | plan.SetOperation):
         root = plan.SubqueryScan.of(query)
     return query.with_root(plan.With(root, tables, any(each.is_recursive for each in tables)))

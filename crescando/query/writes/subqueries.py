@@ -13,6 +13,7 @@ from crescando.query.execute.one_state import reading_one_state, stored_tables
 from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb
+from crescando.query.locks.correlated import is_correlated
 from crescando.query.logical import plan
 from crescando.query.logical.building import evaluated_queries, standalone, used_tables
 from crescando.query.logical.determinism import is_deterministic
@@ -68,6 +69,8 @@ class Subqueries:
         readers = Counter(x for each in self._queries.values() for x in evaluated_queries(each))
         common = used_tables(list(readers))
         shared = [each for each in readers if each in common and readers[each] > 1 and not each.outer]
+        # One that a recursive step defines has other rows in each iteration.
+        shared = [each for each in shared if common[each].is_recursive or not is_correlated(each)]
         return [each for each in shared if locking_queries(each) or not is_deterministic(each)]
 
     def results(self, run: StatementRun, params: Params) -> dict[int | str, Answer | Failure]:

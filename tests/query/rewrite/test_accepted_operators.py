@@ -106,6 +106,13 @@ QUERIES = {
 _RELABEL = "UPDATE nodes SET label = other FROM ({}) q (other, wanted) WHERE id = wanted"
 WRITES = {
     "recursion": (f"{SUBTREE} DELETE FROM nodes WHERE id NOT IN (SELECT id FROM below)", 2048),
+    "two readers of a recursion whose step has a WITH query": (
+        """WITH RECURSIVE edge AS (SELECT 1 AS id UNION ALL (
+            WITH last AS (SELECT id FROM edge ORDER BY -id LIMIT 1)
+            SELECT n.id FROM nodes n JOIN last ON parent = last.id))
+        DELETE FROM nodes WHERE id IN (SELECT id FROM edge) AND id < (SELECT max(id) FROM edge)""",
+        22,
+    ),
     "a join with recursion": (f"{SUBTREE} DELETE FROM nodes n USING below WHERE n.id = below.id", 2047),
     "a join with arbitrary rows": (
         _RELABEL.format("SELECT label, weight FROM nodes WHERE id > 5 LIMIT 5"),
