@@ -186,7 +186,8 @@ class Generator:
         order = f"{self._value(own, 'int')} + 0, page.id"
         if self._chance(0.6):
             item, added, _ = self._item(own, 1)
-            source += f" LEFT JOIN {item} ON {added[0].sql} = page.k"
+            key = next(each for each in added if each.kind == "int")
+            source += f" LEFT JOIN {item} ON {key.sql} = page.k"
             outputs.append(self._value(added, "int"))
             order += ", 4"
         rows = f"SELECT {', '.join(outputs)} FROM {source}{self._where(own, [], 1)}"
