@@ -16,6 +16,7 @@ from crescando.expressions.expression import Expr, InList, Literal, Placeholder,
 from crescando.expressions.parameters import StoredList, type_constant
 from crescando.query.cut.key_filters import NULL_SAFE, KeyTest, has_ranges
 from crescando.query.cut.remainder import Answers, Remainder
+from crescando.query.execute.interpreter import DeclinedError
 from crescando.query.execute.interpreter.lists import elements_of
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
@@ -82,7 +83,10 @@ class KeyFilter:
         else:
             return None
         if self.test.keys.are_elements:
-            column = to_column(elements_of(from_column(column))[0])
+            try:
+                column = to_column(elements_of(from_column(column))[0])
+            except DeclinedError:
+                return None
         known = column.values if column.valid is None else column.values[column.valid]
         if column.type.is_float and np.isnan(known).any():
             return None

@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 import crescando
+from crescando.query.execute.interpreter import vectors
 from crescando.query.logical import features, plan
 from tests.scale import quick_cover
 from tests.sql.paths import in_duckdb, with_cut
@@ -158,6 +159,13 @@ def test_a_write_changes_as_many_rows_as_in_postgres(name, in_transaction, stora
             store.sql("BEGIN")
 
         assert store.sql(write).affected == n_rows
+
+
+def test_arrays_with_too_many_elements_supply_no_keys(tree, monkeypatch):
+    monkeypatch.setattr(vectors, "ROWS_MAX", 8)
+    query = "SELECT count(*) FROM marks m JOIN nodes n ON n.id = ANY (ARRAY[m.id, m.node])"
+
+    assert with_cut(tree, query).rows() == [(12,)]
 
 
 def test_a_query_with_an_unclassified_operator_is_not_cut(tree):
