@@ -163,7 +163,7 @@ def test_a_write_changes_as_many_rows_as_in_postgres(name, in_transaction, stora
 
 def test_arrays_with_too_many_elements_supply_no_keys(tree, monkeypatch):
     monkeypatch.setattr(vectors, "ROWS_MAX", 8)
-    query = "SELECT count(*) FROM marks m JOIN nodes n ON n.id = ANY (ARRAY[m.id, m.node])"
+    query = "SELECT count(*) FROM marks m JOIN nodes n ON n.id = ANY (array_append(ARRAY[m.id], node))"
 
     assert with_cut(tree, query).rows() == [(12,)]
 

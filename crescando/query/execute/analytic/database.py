@@ -59,7 +59,7 @@ _CONFIG: dict[str, Any] = {
     "arrow_large_buffer_size": True,
 }
 
-_FRAGILE_OPTIMIZERS = ("projection_pullup", "join_elimination", "distinct_aggregate_rewrite")
+_FRAGILE_OPTIMIZERS = ("projection_pullup", "join_elimination", "distinct_aggregate_rewrite", "deliminator")
 """These can produce an invalid plan for a correlated subquery, which DuckDB reports as an internal error."""
 
 _INPUT_FACTOR = 3
