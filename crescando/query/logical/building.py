@@ -52,6 +52,8 @@ def standalone(query: plan.Query) -> plan.Query:
     tables = [used[each] for each in queries if each in used and used[each] not in defined]
     if not tables:
         return query
+    # Each must follow those that it includes, also through a WITH query of its own that is unused.
+    tables.sort(key=lambda each: len(walk.queries(each.query)))
     root = query.root
     if isinstance(root, plan.With):
         tables += root.tables

@@ -114,6 +114,11 @@ WRITES = {
         DELETE FROM nodes WHERE id IN (SELECT id FROM edge) AND id < (SELECT max(id) FROM edge)""",
         22,
     ),
+    "a WITH query that only an unused one reads": (
+        """WITH a AS (SELECT id FROM marks), b AS (WITH unused AS (SELECT id FROM a) SELECT 1 AS id)
+        DELETE FROM nodes WHERE id IN (SELECT id FROM b)""",
+        1,
+    ),
     "a join with recursion": (f"{SUBTREE} DELETE FROM nodes n USING below WHERE n.id = below.id", 2047),
     "a join with arbitrary rows": (
         _RELABEL.format("SELECT label, weight FROM nodes WHERE id > 5 LIMIT 5"),
