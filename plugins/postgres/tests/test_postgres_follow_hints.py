@@ -7,7 +7,7 @@ import pytest
 from crescando_postgres.follow import check, verify
 from postgres_pair import PARTED, TABLES, rows, served, warnings_of
 
-from tests.nodes.clusters import until
+from tests.nodes.clusters import PATIENCE_S, until
 
 
 def failure(pair, query):
@@ -47,10 +47,13 @@ def test_a_materialized_view_outlasts_a_missing_partition(pair, caplog, publishe
     pair.check("mv")
     served(pair, "CREATE ROLE r; GRANT SELECT ON mv, v TO r")
     pair.source.execute(f"CREATE {kind} TABLE rest PARTITION OF sales DEFAULT")
-    pair.blocked(hint)
-    until(lambda: hint in failure(pair, "TABLE mv"), "the hint")
+    pair.source.execute("UPDATE low SET v = v + 1")
+    pair.follower.wait(PATIENCE_S)
+    assert rows(pair.server.url, "TABLE low") == rows(pair.source.url, "TABLE low")
+    assert hint in failure(pair, "TABLE mv")
     pair.start()
-    pair.blocked(hint)
+    pair.follower.wait(PATIENCE_S)
+    assert hint in pair.follower.status.problem
     pair.change(f"{fix}; INSERT INTO sales VALUES (50, 5); REFRESH MATERIALIZED VIEW mv", "mv", "v")
     served(pair, "SET ROLE r; TABLE mv; TABLE v")
     pair.change("REFRESH MATERIALIZED VIEW mv WITH NO DATA")

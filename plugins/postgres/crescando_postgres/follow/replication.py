@@ -498,6 +498,8 @@ class Replication:
         absent = [each for each in tables.published.values() if each.stored_name not in catalog]
         self._tracker.pending = {name: each.stored_name for each in absent for name in each.qualified_names}
         names = tables.names(self._problems)
+        if self._problems.keys() <= self._poller.withheld.keys():
+            started_s = -inf  # The publication omits what these views read, so `wait` does not cover them.
         self._tracker.report_tables({names[x]: problem for x, problem in self._problems.items()}, started_s)
 
     def _arriving(self) -> set[int]:
@@ -721,7 +723,9 @@ class Replication:
         if has_progressed and monotonic() > self._recorded_s + RECORD_S and tracker.known_s > -inf:
             self._recorded_s = monotonic()
             self._mirror.record_time(time() - (self._recorded_s - tracker.known_s))
-        is_incomplete = bool(tables.added() or tables.note.stalled or tables.refreshed())
+        stalled = tables.note.stalled.keys() - self._poller.withheld.keys()
+        is_behind = bool(tables.added() or stalled or tables.refreshed())
+        is_incomplete = is_behind or bool(tables.note.stalled)
         if settled_s is not None:
             self._report()
         if has_progressed:
@@ -738,7 +742,7 @@ class Replication:
         has_objects_due = tracker.wanted_s > self._objects_s or self._objects_version != self._poller.version
         if settled_s is not None and (has_objects_due or settled_s > self._next_objects_s):
             self._update_objects(frozenset())
-        if settled_s is not None and not is_incomplete:
+        if settled_s is not None and not is_behind:
             tracker.settle(min(settled_s, self._objects_s))
         if self._addition is not None:
             return self._addition.copied.done() and self._end_addition(self._addition, reached)
