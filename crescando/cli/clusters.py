@@ -71,6 +71,11 @@ def register(commands: Any) -> None:
         "use only on the first start",
     )
     up.add_argument(
+        "--replace",
+        action="store_true",
+        help="take the name of a node that was removed for good, or that has moved away from this address",
+    )
+    up.add_argument(
         "--without",
         action="extend",
         type=lambda names: names.split(","),
@@ -197,7 +202,7 @@ def _up(args: argparse.Namespace) -> int:
     from crescando.nodes.launch.launcher import Launcher
     from crescando.nodes.server.lifecycle import READY_S
 
-    file = read_cluster_file(args.file).leaving_out(args.without)
+    file = read_cluster_file(args.file).giving_up(args.without)
     timeout_s = READY_S if args.timeout is None else args.timeout
     if args.node is not None:
         if args.detach:
@@ -225,12 +230,13 @@ def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> 
     from crescando.nodes.server.lifecycle import make_node, run_node
 
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
-    # Earlier incarnation numbers are unknown here; the wall clock provides a higher one.
-    node = make_node(file, args.node, 1 if args.found else time.time_ns() // 1_000_000)
+    node = make_node(file, args.node, founds=args.found, replaces=args.replace)
     return run_node(
         node,
         ready=lambda: _report_ready(f"{node.me} takes part, at {file.entry(args.node).address}"),
-        failed=lambda why: print(f"crescando: {node.me}: {why}", file=sys.stderr),
+        failed=lambda why: print(
+            f"crescando: {node.me if node.me.incarnation else args.node}: {why}", file=sys.stderr
+        ),
         ready_s=timeout_s,
     )
 

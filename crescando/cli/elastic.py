@@ -92,8 +92,13 @@ def register(commands: Any) -> None:
             help="replicas of each row afterwards (default: unchanged)",
         )
 
-    remove = _add_command(commands, "remove", _remove, "remove a standby or a supervisor from the cluster")
+    remove = _add_command(commands, "remove", _remove, "remove a node that holds no rows from the cluster")
     remove.add_argument("process", help="process to remove, such as s5")
+    remove.add_argument(
+        "--for-good",
+        action="store_true",
+        help="refuse the node if it starts again; required for a router, and for a node that is not running",
+    )
     routers = _add_command(commands, "routers", _routers, "list, add or remove routers")
     routers.add_argument(
         "action", nargs="?", choices=("add", "remove"), help="membership change; omit to list the routers"
@@ -202,7 +207,7 @@ def await_move(move: Any, args: argparse.Namespace) -> None:
 
 def _remove(args: argparse.Namespace) -> int:
     with _cluster(args) as cluster:
-        removed = cluster.remove(args.process)
+        removed = (cluster.remove_node if args.for_good else cluster.remove)(args.process)
     print(_json({"removed": removed}) if args.json else f"{removed} has left the cluster")
     return 0
 

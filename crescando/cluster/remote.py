@@ -28,14 +28,16 @@ from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.cluster.closing import close_at_exit
+from crescando.cluster.locator import Locator
 from crescando.cluster.served import CERTIFICATE, names_directory, served_url
 from crescando.composition.components import Components, make_client, make_client_transport
+from crescando.composition.naming import ProcessName, identify
 from crescando.errors import (
     CredentialsError,
     CrescandoError,
     DeadlineError,
     PluginError,
-    SessionRefusedError,
+    RefusedError,
     SpecError,
 )
 from crescando.nodes.address_book import AddressBook
@@ -47,7 +49,8 @@ from crescando.protocol.discovery import (
     ChangeRouters,
     DiscoveryClient,
     NodeStatus,
-    ProcessAddress,
+    RemoveNode,
+    RosterReply,
     is_transient,
     node_of,
 )
@@ -57,24 +60,24 @@ from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.limits import ClientLimits
+from crescando.routing.roster import Roster, Standing, newest
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.session.store import Store, checked_atomic
 from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials
-from crescando.transport.handshake import Address
 from crescando.transport.identity import SCHEME
-from crescando.types import KeyRange, ProcessId
+from crescando.types import FULL_RING, KeyRange, ProcessId
 
 logger = logging.getLogger(__name__)
 
 C = TypeVar("C", bound=Client)
 
 RETRY_S = 0.2
-"""Pause between attempts to discover the cluster or to change the router group."""
+"""Pause between attempts to change the router group or the roster."""
 
 REFRESH_S = 1.0
-"""Minimum interval between the refreshes that an unknown process address triggers."""
+"""How long a new session waits for the present state of the cluster."""
 
 ROUTER_CHANGE_S = 20.0
 """Default timeout of a change of the router group."""
@@ -127,17 +130,12 @@ class RemoteCluster(Administration):
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
         self.on_shutdown: Callable[[], object] | None = None
-        self._entries = tuple(entries)
         self._directory = directory
         self._reserves = Reserves()
         self._backends: dict[object, LoopBackend] = {}
-        self._nodes: list[ProcessId] = []
         self._addresses = AddressBook()
-        self._refreshed_s = 0.0
-        self._description: NodeStatus  # The latest reply of a node with a ready router.
         self._hosted: list[ProcessStatus] = []  # From the last status request.
         self._unresponsive: set[str] = set()
-        self._refreshing: asyncio.Task[bool] | None = None
         self._search: asyncio.Task[StoreConfig | None] | None = None
         clients = [each for each in credentials.certificate.identities if each.role == "client"]
         if len(clients) != 1:
@@ -151,16 +149,17 @@ class RemoteCluster(Administration):
         try:
             self._transport = self._loop.call(
                 lambda: make_client_transport(
-                    transport, self._loop.loop, self._locate, self.name, credentials
+                    transport, self._loop.loop, lambda x: self._locator.locate(x), self.name, credentials
                 )
             )
         except BaseException:
             self._loop.stop(1.0)
             raise
         self._node_client = NodeClient(DiscoveryClient(self._next_process()), self._transport, self._loop)
+        self._locator: Locator = Locator(entries, self._addresses, self._node_client, self._transport)
         self._loop.call(self._node_client.start)
         try:
-            self._description = self._run(self._find(connect_s)).result()
+            self._run(self._locator.find(self.name, connect_s)).result()
             self.components.check_client()
             self.default = self.connect("default")
         except BaseException:
@@ -172,81 +171,16 @@ class RemoteCluster(Administration):
         """The plug-ins that the cluster reports."""
         return Components(**{each.kind: each for each in self._description.plugins})
 
+    @property
+    def _description(self) -> NodeStatus:
+        return self._locator.description
+
     def _next_process(self) -> ProcessId:
         # Many programs may share a certificate, so the incarnation is random instead of counted.
         return ProcessId("client", self._node, 1 + secrets.randbits(52))
 
     def _run(self, coroutine: Any) -> Future[Any]:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop.loop)
-
-    # Discovery, in the loop's thread.
-
-    async def _find(self, timeout_s: float) -> NodeStatus:
-        """Try the entry addresses until one yields the cluster's description."""
-        deadline_s = time.monotonic() + timeout_s
-        while True:
-            problems, refusals = [], []
-            for address in self._entries:
-                try:
-                    return await self._discover_from(address)
-                except SessionRefusedError as error:
-                    refusals.append(error)
-                    problems.append(f"{address[0]}:{address[1]}: {error.reason}")
-            # An address may have been reassigned, so give up early only if all refuse permanently.
-            if all(error.is_permanent for error in refusals):
-                raise refusals[0]
-            if time.monotonic() > deadline_s:
-                raise DeadlineError(
-                    f"no router of the cluster {self.name!r} was found within {timeout_s:.0f} s "
-                    f"({'; '.join(problems)})"
-                )
-            await asyncio.sleep(RETRY_S)
-
-    async def _discover_from(self, address: tuple[str, int]) -> NodeStatus:
-        processes = await self._transport.ask(address)
-        nodes = [process for process in processes if process.role == NODE]
-        if not nodes:
-            raise SessionRefusedError(
-                f"{address[0]}:{address[1]}", "no node is responding at this address", True
-            )
-        self._addresses.learn(ProcessAddress(NODE, node.node, *address) for node in nodes)
-        self._nodes = nodes
-        if not await self._refresh():
-            fault = self._transport.error_of(nodes[0])
-            reason = fault.reason if fault is not None else "the node knows of no active router"
-            raise SessionRefusedError(str(nodes[0]), reason, fault is not None and fault.is_permanent)
-        return self._description
-
-    async def _refresh(self) -> bool:
-        """Fetch the routers and process addresses from any node; return whether this succeeded."""
-        queue = [*self._nodes, *self._router_nodes(self._addresses.places())]
-        seen = set(queue)
-        while queue:
-            described = await self._node_client.ask(queue.pop(0))
-            if described is None:
-                continue
-            self._addresses.learn(described.places)
-            if described.config and any(host.is_ready for host in described.hosts):
-                self._description = described
-                return True
-            queue += [node for node in self._router_nodes(described.places) if node not in seen]
-            seen.update(queue)
-        return False
-
-    def _router_nodes(self, places: Iterable[ProcessAddress]) -> list[ProcessId]:
-        nodes = [node_of(place.node) for place in places if place.role == "router"]
-        # Skip unknown nodes: an embedded server hosts all its routers in the one node already queried.
-        return [
-            node for node in nodes if node not in self._nodes and self._addresses.locate(node) is not None
-        ]
-
-    def _locate(self, process: ProcessId) -> Address | None:
-        found = self._addresses.locate(process)
-        now_s = time.monotonic()
-        if found is None and now_s - self._refreshed_s > REFRESH_S:
-            self._refreshed_s = now_s
-            self._refreshing = self._loop.loop.create_task(self._refresh())
-        return found
 
     # Sessions.
 
@@ -257,8 +191,7 @@ class RemoteCluster(Administration):
         """
         if self._backends:
             # The cluster may have changed since the first session started.
-            with suppress(TimeoutError):
-                self._run(self._refresh()).result(REFRESH_S)
+            self._refresh()
         key = object()
         ended = partial(self._session_ended, key)
         backend = self._backends[key] = (
@@ -282,7 +215,7 @@ class RemoteCluster(Administration):
 
         async def search() -> StoreConfig | None:
             self._relocate()
-            return decode_config(self._description.config) if await self._refresh() else None
+            return decode_config(self._description.config) if await self._locator.refresh() else None
 
         if self._search is None or self._search.done():
             self._search = self._loop.loop.create_task(search())
@@ -293,8 +226,7 @@ class RemoteCluster(Administration):
         with suppress(CredentialsError):
             if self._directory is not None and (url := served_url(self._directory)):
                 self._credentials.refresh()
-                (address,) = parse_url(url)
-                self._addresses.learn(ProcessAddress(NODE, node.node, *address) for node in self._nodes)
+                self._locator.entries = parse_url(url)
 
     def _session_ended(self, key: object) -> None:
         self._backends.pop(key, None)
@@ -317,6 +249,7 @@ class RemoteCluster(Administration):
         patience_s : float
             Timeout for each node. It is shortened for nodes that did not respond last time.
         """
+        self._refresh()
         nodes = sorted({place.node for place in self._addresses.places() if place.role == NODE})
 
         async def query(node: str) -> NodeStatus | None:
@@ -337,6 +270,11 @@ class RemoteCluster(Administration):
         """Return the address of a node, or an empty string if it is unknown."""
         address = self._addresses.locate(ProcessId(NODE, node))
         return "" if address is None else f"{address[0]}:{address[1]}"
+
+    def _refresh(self) -> None:
+        """Learn of added and moved nodes, if a router responds soon."""
+        with suppress(TimeoutError):
+            self._run(self._locator.refresh()).result(REFRESH_S)
 
     def _collect_status(self) -> None:
         self._hosted = [
@@ -428,6 +366,77 @@ class RemoteCluster(Administration):
                 raise DeadlineError(f"the router group did not change within {timeout_s:.1f} s{reason}")
             time.sleep(RETRY_S)
 
+    def remove(self, process: ProcessName, *, timeout_s: float | None = None) -> ProcessId:
+        """Remove a running standby or supervisor, which may join again; see also `remove_node`."""
+        try:
+            removed = super().remove(process, timeout_s=timeout_s)
+        except SpecError as error:
+            raise SpecError(f"{error}; a router or a stopped node can only be removed --for-good") from None
+        if self._description.roster is not None:
+            self._set_standing(removed.node, "left", self._timeout_s if timeout_s is None else timeout_s)
+        return removed
+
+    def remove_node(self, node: ProcessName, *, timeout_s: float = ROUTER_CHANGE_S) -> ProcessId:
+        """Remove a running or failed node of any role for good, and return its last process.
+
+        The node stops, recovery no longer waits for it, and it is refused if it starts again. Repeating the
+        call is harmless.
+
+        Raises
+        ------
+        SpecError
+            If there is no such node, it is the last of its role, or it has a ring position.
+        CrescandoError
+            If the cluster refuses, or does not complete a step within ``timeout_s``.
+        """
+        if self._denial:
+            raise RefusedError(self._denial)
+        roster, config = self._roster(), self.config(timeout_s)
+        process = identify(node, [each.process for each in roster.nodes])
+        role, name, _ = process
+        if any(each.node == name for each in config.holders((FULL_RING,))):
+            raise SpecError(
+                f"{name} has a ring position; first run: crescando replace {name}, or: "
+                f"crescando contract {name}"
+            )
+        if not any(x.role == role and x.node != name and x.standing == "member" for x in roster.nodes):
+            raise SpecError(f"{name} is the last node of [{role}s]; add another one first")
+        if role == "router" and any(each.node == name for each in self.members()):
+            self.remove_router(name, timeout_s=timeout_s)
+        elif config.is_member(process):
+            # One that does not respond is expelled meanwhile, and the leader checks that it is gone.
+            with suppress(CrescandoError):
+                super().remove(process, timeout_s=timeout_s)
+        self._set_standing(name, "removed", timeout_s)
+        return process
+
+    def _roster(self) -> Roster:
+        if (
+            roster := newest(x.roster for x in self.described(patience_s=STATUS_S).values() if x and x.hosts)
+        ) is None:
+            raise SpecError("no running node has a roster; an embedded store has only processes to remove")
+        return roster
+
+    def _set_standing(self, node: str, standing: Standing, timeout_s: float) -> None:
+        """Have the leader record in the roster that a node is gone."""
+        deadline_s, fault = time.monotonic() + timeout_s, NO_LEADER
+        while True:
+            self._refresh()
+            for lead in {host.lead.node for host in self._description.hosts if host.lead}:
+                reply = self._run(
+                    self._node_client.request(node_of(lead), RemoveNode(node, standing))
+                ).result()
+                if isinstance(reply, RosterReply):
+                    held = None if reply.roster is None else reply.roster.get(node)
+                    if held is not None and held.standing in (standing, "removed"):
+                        return
+                    fault = reply.fault or fault
+            if time.monotonic() > deadline_s:
+                raise DeadlineError(
+                    f"{node} was not removed from the roster within {timeout_s:.1f} s: {fault}"
+                )
+            time.sleep(RETRY_S)
+
     def config(self, timeout_s: float = CONNECT_S) -> StoreConfig:
         """Return the current routing configuration."""
         _, config = self._queries.config(timeout_s)
@@ -475,9 +484,9 @@ class RemoteCluster(Administration):
             backend.abandon("the store was closed before the operation completed")
 
         def stop() -> None:
-            for task in (self._refreshing, self._search):
-                if task is not None:
-                    task.cancel()
+            if self._search is not None:
+                self._search.cancel()
+            self._locator.close()
             self._node_client.stop()
             self._transport.close()
 

@@ -35,6 +35,58 @@ class Marker(Struct, frozen=True):
     """The generation that recovery has read from this disk; the only one that may be deleted."""
 
 
+class Node(Struct, frozen=True):
+    """A node of a cluster; see `routing.roster.NodeRecord`."""
+
+    role: str
+    node: str
+    address: tuple[str, int]
+    labels: dict[str, str]
+    incarnation: int
+    token: str
+    standing: str
+    former: tuple[tuple[str, int], ...]
+    has_returned: bool
+
+
+class FoundingSettings(Struct, frozen=True):
+    """The counts and the replication of the cluster files, when they last agreed."""
+
+    routers: int
+    storages: int
+    supers: int
+    replication: int
+    is_durable: bool
+
+
+class Roster(Struct, frozen=True):
+    """The nodes of a cluster; see `routing.roster.Roster`."""
+
+    settings: FoundingSettings
+    nodes: tuple[Node, ...]
+    start: str
+    epoch: int
+    version: int
+
+
+class Layout(Struct, frozen=True):
+    """A router's record of the owners of the rows; see `protocol.discovery.Layout`."""
+
+    position: int
+    members: tuple[str, ...]
+    ring: tuple[tuple[str, int], ...]
+    replication: int
+    routers: tuple[str, ...]
+    group_number: int
+
+
+class RosterContent(Struct, frozen=True):
+    """``roster.json``, which is optional in the directory of a node."""
+
+    roster: Roster
+    layout: Layout | None
+
+
 class Identity(Struct, frozen=True, omit_defaults=True):
     """How an identity column generates its values."""
 

@@ -1,6 +1,6 @@
 """The child process that the launcher starts for each node: ``python -m crescando.nodes FILE NAME …``.
 
-It prints a JSON line on standard output when it is ready or has failed. It stops on SIGTERM, and when
+It prints a JSON line on standard output when it waits, is ready or has failed. It stops on SIGTERM, and when
 standard input closes, which means that the launcher has exited or is stopping the cluster.
 """
 
@@ -25,9 +25,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m crescando.nodes")
     parser.add_argument("file", help="cluster file")
     parser.add_argument("name", help="node to run, such as s1")
-    parser.add_argument(
-        "--incarnation", type=int, required=True, help="1 for a founding member; higher on each restart"
-    )
+    parser.add_argument("--found", action="store_true", help="found a cluster that has no data_dir")
+    parser.add_argument("--replace", action="store_true", help="take the name of a replaced or removed node")
     parser.add_argument("--certificate", required=True, help="PEM file with the node's key and certificate")
     parser.add_argument("--without", nargs="*", default=(), help="nodes that recovery does not wait for")
     parsed = parser.parse_args(arguments)
@@ -36,9 +35,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     try:
         node = make_node(
-            read_cluster_file(parsed.file).leaving_out(parsed.without),
+            read_cluster_file(parsed.file).giving_up(parsed.without),
             parsed.name,
-            parsed.incarnation,
+            founds=parsed.found,
+            replaces=parsed.replace,
             certificate=parsed.certificate,
             compiles=False,
         )
@@ -49,6 +49,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         node,
         ready=lambda: _print_status(ready=str(node.me)),
         failed=lambda why: _print_status(failed=why),
+        waiting=lambda why: _print_status(waiting=why),
         parent=_watch_parent(),
     )
 

@@ -37,6 +37,10 @@ class AddressBook:
         """Add addresses, replacing earlier ones."""
         self._known.update({(place.role, place.node): (place.host, place.port) for place in places})
 
+    def replace(self, places: Iterable[ProcessAddress]) -> None:
+        """Replace all addresses at once, since other threads may read them."""
+        self._known = AddressBook(places)._known
+
     def locate(self, process: ProcessId) -> Address | None:
         return self._known.get((process.role, process.node))
 

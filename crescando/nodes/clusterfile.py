@@ -21,6 +21,7 @@ from crescando._arguments import former_arguments
 from crescando.composition.assembly import InitialProcesses
 from crescando.errors import PluginError, SpecError, nearest_name
 from crescando.registry import Choice, plugin
+from crescando.routing.roster import Roster, name_order
 from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.addresses import PORT_MAX, parse_address
 from crescando.transport.handshake import CLIENT_BYTES_MIN, SocketLimits
@@ -140,6 +141,8 @@ class ClusterFile:
         Transport limits of each node.
     without : tuple of str
         Nodes that are gone for good: recovery does not wait for them, and the launcher does not start them.
+    given_up : tuple of str
+        Those of them that the command line has named.
     """
 
     path: Path
@@ -153,6 +156,7 @@ class ClusterFile:
     network: SocketLimits = field(default_factory=SocketLimits)
     data_dir: Path | None = None
     without: tuple[str, ...] = ()
+    given_up: tuple[str, ...] = ()
 
     @property
     def remaining(self) -> tuple[NodeEntry, ...]:
@@ -179,6 +183,23 @@ class ClusterFile:
                 )
         return file
 
+    def giving_up(self, nodes: Iterable[str]) -> ClusterFile:
+        """Like `leaving_out`, for the command line, which may name nodes that the file lacks."""
+        names = [x if role_of(x) else self.entry(x).node for x in nodes]
+        listed = {entry.node for entry in self.entries}
+        file = self.leaving_out(x for x in names if x in listed or self.data_dir is None)
+        return replace(file, given_up=tuple(sorted({*self.given_up, *names})))
+
+    def updated(self, roster: Roster | None) -> ClusterFile:
+        """Return this file with the nodes and addresses of a roster, and without the removed nodes."""
+        entries = {entry.node: entry for entry in self.entries}
+        for each in () if roster is None else roster.nodes:
+            host, port = each.address
+            entry = entries.pop(each.node, NodeEntry(each.role, each.node, host, port, is_founding=False))
+            if each.standing != "removed":
+                entries[each.node] = replace(entry, host=host, port=port)
+        return replace(self, entries=tuple(entries[node] for node in sorted(entries, key=name_order)))
+
     def entry(self, node: str) -> NodeEntry:
         """Return the entry of the named node.
 
@@ -198,6 +219,12 @@ class ClusterFile:
     # The names of earlier releases.
     seat = entry
     seats = property(lambda self: self.entries)
+
+
+def role_of(node: str) -> str:
+    """Return the role that a node's name implies, or an empty string if it is not such a name."""
+    kinds = (kind for kind, letter in _LETTERS.items() if re.fullmatch(f"{letter}[1-9][0-9]*", node))
+    return next((_ROLES[kind] for kind in kinds), "")
 
 
 def read_cluster_file(path: Path | str) -> ClusterFile:
@@ -226,26 +253,6 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
         return _parse(path, tables)
     except SpecError as error:
         raise (PluginError if isinstance(error, PluginError) else SpecError)(f"{path}: {error}") from error
-
-
-class FileWatch:
-    """Reads a cluster file again once it has changed."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._stamp = self._current_stamp()
-
-    def _current_stamp(self) -> tuple[int, int] | None:
-        try:
-            status = self._path.stat()
-        except OSError:
-            return None
-        return status.st_mtime_ns, status.st_size
-
-    def changed(self) -> ClusterFile | None:
-        """Return the file if it has changed since the last call; raises `SpecError` once if it is invalid."""
-        before, self._stamp = self._stamp, self._current_stamp()
-        return None if self._stamp in (before, None) else read_cluster_file(self._path)
 
 
 def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:

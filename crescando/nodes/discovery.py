@@ -9,7 +9,7 @@ import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
 from crescando.composition.components import make_client_transport
@@ -26,6 +26,7 @@ from crescando.protocol.discovery import (
     RoutersChanged,
     node_of,
 )
+from crescando.routing.roster import Roster, newest
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.runtime.pump import Pump
 from crescando.transport.base import NetworkTransport
@@ -40,6 +41,9 @@ T = TypeVar("T")
 REPLY_S = 6.0
 """Slightly longer than the handshake timeout."""
 
+OUTDATED_S = 0.5
+"""The timeout for an address of a cluster file that the roster no longer has."""
+
 
 @dataclass(frozen=True, slots=True)
 class NodeReply:
@@ -50,11 +54,23 @@ class NodeReply:
     received_s: float
 
 
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The replies of all nodes of a cluster, or why they did not reply.
+
+    `file` is the cluster file with the nodes and addresses of `roster`, the latest one that a node reported.
+    """
+
+    file: ClusterFile
+    roster: Roster | None
+    results: Mapping[str, NodeReply | str]
+
+
 class NodeClient:
     """Drives a `protocol.discovery` core and makes its requests awaitable; use it in the loop's thread."""
 
     def __init__(self, asker: DiscoveryClient, transport: NetworkTransport, loop: LoopThread) -> None:
-        self._asker = asker
+        self._asker, self._transport = asker, transport
         self._loop = loop
         self._pump = Pump(asker, transport, loop.scheduler)
 
@@ -63,6 +79,16 @@ class NodeClient:
 
     def stop(self) -> None:
         self._pump.stop()
+
+    def disconnect(self, node: ProcessId) -> None:
+        """Close the connection to a node, so that the next request uses its new address."""
+        self._asker.disconnect(node)
+        self._pump.schedule_turn()
+
+    def failure_of(self, node: ProcessId) -> str:
+        """Return why a node has not replied."""
+        error = self._transport.error_of(node)
+        return "no response" if error is None else error.reason
 
     async def ask(self, node: ProcessId, timeout_s: float = REPLY_S) -> NodeStatus | None:
         """Return a node's state; None if it does not reply."""
@@ -95,31 +121,70 @@ class NodeClient:
             return None
 
 
+def survey(file: ClusterFile, credentials: FileCredentials) -> Survey:
+    """Query the nodes of a cluster file, and then those that the roster has elsewhere or in addition."""
+    results = dict(describe_all(file, credentials, [entry.node for entry in file.entries]))
+    roster = _newest_roster(results.values())
+    current, entries = file.updated(roster), []
+    others = [entry.node for entry in current.entries if entry not in file.entries]
+    found = describe_all(current, credentials, others) if others else {}
+    for entry in current.entries:
+        first = results.get(entry.node)
+        # A node that waits to join at a new address is only in the file.
+        if (
+            isinstance(found.get(entry.node), str)
+            and isinstance(first, NodeReply)
+            and not first.described.hosts
+        ):
+            entries.append(file.entry(entry.node))
+        else:
+            entries.append(entry)
+            results[entry.node] = found.get(entry.node) or results[entry.node]
+    return Survey(
+        replace(current, entries=tuple(entries)), roster, {x.node: results[x.node] for x in entries}
+    )
+
+
+def _newest_roster(results: Iterable[NodeReply | str]) -> Roster | None:
+    replies = [each.described for each in results if isinstance(each, NodeReply)]
+    return newest(x.roster for x in replies if x.hosts) or newest(x.roster for x in replies)
+
+
 def describe_all(
     file: ClusterFile, credentials: FileCredentials, nodes: Iterable[str]
 ) -> Mapping[str, NodeReply | str]:
     """Query the named nodes concurrently; return each one's state, or why it did not reply."""
 
-    async def query_all(rpc: NodeClient, transport: NetworkTransport) -> dict[str, NodeReply | str]:
-        wanted = list(nodes)
+    async def query_all(rpc: NodeClient, _: NetworkTransport) -> dict[str, NodeReply | str]:
+        results: dict[str, NodeReply | str] = {}
 
-        async def query(node: str) -> NodeReply | None:
+        async def query(node: str) -> None:
             sent_s = time.time()
             reply = await rpc.ask(node_of(node))
-            return None if reply is None else NodeReply(reply, sent_s, time.time())
+            results[node] = NodeReply(reply, sent_s, time.time()) if reply else rpc.failure_of(node_of(node))
 
-        replies = await asyncio.gather(*map(query, wanted))
-        found: dict[str, NodeReply | str] = {}
-        for node, reply in zip(wanted, replies, strict=True):
-            fault = transport.error_of(node_of(node))
-            found[node] = reply or (fault.reason if fault is not None else "no response")
-        return found
+        def is_awaited(node: str) -> bool:
+            """Return False for a node that has been removed, or has moved away from the file's address."""
+            return file.entry(node) in file.updated(_newest_roster(results.values())).entries
+
+        tasks = {node: asyncio.create_task(query(node)) for node in nodes}
+        while pending := {node: task for node, task in tasks.items() if not task.done()}:
+            limit_s = None if any(map(is_awaited, pending)) else OUTDATED_S
+            done, _pending = await asyncio.wait(
+                pending.values(), timeout=limit_s, return_when=asyncio.FIRST_COMPLETED
+            )
+            if not done:
+                break
+        for task in tasks.values():
+            task.cancel()
+        return {node: results.get(node, "no response") for node in tasks}
 
     return as_client(file, credentials, query_all)
 
 
 def command_consensus(file: ClusterFile, credentials: FileCredentials, words: tuple[str, ...]) -> str:
     """Send a command to every router and return one that accepted it; raises `CrescandoError` if none did."""
+    file = survey(file, credentials).file
     nodes = [entry.node for entry in file.entries if entry.role == "router"]
 
     async def send(rpc: NodeClient, _: NetworkTransport) -> list[str | None]:

@@ -22,6 +22,7 @@ from crescando.protocol.discovery import (
     NODE,
     ChangeRouters,
     Recover,
+    RemoveNode,
 )
 from crescando.protocol.messages import (
     Retire,
@@ -67,7 +68,7 @@ from crescando.routing.ecast.messages import (
 from crescando.routing.headroom import ReportHeadroom
 from crescando.types import ProcessId
 
-ADMIN_REQUESTS = (ChangeRouters, Recover, Retire)
+ADMIN_REQUESTS = (ChangeRouters, Recover, RemoveNode, Retire)
 """Out-of-band requests that need the administrator's right."""
 
 UNPRIVILEGED = (

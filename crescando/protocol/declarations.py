@@ -15,12 +15,16 @@ from crescando.protocol.discovery import (
     NODE,
     ChangeRouters,
     Describe,
+    Enrol,
     FileContent,
     NodeStatus,
     ReadFile,
     Recover,
     Recovering,
+    RemoveNode,
+    RosterReply,
     RoutersChanged,
+    ShareRoster,
     Startup,
     StartupRequest,
 )
@@ -135,9 +139,10 @@ COMMON = (
     # Discovery and recovery.
     Declaration(Describe, [(CLIENT, NODE), (NODE, NODE)]),
     Declaration(NodeStatus, [(NODE, CLIENT), (NODE, NODE)]),
-    *_each([(CLIENT, NODE)], ChangeRouters, Recover),
+    *_each([(CLIENT, NODE)], ChangeRouters, Recover, RemoveNode),
     *_each([(NODE, CLIENT)], Recovering, RoutersChanged),
-    *_each([(NODE, NODE)], StartupRequest, FileContent, ReadFile, Startup),
+    *_each([(NODE, NODE)], StartupRequest, FileContent, ReadFile, Startup, ShareRoster, Enrol),
+    Declaration(RosterReply, [(NODE, CLIENT), (NODE, NODE)]),
 )
 """The messages of every cluster, whatever its consensus plug-in."""
 

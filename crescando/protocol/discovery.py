@@ -15,6 +15,7 @@ import msgspec
 
 from crescando.process import Output
 from crescando.registry import Plugin
+from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster, Standing
 from crescando.types import Number, ProcessId
 
 NODE = "node"
@@ -27,9 +28,7 @@ def node_of(process: str) -> ProcessId:
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag="describe"):
-    """Requests a node's `NodeStatus`. A node that the receiver's file may lack sends its own `address`."""
-
-    address: tuple[str, int] | None = None
+    """Requests a node's `NodeStatus`."""
 
 
 class ProcessAddress(msgspec.Struct, frozen=True, array_like=True):
@@ -82,8 +81,10 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
         A message and a hint from the consensus plug-in.
     set_aside
         The paths of stored files that recovery did not use.
-    without
-        The nodes that the cluster started without.
+    roster
+        The latest one that the node knows; None in an embedded store.
+    record
+        The node's own name, address and labels.
     """
 
     version: str
@@ -101,7 +102,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     change_refusal: str = ""
     consensus_problem: tuple[str, str] | None = None
     set_aside: tuple[str, ...] = ()
-    without: tuple[str, ...] = ()
+    roster: Roster | None = None
+    record: NodeRecord | None = None
 
 
 NO_LEADER = "no router leads"
@@ -135,24 +137,93 @@ class RoutersChanged(msgspec.Struct, frozen=True, array_like=True, tag="routers-
     fault: str
 
 
+class ShareRoster(msgspec.Struct, frozen=True, array_like=True, tag="share-roster"):
+    """A running node's roster, in exchange for that of the receiver."""
+
+    roster: Roster
+
+
+class Enrol(msgspec.Struct, frozen=True, array_like=True, tag="enrol"):
+    """A node's request to the leader for its next incarnation in one start of the cluster."""
+
+    applicant: Applicant
+    start: str
+    incarnation: int
+
+
+class RemoveNode(msgspec.Struct, frozen=True, array_like=True, tag="remove-node"):
+    """An administrator's request to the leader to record that a node has left, or is removed for good."""
+
+    node: str
+    standing: Standing
+    denial: str = ""
+
+
+class RosterReply(msgspec.Struct, frozen=True, array_like=True, tag="roster"):
+    """A running node's roster, and why it has not proposed a requested change."""
+
+    roster: Roster | None
+    fault: str = ""
+
+
+class Layout(msgspec.Struct, frozen=True, array_like=True):
+    """A router's record of the owners of the rows at a log position, as in `format.State`, and its group."""
+
+    position: int
+    members: tuple[str, ...]
+    ring: tuple[tuple[str, int], ...]
+    replication: int
+    routers: tuple[str, ...]
+    group_number: int
+
+
 class StartupRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-startup"):
     """Request a node's `Startup`. A non-empty `restart` is the reason why a running node must stop."""
 
+    applicant: Applicant
     restart: str = ""
 
 
 class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
-    """How far a node with a data directory has started; see `crescando.nodes.recovery.startup`."""
+    """How far a node has started; see `crescando.nodes.recovery.startup`.
 
-    token: str
-    phase: int
+    Attributes
+    ----------
+    settings, listed, without
+        From its cluster file.
+    given_up
+        The nodes of its option ``--without``.
+    needs
+        The nodes that the logs name, but that did not take part in the last attempt to recover.
+    roster, layout
+        As stored; a running node reports its present roster.
+    store, generation, start, prepared
+        From its ``store.json``.
+    routers
+        The router group, if the node leads it.
+    """
+
+    applicant: Applicant
+    settings: FoundingSettings
+    listed: dict[str, NodeRecord] = {}
+    without: tuple[str, ...] = ()
+    given_up: tuple[str, ...] = ()
+    needs: tuple[str, ...] = ()
+    roster: Roster | None = None
+    layout: Layout | None = None
+    phase: int = 0
     view: str = ""
     store: str = ""
     generation: int = 0
-    genesis: bytes = b""
     start: str = ""
     prepared: str = ""
-    without: tuple[str, ...] = ()
+    genesis: bytes = b""
+    routers: tuple[ProcessId, ...] = ()
+
+    @property
+    def token(self) -> str:
+        """Changes whenever the node starts over."""
+        return self.applicant.record.token
 
 
 class ReadFile(msgspec.Struct, frozen=True, array_like=True, tag="read-file"):
@@ -190,8 +261,9 @@ class Recovering(msgspec.Struct, frozen=True, array_like=True, tag="recovering")
     fault: str = ""
 
 
-DiscoveryRequest = Describe | ChangeRouters | StartupRequest | ReadFile | Recover
-DiscoveryReply = NodeStatus | RoutersChanged | Startup | FileContent | Recovering
+NodeRequest = ShareRoster | Enrol | RemoveNode | StartupRequest | ReadFile
+DiscoveryRequest = Describe | ChangeRouters | NodeRequest | Recover
+DiscoveryReply = NodeStatus | RoutersChanged | RosterReply | Startup | FileContent | Recovering
 
 OnReply = Callable[[Any], None]
 """Receives a node's reply, or None if the node is unreachable."""
@@ -221,6 +293,10 @@ class DiscoveryClient:
             self._out.send.append((node, request))
         else:
             self._out.connect.append(node)
+
+    def disconnect(self, node: ProcessId) -> None:
+        """Close the connection to a node that has moved."""
+        self._out.reset.append(node)
 
     def on_start(self, now_s: float) -> None:
         """Do nothing; connections are opened on demand."""
@@ -266,16 +342,13 @@ class DiscoveryServer(DiscoveryClient):
         super().__init__(me)
         self._describe = describe
         self._change = change
-        self.on_startup: Callable[[ProcessId, StartupRequest | ReadFile], DiscoveryReply] | None = None
-        self.on_address: Callable[[str, tuple[str, int]], None] | None = None
+        self.on_request: Callable[[ProcessId, NodeRequest], DiscoveryReply] | None = None
         self.on_recover: Callable[[Recover], Recovering] | None = None
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Answer a request, or pass on a reply."""
         match message:
             case Describe():
-                if message.address is not None and peer.role == NODE and self.on_address is not None:
-                    self.on_address(peer.node, message.address)
                 self._out.send.append((peer, self._describe()))
             case ChangeRouters():
                 fault = message.denial or self._change(message)
@@ -285,8 +358,10 @@ class DiscoveryServer(DiscoveryClient):
                 self._out.send.append((peer, Recovering(message.attempt, message.step, fault=fault)))
             case Recover() if self.on_recover is not None:
                 self._out.send.append((peer, self.on_recover(message)))
-            case StartupRequest() | ReadFile():
-                reply = self.on_startup(peer, message) if self.on_startup else FileContent(is_refused=True)
+            case RemoveNode() if message.denial:
+                self._out.send.append((peer, RosterReply(None, message.denial)))
+            case _ if isinstance(message, NodeRequest):
+                reply = self.on_request(peer, message) if self.on_request else FileContent(is_refused=True)
                 self._out.send.append((peer, reply))
             case _:
                 super().on_message(peer, message, now_s)

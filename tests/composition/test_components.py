@@ -106,9 +106,7 @@ def test_a_consensus_plugin_serves_real_processes_and_mismatches_are_refused(
             (file.spec.consensus, 2, "'sequencer' version '2'"),
         ):
             monkeypatch.setattr(Sequencer, "version", version, raising=False)
-            node = make_node(
-                replace(file, entries=seats, spec=replace(file.spec, consensus=consensus)), "s2", 2
-            )
+            node = make_node(replace(file, entries=seats, spec=replace(file.spec, consensus=consensus)), "s2")
             try:
                 node.start()
                 with pytest.raises(PluginError, match=problem):

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from crescando.certificates import Authority
+from crescando.nodes import discovery
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.discovery import NodeReply
 from crescando.nodes.launch import doctor
 from crescando.nodes.launch.doctor import CheckResult, run_checks
-from crescando.nodes.monitor import health
 from crescando.nodes.monitor.inspection import VERSION
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from tests.nodes.clusters import write_cluster
@@ -41,7 +41,7 @@ def test_a_good_cluster_has_no_fault(file: ClusterFile) -> None:
 def test_a_taken_port_is_named(file: ClusterFile, monkeypatch) -> None:
     # Skip the handshake timeout against the silent listener.
     monkeypatch.setattr(
-        health, "describe_all", lambda *_: {seat.node: "no response" for seat in file.entries}
+        discovery, "describe_all", lambda *_: {seat.node: "no response" for seat in file.entries}
     )
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", file.entry("s2").port))
@@ -57,7 +57,7 @@ def test_a_node_of_another_protocol_is_reported_instead_of_its_port(file: Cluste
     # As the released versions word it.
     refusal = "refused by the peer: received protocol version 3, expected 2; run the same crescando version"
     replies = {seat.node: "no response" for seat in file.entries} | {"s2": refusal}
-    monkeypatch.setattr(health, "describe_all", lambda *_: replies)
+    monkeypatch.setattr(discovery, "describe_all", lambda *_: replies)
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", file.entry("s2").port))
         taken.listen()
@@ -141,7 +141,7 @@ def test_nodes_of_other_versions_and_with_other_clocks_are_named(
     told |= {"s1": heard("0.0.1", 0.0), "s2": heard(VERSION, -60.0), "s3": "nobody there"}
     # While another one was waited for, some seconds have passed.
     told["r1"] = heard(VERSION, 4.0, ago_s=6.0)
-    monkeypatch.setattr(health, "describe_all", lambda *_: told)
+    monkeypatch.setattr(discovery, "describe_all", lambda *_: told)
 
     assert "s1 runs crescando 0.0.1" in texts(found(file, "versions"))
     assert "the clock of s2 is 60" in texts(found(file, "clocks"))
@@ -171,7 +171,7 @@ def test_every_unhealthy_node_is_reported_with_a_fix(
         "s3": heard(host("s3", runs=False, ready=False)),
         "r1": heard(host("r1", runs=True, ready=False)),
     }
-    monkeypatch.setattr(health, "describe_all", lambda *_: told)
+    monkeypatch.setattr(discovery, "describe_all", lambda *_: told)
 
     faults = {finding.text.split()[0]: finding.fix for finding in found(file, "nodes")}
     assert sorted(faults) == ["r1", "s1", "s2", "s3"]

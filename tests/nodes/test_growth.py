@@ -169,7 +169,10 @@ def test_a_node_is_found_although_only_its_own_file_lists_it():
                 assert store.table("t").count() == 500
                 assert fetch_health(file, credentials).is_healthy
                 moved = replace(file, entries=(*before.entries, replace(file.entry("s2"), port=1)))
-                assert "unknown_address" in [x.kind for x in fetch_health(moved, credentials).problems]
+                for outdated in (before, moved):
+                    health = fetch_health(outdated, credentials)
+                    assert health.is_healthy
+                    assert [each.entry for each in health.nodes] == list(file.entries)
             finally:
                 node.kill()
 

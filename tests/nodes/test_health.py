@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from crescando.nodes import discovery
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.discovery import NodeReply
 from crescando.nodes.monitor import health
@@ -51,7 +52,7 @@ def look(tmp_path, monkeypatch):
 
     def look(config=CONFIG, data_dir=None, others="", **states):
         replies = {seat.node: reply(seat, states.get(seat.node, others), config) for seat in file.entries}
-        monkeypatch.setattr(health, "describe_all", lambda *_: replies)
+        monkeypatch.setattr(discovery, "describe_all", lambda *_: replies)
         return health.fetch_health(replace(file, data_dir=data_dir), None)
 
     return look

@@ -61,7 +61,7 @@ def test_what_a_node_prints_beside_its_own_words_is_told_and_does_no_harm(file: 
     told: list[str] = []
     launcher = Launcher(file, told.append)
     with subprocess.Popen([sys.executable, "-c", ""]) as process:
-        child = _Child(file.entry("s1"), 1, process, 0.0)
+        child = _Child(file.entry("s1"), process, 0.0)
         launcher._on_line(child, b"a library greets \xff")
         launcher._on_line(child, b'["ready"]')
         launcher._on_line(child, b'{"ready": "storage/s1#1"}')
@@ -164,7 +164,7 @@ def test_neither_a_full_disk_nor_a_terminal_that_is_gone_ends_a_cluster(file: Cl
         # As a disk that is full: no record can be written.
         (launcher.folder / "run.json.new").mkdir()
         os.kill(running.nodes["s1"], signal.SIGKILL)
-        launcher.watch(lambda: "s1" in launcher._children and launcher._children["s1"].incarnation == 2)
+        launcher.watch(lambda: "s1 restarted" in told)
 
     assert any("s1 exited: killed by signal 9" in line for line in told)
     assert any("cannot be written: Is a directory" in line for line in told)

@@ -40,6 +40,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> RemoteCluster:
     found._addresses = AddressBook([ProcessAddress(NODE, name, "127.0.0.1", 1) for name in ("r1", "s1")])
     found._unresponsive = set()
     monkeypatch.setattr(found, "_run", lambda coroutine: _Done(asyncio.run(coroutine)))
+    monkeypatch.setattr(found, "_refresh", lambda: None)
     return found
 
 

@@ -61,7 +61,6 @@ class _Child:
     """A started node."""
 
     entry: NodeEntry
-    incarnation: int
     process: subprocess.Popen[bytes]
     started_s: float
     is_ready: bool = False
@@ -106,7 +105,6 @@ class Launcher:
         self._reporter = report
         self._children: dict[str, _Child] = {}
         self._restarts: dict[str, _Restart] = {}
-        self._incarnations: dict[str, int] = {}
         self._compiler: subprocess.Popen[bytes] | None = None
         self._selector = selectors.DefaultSelector()
         self._is_ready = False
@@ -146,7 +144,7 @@ class Launcher:
             certificates = {entry.node: certificate_for(self.file, entry) for entry in self.file.remaining}
             self._compile_kernels()
             for entry in self.file.remaining:
-                self._spawn(entry, certificates[entry.node], 1 if entry.is_founding else 2)
+                self._spawn(entry, certificates[entry.node], is_first=True)
             self._write_record()
         except OSError as error:
             raise CrescandoError(f"the cluster {self.file.name!r} cannot be started: {error}") from error
@@ -164,11 +162,13 @@ class Launcher:
                 start_new_session=True,
             )
 
-    def _spawn(self, entry: NodeEntry, certificate: Path, incarnation: int) -> None:
+    def _spawn(self, entry: NodeEntry, certificate: Path, *, is_first: bool = False) -> None:
         command = python_command(self._module, str(self.file.path.resolve()), entry.node)
-        command += ["--incarnation", str(incarnation), "--certificate", str(certificate.resolve())]
-        if self.file.without:
-            command += ["--without", *self.file.without]
+        command += ["--certificate", str(certificate.resolve())]
+        if is_first and entry.is_founding:
+            command.append("--found")
+        if is_first and self.file.given_up:
+            command += ["--without", *self.file.given_up]
         with (self.folder / f"{entry.node}.log").open("ab") as log:
             process = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
@@ -176,8 +176,7 @@ class Launcher:
         assert process.stdout is not None
         os.set_blocking(process.stdout.fileno(), False)
         self._selector.register(process.stdout, selectors.EVENT_READ, entry.node)
-        self._children[entry.node] = _Child(entry, incarnation, process, time.monotonic())
-        self._incarnations[entry.node] = incarnation
+        self._children[entry.node] = _Child(entry, process, time.monotonic())
 
     def wait_ready(self, timeout_s: float = READY_S) -> bool:
         """Wait until every node is ready; return False if a stop signal arrives first.
@@ -229,7 +228,6 @@ class Launcher:
         self.file = replace(self.file, entries=(*self.file.entries, *added))
         for entry in added:
             self._restarts[entry.node] = _Restart(0.0, is_first=True)
-            self._incarnations[entry.node] = 1
 
     def _report(self, line: str) -> None:
         # The output may be a closed pipe or a file on a full disk.
@@ -296,7 +294,7 @@ class Launcher:
                     restart.at_s = inf
                     continue
                 try:
-                    self._spawn(entry, certificate_for(self.file, entry), self._incarnations[node] + 1)
+                    self._spawn(entry, certificate_for(self.file, entry))
                 except (CrescandoError, OSError) as error:
                     self._report(f"{node} cannot be restarted yet: {error}")
                     restart.at_s = time.monotonic() + RESTART_S_MAX
@@ -361,7 +359,7 @@ class Launcher:
 
 def launcher_command(file: ClusterFile, timeout_s: float) -> list[str]:
     """Return the command that runs a cluster's launcher in the foreground."""
-    without = [f"--without={node}" for node in file.without]
+    without = [f"--without={node}" for node in file.given_up]
     return python_command("crescando", "up", "-f", str(file.path), "--timeout", str(timeout_s), *without)
 
 

@@ -15,7 +15,7 @@ from crescando.administration.status import changes_of, describe_data, healing_o
 from crescando.durability.set_aside import HINT, describe_set_aside
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-from crescando.nodes.discovery import NodeReply, describe_all
+from crescando.nodes.discovery import NodeReply, survey
 from crescando.nodes.monitor.problems import Diagnosis, Problem
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
@@ -175,12 +175,13 @@ class Health:
 
 
 def fetch_health(file: ClusterFile, credentials: FileCredentials) -> Health:
-    """Query every node of a cluster file and assess the replies."""
-    results = describe_all(file, credentials, [entry.node for entry in file.entries])
+    """Query every node of a cluster and assess the replies."""
+    found = survey(file, credentials)
+    file, results = found.file, found.results
     config = _newest_config(results)
     retired = set(() if config is None else config.retired)
-    replies = [result.described for result in results.values() if isinstance(result, NodeReply)]
-    retired.update(node for reply in replies for node in reply.without if isinstance(results.get(node), str))
+    inactive = [each.node for each in found.roster.nodes if each.standing != "member"] if found.roster else []
+    retired.update(node for node in inactive if isinstance(results.get(node), str))
     nodes = tuple(
         _health_of(entry, results[entry.node], is_retired=entry.node in retired) for entry in file.entries
     )

@@ -25,7 +25,6 @@ Kind = Literal[
     "no_router_majority",
     "consensus",
     "under_replicated",
-    "unknown_address",
     "memory_short",
 ]
 
@@ -67,7 +66,7 @@ class Diagnosis:
             return (Problem("unreachable", "no node is responding", hint),)
         routers = tuple(self._routers())
         missing = self._missing_data(has_majority=not routers)
-        return *missing, *routers, *self._addresses(), *self._replication(), *self._memory()
+        return *missing, *routers, *self._replication(), *self._memory()
 
     def min_replicas(self) -> int | None:
         """Return the number of responding replicas of the least replicated range; None if unknown."""
@@ -158,23 +157,6 @@ class Diagnosis:
     def _is_empty(self, node: str) -> bool:
         """Return whether a node responds but runs no process, and so holds no rows in memory."""
         return node in self._replies and not any(host.is_running for host in self._replies[node].hosts)
-
-    def _addresses(self) -> Iterator[Problem]:
-        """Report the storage nodes for which some router reports a wrong address, or none."""
-        actual = {each.node: (each.host, each.port) for each in self._entries if each.port}
-        routers = {node: reply for node, reply in self._replies.items() if reply.config}
-        for process in sorted(self._config.storages) if self._config and actual else ():
-            known = {
-                router: {(x.host, x.port) for x in reply.places if (x.role, x.node) == process[:2]}
-                for router, reply in routers.items()
-            }
-            own = actual.get(process.node)
-            if lacking := sorted(x for x, found in known.items() if not found or own not in (None, *found)):
-                yield Problem(
-                    "unknown_address",
-                    f"UNREACHABLE FOR CLIENTS: {process.node} is unknown to {', '.join(lacking)}",
-                    "copy the current cluster file to the hosts of these routers",
-                )
 
     def _replication(self) -> Iterator[Problem]:
         config = self._config

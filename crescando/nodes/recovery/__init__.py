@@ -1,6 +1,6 @@
 """Rebuild a cluster from its data directories, or from the rows that its storage nodes hold in memory.
 
-Entry points: `startup.DurableStartup` (from disk) and `coordinator.recover` (from memory).
+Entry points: `startup.NodeStartup` and `coordinator.recover` (from memory).
 
 Reading order: startup, remote_disk, coordinator, participant.
 """

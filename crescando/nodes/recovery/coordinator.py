@@ -18,9 +18,11 @@ from crescando.composition.assembly import Assembly
 from crescando.durability.catalog import state_of
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.discovery import NodeClient, as_client
+from crescando.nodes.discovery import NodeClient, as_client, survey
+from crescando.nodes.recovery.genesis import founding_genesis, renewed, resumed_genesis
 from crescando.nodes.recovery.participant import FREEZE, QUERY, RESTORE, START, RecoveryPlan, StorageHolding
 from crescando.protocol.discovery import NodeStatus, Recover, Recovering, node_of
+from crescando.routing.roster import Roster
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported
 from crescando.scopes import merged, subtract
@@ -48,7 +50,11 @@ def recover(file: ClusterFile, credentials: FileCredentials, *, force: bool = Fa
     config = Assembly(file.spec).config
     if not isinstance(config, Rubberband):
         raise unsupported(config, "recovery without data_dir")
-    return as_client(file, credentials, lambda rpc, _: _Coordinator(file, rpc).run(force=force))
+    found = survey(file, credentials)
+    roster = found.roster or founding_genesis(file).roster
+    return as_client(
+        found.file, credentials, lambda rpc, _: _Coordinator(found.file, roster, rpc).run(force=force)
+    )
 
 
 def assess(holdings: Mapping[str, StorageHolding]) -> RecoveryReport:
@@ -84,8 +90,8 @@ def _format_range(key_range: KeyRange) -> str:
 class _Coordinator:
     """Drives one recovery attempt: freeze all nodes, choose the newest state, restore, start."""
 
-    def __init__(self, file: ClusterFile, rpc: NodeClient) -> None:
-        self._file, self._rpc = file, rpc
+    def __init__(self, file: ClusterFile, roster: Roster, rpc: NodeClient) -> None:
+        self._file, self._roster, self._rpc = file, roster, rpc
         self._attempt = os.urandom(16).hex()
         self._present: dict[str, NodeStatus] = {}
 
@@ -121,7 +127,10 @@ class _Coordinator:
             raise CrescandoError(
                 f"no storage node holds {', '.join(report.lost)}; use --force to recover the rest"
             )
-        plan = RecoveryPlan(position, state, tuple(holdings), self._nodes_of("storage"))
+        roster = renewed(self._roster, (x.record for x in self._present.values() if x.record), self._attempt)
+        group = {each.node for each in router.routers} if router else set()
+        genesis = resumed_genesis(self._file.spec, roster, state, position, group)
+        plan = RecoveryPlan(position, genesis, tuple(holdings))
         await self._step(RESTORE, self._present, msgspec.msgpack.encode(plan))
         await self._start(self._present)
         return report
@@ -144,9 +153,9 @@ class _Coordinator:
                 "a majority of the routers is running, so there is nothing to recover; see 'crescando status'"
             )
         # An unreachable router may still be serving.
-        self._require(
-            x.node for x in self._file.entries if x.role == "router" or (x.role == "super" and x.is_founding)
-        )
+        members = [each for each in self._roster.nodes if each.standing == "member"]
+        founders = {entry.node for entry in self._file.entries if entry.role == "super" and entry.is_founding}
+        self._require(each.node for each in members if each.role == "router" or each.node in founders)
 
     def _nodes_of(self, role: str) -> tuple[str, ...]:
         return tuple(

@@ -16,19 +16,20 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from crescando.composition.durable import resume_assembly
 from crescando.durability.catalog import directory_of, state_of
 from crescando.durability.disk import MemoryDisk, ReadableDisk
 from crescando.durability.format import State
 from crescando.durability.salvage import Salvage, dump
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError
-from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.nodes.clusterfile import NodeEntry, role_of
 from crescando.nodes.discovery import NodeClient
+from crescando.nodes.neighbours import Neighbours
+from crescando.nodes.recovery.genesis import Genesis, ProcessStart
 from crescando.nodes.recovery.remote_disk import RemoteSource, serve_file
-from crescando.nodes.recovery.startup import ProcessStart
-from crescando.protocol.discovery import FileContent, ReadFile, Recover, Recovering, StartupRequest
+from crescando.protocol.discovery import FileContent, ReadFile, Recover, Recovering
 from crescando.roles.storage.core import Storage
+from crescando.routing.store import decode_config
 from crescando.types import KeyRange, ProcessId, Scope
 
 QUERY, FREEZE, RESTORE, START = range(4)
@@ -47,34 +48,32 @@ class StorageHolding(msgspec.Struct, frozen=True):
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True):
-    """The new cluster: the nodes to read from, and the storage nodes that are present."""
+    """The new cluster: its beginning, and the nodes to read from."""
 
     position: int
-    state: State
+    genesis: Genesis
     sources: tuple[str, ...]
-    storages: tuple[str, ...]
 
 
 class RecoveryParticipant:
     """Performs the steps of a recovery on one node, in its event loop.
 
-    `halt` stops the process and returns it with its engine if it holds rows; `launch` starts the next one.
+    `halt` stops the process and returns it with its engine if it holds rows; `launch` starts the next one,
+    or has the node join if it has no initial process.
     """
 
     def __init__(
         self,
-        file: ClusterFile,
         entry: NodeEntry,
+        neighbours: Neighbours,
         rpc: NodeClient,
         *,
-        incarnation: int,
         halt: Callable[[], Awaitable[tuple[Storage, Engine] | None]],
-        launch: Callable[[ProcessStart], None],
+        launch: Callable[[ProcessStart | None], None],
         make_engine: Callable[[], Engine],
     ) -> None:
-        self._file, self._entry, self._rpc = file, entry, rpc
+        self._entry, self._neighbours, self._rpc = entry, neighbours, rpc
         self._halt, self._launch, self._make_engine = halt, launch, make_engine
-        self._incarnation = incarnation
         self._state = Recovering()
         self._task: asyncio.Task[None] | None = None
         self._halted: tuple[Storage, Engine] | None = None  # Kept until `_dump` has succeeded.
@@ -95,10 +94,9 @@ class RecoveryParticipant:
             self._task = asyncio.create_task(self._perform(request))
         return self._state
 
-    def handle(self, peer: ProcessId, message: StartupRequest | ReadFile) -> FileContent:
+    def read_file(self, peer: ProcessId, message: ReadFile) -> FileContent:
         """Let the other storage nodes read this node's checkpoint."""
-        is_storage = any(entry.node == peer.node and entry.role == "storage" for entry in self._file.entries)
-        if isinstance(message, ReadFile) and is_storage and message.view == self._state.attempt:
+        if role_of(peer.node) == "storage" and message.view == self._state.attempt:
             return serve_file(self._disk, message)
         return FileContent(is_refused=True)
 
@@ -115,7 +113,7 @@ class RecoveryParticipant:
                 raise CrescandoError("it has restarted, or another recovery is running")
             elif request.step == RESTORE:
                 await self._restore(request.attempt, msgspec.msgpack.decode(request.plan, type=RecoveryPlan))
-            elif self._start is not None:
+            else:
                 self._launch(self._start)
                 self._start, self._disk, self._holding = None, MemoryDisk(), b""
         except Exception as error:  # noqa: BLE001  # The rows must outlive any failure.
@@ -147,18 +145,16 @@ class RecoveryParticipant:
         )
 
     async def _restore(self, attempt: str, plan: RecoveryPlan) -> None:
-        me, engine = self._entry.process, None
-        assembly = resume_assembly(self._file.spec, plan.state, plan.position, plan.storages)
-        if me.role == "storage" and assembly.config.is_member(me):
+        for each in plan.genesis.roster.nodes:
+            self._neighbours.suggest(each.node, each.address, is_current=True)
+        start, me = plan.genesis.start_of(self._entry), self._entry.process
+        if start is not None and me.role == "storage":
             loop = asyncio.get_running_loop()
             sources: list[ReadableDisk] = [
                 self._disk if node == me.node else RemoteSource(self._rpc, loop, node, attempt)
                 for node in plan.sources
             ]
-            salvage, engine = await asyncio.to_thread(Salvage, sources), self._make_engine()
-            await asyncio.to_thread(
-                salvage.restore, me, assembly.config.owned_arcs(me), engine, self._make_engine
-            )
-        elif me.role == "storage" or not self._entry.is_founding:
-            me = me._replace(incarnation=self._incarnation)
-        self._start, self._position = ProcessStart(me, assembly, engine), plan.position
+            salvage, start.engine = await asyncio.to_thread(Salvage, sources), self._make_engine()
+            ranges = decode_config(plan.genesis.config).owned_arcs(me)
+            await asyncio.to_thread(salvage.restore, me, ranges, start.engine, self._make_engine)
+        self._start, self._position = start, plan.position

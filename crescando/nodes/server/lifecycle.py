@@ -17,6 +17,7 @@ from types import FrameType
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.credentials import certificate_for
+from crescando.nodes.recovery.startup import NodeRefusedError
 from crescando.nodes.server.node import Node
 from crescando.roles.membership import LEFT
 from crescando.runtime.interpreter import tune_interpreter
@@ -30,7 +31,10 @@ EXIT_OK, EXIT_FAILED, EXIT_STOPPED = 0, 2, 3
 EXIT_DATA_LOST = 4
 """Exit status of a node that stopped with the last copy of some rows."""
 
-REPORT_S = 30.0
+EXIT_REFUSED = 5
+"""Exit status of a node that was replaced or removed, and must not be restarted."""
+
+REPORT_S = 15.0
 """Interval at which a node logs why it is not ready."""
 
 READY_S = 120.0
@@ -45,15 +49,16 @@ POLL_S = 0.05
 def make_node(
     file: ClusterFile,
     name: str,
-    incarnation: int,
     *,
+    founds: bool = False,
+    replaces: bool = False,
     certificate: Path | str | None = None,
     compiles: bool = True,
 ) -> Node:
     """Create the named node. `certificate` overrides the file in the cluster's certificate directory."""
     entry = file.entry(name)
     path = certificate_for(file, entry) if certificate is None else certificate
-    return Node(file, entry, FileCredentials(path), incarnation=incarnation, compiles=compiles)
+    return Node(file, entry, FileCredentials(path), founds=founds, replaces=replaces, compiles=compiles)
 
 
 def run_node(
@@ -61,6 +66,7 @@ def run_node(
     *,
     ready: Callable[[], object],
     failed: Callable[[str], object],
+    waiting: Callable[[str], object] = lambda _: None,
     parent: threading.Event | None = None,
     ready_s: float = READY_S,
 ) -> int:
@@ -75,6 +81,8 @@ def run_node(
         Called once, when it is safe to stop another node.
     failed : callable
         Called with the reason, if the node cannot start, stops by itself or loses rows.
+    waiting : callable, optional
+        Called every `REPORT_S` with the reason why the node is not ready, which is also logged.
     parent : threading.Event, optional
         Set when the whole cluster stops; nothing is handed over then.
     ready_s : float
@@ -93,12 +101,22 @@ def run_node(
     def should_stop() -> bool:
         return bool(signals) or is_cluster_stopping()
 
+    report_at_s = time.monotonic() + REPORT_S
+
+    def ends_wait() -> bool:
+        nonlocal report_at_s
+        if time.monotonic() > report_at_s and (reason := node.readiness()):
+            report_at_s = time.monotonic() + REPORT_S
+            _log.warning("%s is not ready: %s", node.me.node, reason)
+            waiting(reason)
+        return should_stop()
+
     obstacle = ""
     try:
         node.start()
-        if node.wait_ready(ready_s, should_stop):
+        if node.wait_ready(ready_s, ends_wait):
             tune_interpreter()
-            if _await_readiness(node, should_stop):
+            if _await_readiness(node, ends_wait):
                 ready()
         while not should_stop() and not node.ended.is_set():
             time.sleep(POLL_S)
@@ -106,7 +124,7 @@ def run_node(
             obstacle = node.hand_over(lambda: len(signals) > 1 or is_cluster_stopping())
     except CrescandoError as error:
         failed(str(error))
-        return EXIT_FAILED
+        return EXIT_REFUSED if isinstance(error, NodeRefusedError) else EXIT_FAILED
     finally:
         # Read it first, because stopping sets a reason too.
         reason = node.reason
@@ -126,11 +144,7 @@ def run_node(
 
 def _await_readiness(node: Node, should_stop: Callable[[], bool]) -> bool:
     """Wait without a deadline, because exiting would discard the rows copied so far."""
-    report_at_s = time.monotonic() + REPORT_S
-    while reason := node.readiness():
+    while node.readiness():
         if should_stop() or node.ended.wait(POLL_S):
             return False
-        if time.monotonic() > report_at_s:
-            report_at_s = time.monotonic() + REPORT_S
-            _log.warning("%s is not ready: %s", node.me, reason)
     return True

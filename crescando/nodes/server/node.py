@@ -3,7 +3,7 @@
 Invariants:
 
 - The node listens and answers discovery requests (`protocol.discovery`) before its process starts.
-- Incarnation 1 founds the cluster. A later incarnation fetches the current router group and joins.
+- Incarnation 1 begins a start of the cluster. Any later one is granted by the leader (`recovery.startup`).
 - Founding routers wait for each other, and founding supervisors for the processes they monitor, so that a
   process that is still starting is not declared failed.
 """
@@ -13,34 +13,61 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import random
+import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
+from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.composition.assembly import Assembly
+from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
+from crescando.durability.directory import DataDirectory, locked
+from crescando.durability.roster_file import ROSTER, RosterFile
+from crescando.durability.set_aside import set_aside_paths
 from crescando.engine.base import Engine
 from crescando.engine.parallel import SERIAL
-from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
+from crescando.errors import CrescandoError, DeadlineError, DiskError, PluginError, SpecError
+from crescando.nodes.address_book import addresses_of
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.monitor.endpoints import MonitoringServer
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.readiness import readiness_of
+from crescando.nodes.neighbours import Neighbours
+from crescando.nodes.recovery.genesis import ProcessStart, record_of
 from crescando.nodes.recovery.participant import RecoveryParticipant
-from crescando.nodes.recovery.startup import DurableStartup, ProcessStart
+from crescando.nodes.recovery.startup import NodeStartup
 from crescando.nodes.server.handover import GRACE_S, Handover
-from crescando.nodes.server.neighbours import Neighbours
+from crescando.nodes.server.registrar import Registrar
 from crescando.process import ProcessCore
-from crescando.protocol.discovery import NO_LEADER, ChangeRouters, DiscoveryServer, NodeStatus, node_of
+from crescando.protocol.discovery import (
+    NO_LEADER,
+    NODE,
+    ChangeRouters,
+    DiscoveryClient,
+    DiscoveryReply,
+    DiscoveryServer,
+    Enrol,
+    NodeRequest,
+    NodeStatus,
+    ReadFile,
+    RosterReply,
+    ShareRoster,
+    StartupRequest,
+    node_of,
+)
 from crescando.roles.storage.core import Storage
+from crescando.routing.store import decode_config
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.runtime.metering import Meter
+from crescando.runtime.pump import Pump
 from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.transport.base import NetworkTransport
 from crescando.transport.causes import error_message
@@ -56,9 +83,6 @@ POLL_S = 0.02
 RETRY_S = 0.1
 """Interval between requests to nodes that have not responded."""
 
-SLOW_WAIT_S = 20.0
-"""A longer wait for other nodes is logged."""
-
 LISTEN_S = 10.0
 
 FOUNDING_S = 30.0
@@ -72,13 +96,15 @@ class Node:
     ----------
     credentials : Credentials
         The certificate must name both the process and ``node/<name>``.
-    incarnation : int
-        1 for a founding member; otherwise higher than any earlier one.
+    founds, replaces : bool
+        The options ``--found``, which has no effect with ``data_dir``, and ``--replace``.
     compiles : bool
         Whether this node may start compiling the scan kernels if they are not cached.
 
     Attributes
     ----------
+    me : ProcessId
+        Its incarnation is 0 until the cluster has granted one.
     ended : threading.Event
         Set when the process has stopped by itself; see `reason`.
     """
@@ -89,49 +115,57 @@ class Node:
         entry: NodeEntry,
         credentials: Credentials,
         *,
-        incarnation: int = 1,
+        founds: bool = False,
+        replaces: bool = False,
         compiles: bool = True,
     ) -> None:
-        if incarnation < 1 or (incarnation == 1 and not entry.is_founding):
-            raise SpecError(
-                f"{entry.node} cannot start as incarnation {incarnation}; founding members start at 1, and "
-                "standbys must join later (omit --found)"
-            )
+        if founds and not entry.is_founding:
+            raise SpecError(f"{entry.node} cannot found the cluster; standbys must join later (omit --found)")
         self.file = file
-        self.me = ProcessId(entry.role, entry.node, incarnation)
+        self.me = ProcessId(entry.role, entry.node, 0)
         self.ended = threading.Event()
         self._entry = entry
+        self._founds = founds and file.data_dir is None
         self._compiles = compiles
-        self._neighbours = Neighbours(file, entry)
-        self._assembly = Assembly(file.spec)
-        self._components = self._assembly.components
+        self._components = Assembly(file.spec).components
         self._scanner: ScanThreads | None = None
         self._team: HelperPool | None = None  # Threads that share a scan.
-        self._startup = DurableStartup(file, entry, self._restart) if file.data_dir else None
         self._restart_reason = ""
         self._is_stopping = False
-        self._loop = LoopThread(f"crescando-{entry.node}", new_event_loop())
-        try:
-            self._transport = self._loop.call(lambda: self._make_transport(credentials))
-        except BaseException:
-            self._loop.stop(1.0)
-            if self._startup is not None:
-                self._startup.close()
-            raise
-        describer = DiscoveryServer(node_of(entry.node), self.describe, self._change_routers)
-        self._rpc = NodeClient(describer, self._transport, self._loop)
+        self._set_aside: tuple[str, ...] = ()
+        self._routers = InitialProcesses.of(file.spec).routers if self._founds else ()
+        with ExitStack() as stack:
+            directory = _open_directory(file, entry, stack)
+            self._directory = directory if entry.role == "storage" else None
+            stored = RosterFile(None if directory is None else directory.disk)
+            self._neighbours = Neighbours(record_of(file, entry), stored, self._restart)
+            self._loop = LoopThread(f"crescando-{entry.node}", new_event_loop())
+            try:
+                self._transport = self._loop.call(lambda: self._make_transport(credentials))
+            except BaseException:
+                self._loop.stop(1.0)
+                raise
+            self._close_directory = stack.pop_all().close
+        # Requests leave under a name of their own, so two hosts that claim one node share no connection.
+        requester = ProcessId(NODE, entry.node, 2 + secrets.randbits(52))
+        self._rpc = NodeClient(DiscoveryClient(requester), self._transport, self._loop)
+        self._neighbours.on_move = self._rpc.disconnect
+        self._startup = NodeStartup(
+            file, entry, self._neighbours, self._rpc, self._directory, replaces=replaces
+        )
         self._recovery = RecoveryParticipant(
-            file,
             entry,
+            self._neighbours,
             self._rpc,
-            incarnation=incarnation,
             halt=self._halt,
             launch=self._relaunch,
             make_engine=self._make_engine,
         )
-        describer.on_address = self._neighbours.learn_storage
-        describer.on_startup = (self._startup or self._recovery).handle
-        describer.on_recover = None if self._startup else self._recovery.request
+        server = DiscoveryServer(node_of(entry.node), self.describe, self._change_routers)
+        server.on_request = self._answer
+        server.on_recover = None if file.data_dir else self._recovery.request
+        self._server = Pump(server, self._transport, self._loop.scheduler)
+        self._exchanging: asyncio.Task[None] | None = None
         self._processes: Processes | None = None
         self._monitor = MonitoringServer(lambda: self._loop.call(self.describe), self.readiness)
         self._launch_future: Future[None] = Future()
@@ -157,31 +191,40 @@ class Node:
             raise DeadlineError(f"{self._entry.node} did not start listening within {LISTEN_S} s") from None
         if self._entry.monitoring:
             self._monitor.start(*self._entry.monitoring)
-        self._launch_future = self._run(self._launch())
+        self._launch_future = self._run(self._launch(founds=self._founds))
 
     async def _listen(self) -> None:
         await self._transport.listen((self.file.listen or self._entry.host, self._entry.port))
+        self._server.start()
         self._rpc.start()
-        self._neighbours.start(self._rpc)
+        self._exchanging = asyncio.create_task(self._neighbours.keep_exchanging(self._rpc))
 
-    async def _launch(self, start: ProcessStart | None = None) -> None:
-        """Recover from disk or wait for other nodes as needed, then run the process."""
+    async def _launch(self, start: ProcessStart | None = None, *, founds: bool = False) -> None:
+        """Found, join or recover the cluster, unless `start` is given, and then run the process."""
         self._launch_task = asyncio.current_task()
-        start = start or ProcessStart(self.me, self._assembly)
         if self.me.role == "storage" and self._components.uses_kernels:
             warm_kernels(compiles=self._compiles)
-        if self._startup is not None:
-            start = await self._startup.run(self._rpc, self._make_engine)
-        self.me, self._assembly = start.me, start.assembly
-        is_first = self.me.incarnation == 1
-        routers = self._assembly.names.routers if is_first else await self._current_routers()
-        if not self._entry.is_founding:
-            await self._neighbours.exchange()  # Clients look it up as soon as it is a member.
-        if is_first and self.me.role == "router" and self._startup is None:
-            await self._wait_for_routers()
-        elif is_first and self.me.role == "super":
-            await self._wait_for_supervised()
-        self._run_process(routers, start)
+        if founds:
+            start = await self._startup.found()
+        if start is None:
+            self._routers = ()
+            start = await self._startup.run(self._make_engine)
+        self.me, self._routers = start.me, start.routers
+        self._startup.begin(start)
+        if self._directory is not None:
+            self._set_aside = await asyncio.to_thread(set_aside_paths, self._directory.disk)
+        initial = start.genesis.initial
+        if self.me.incarnation > 1:
+            # The others connect to this node as soon as its process is a member.
+            await self._neighbours.exchange(self._rpc, start.roster.nodes)
+        elif self.me.role == "router" and self.file.data_dir is None:
+            # They could otherwise be removed before they start.
+            await self._wait_for(initial("router"), limit_s=FOUNDING_S)
+        elif self.me.role == "super":
+            await self._wait_for(
+                initial("storage") + initial("super"), limit_s=math.inf if founds else FOUNDING_S
+            )
+        self._run_process(start)
 
     async def _halt(self) -> tuple[Storage, Engine] | None:
         """Stop the process, but not the node, for a recovery; return its core and engine if it holds rows."""
@@ -189,6 +232,7 @@ class Node:
         if self._launch_task is not None:
             self._launch_task.cancel()
             await asyncio.wait([self._launch_task])
+        self._startup.end()
         if self._processes is None:
             return None
         hosted = self._processes[self.me]
@@ -201,13 +245,13 @@ class Node:
             return core, engine
         return None
 
-    def _relaunch(self, start: ProcessStart) -> None:
+    def _relaunch(self, start: ProcessStart | None) -> None:
         self._launch_future = self._run(self._launch(start))
 
     def _make_engine(self) -> Engine:
         self._team = self._team or HelperPool(self.file.spec.scan_threads)
         return self._components.make_engine(
-            self._team, self.me.node, durable=self._startup is not None, reuse=self.file.spec.reuse
+            self._team, self.me.node, durable=self._directory is not None, reuse=self.file.spec.reuse
         )
 
     def _restart(self, reason: str) -> None:
@@ -215,13 +259,18 @@ class Node:
         self._restart_reason = reason
         self.ended.set()
 
-    def _run_process(self, routers: tuple[ProcessId, ...], start: ProcessStart) -> None:
+    def _run_process(self, start: ProcessStart) -> None:
         """Build the core for this node's role and run it."""
-        assembly = self._assembly
+        genesis, routers = start.genesis, start.routers
+        config = decode_config(genesis.config)
+        assembly = Assembly(
+            self.file.spec, config=config, epoch=genesis.roster.epoch, learned=genesis.learned
+        )
         core: ProcessCore
         engine = None
         if self.me.role == "router":
-            core = assembly.router(self.me, random.Random(), routers=routers)
+            make = partial(Registrar, neighbours=self._neighbours)
+            core = assembly.router(self.me, random.Random(), make, routers=routers)
         elif self.me.role == "super":
             core = assembly.supervisor(self.me, routers)
         else:
@@ -232,9 +281,7 @@ class Node:
         self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
         processes = Processes(self._loop, self._transport, self._scanner, self._team or SERIAL, meter)
-        n_local = sum(
-            entry.role == "storage" and entry.host == self._entry.host for entry in self.file.entries
-        )
+        n_local = sum(x.role == "storage" and x.host == self._entry.host for x in self._entries())
         processes.run(core, engine, ended=self.ended.set, n_local=max(1, n_local))
         # Assigned last, because other threads look the process up.
         self._processes = processes
@@ -253,7 +300,7 @@ class Node:
             if self._recovery.is_active:
                 deadline_s = time.monotonic() + timeout_s
             elif len(mismatches := self._loop.call(self._plugin_mismatches)) > self.file.spec.routers // 2:
-                raise PluginError(f"{self.me} cannot join the cluster: {mismatches[0]}")
+                raise PluginError(f"{self._entry.node} cannot join the cluster: {mismatches[0]}")
             elif launch.done() and not launch.cancelled():
                 launch.result()
                 hosts = self._loop.call(self.describe).hosts
@@ -261,15 +308,8 @@ class Node:
                     return True
             time.sleep(POLL_S)
         if self.ended.is_set():
-            raise CrescandoError(f"{self.me} has stopped: {self.reason}")
-        why = (
-            "cannot reach a majority of the routers"
-            if self._launch_future.done()
-            else "still waiting for other nodes"
-        )
-        if self._startup is not None and not self._launch_future.done():
-            why = self._startup.activity
-        raise DeadlineError(f"{self.me} is not ready after {timeout_s:.0f} s; {why}")
+            raise CrescandoError(f"{self._entry.node} has stopped: {self.reason}")
+        raise DeadlineError(f"{self._entry.node} is not ready after {timeout_s:.0f} s; {self.readiness()}")
 
     def _plugin_mismatches(self) -> list[str]:
         """Return one reason for each router that refuses this node's plug-ins."""
@@ -293,7 +333,7 @@ class Node:
         if self._recovery.is_active:
             return "stopped for a recovery; complete it with 'crescando recover --from-storages'"
         if processes is None:
-            return self._startup.activity if self._startup else "waiting for other nodes"
+            return self._startup.poller.activity
         core = processes[self.me].core
         return f"stopped: {self.reason}" if core is None or self.ended.is_set() else readiness_of(core)
 
@@ -304,7 +344,7 @@ class Node:
             return "a recovery is in progress"
         if self._processes is None or self.me.role != "storage" or self.file.data_dir:
             return ""
-        has_peers = sum(entry.role == "storage" for entry in self.file.entries) > 1
+        has_peers = sum(entry.role == "storage" for entry in self._entries()) > 1
         grace_s = GRACE_S + self.file.spec.super_.suspicion_s if has_peers else 0.0
         handover = Handover(self._processes[self.me], self._rpc, grace_s)
         outcome = asyncio.run_coroutine_threadsafe(handover.run(), self._loop.loop)
@@ -329,11 +369,14 @@ class Node:
                 await asyncio.wait([self._launch_task])
             if self._processes is not None:
                 self._processes.stop(self.me, "the node was stopped")
-            await self._neighbours.stop()
+            if self._exchanging is not None:
+                self._exchanging.cancel()
+                await asyncio.wait([self._exchanging])
+            self._server.stop()
             self._rpc.stop()
             self._transport.close()
 
-        if self._startup is not None and self._processes is not None:
+        if self._directory is not None and self._processes is not None:
             # The other nodes may be stopping too, and trimming the log needs them.
             self._processes.checkpoint(timeout_s, trims=False)
         self._monitor.stop()
@@ -345,62 +388,32 @@ class Node:
         if self._team is not None:
             self._team.close(timeout_s)
         self._loop.stop(timeout_s)
-        if self._startup is not None:
-            self._startup.close()
+        self._close_directory()
 
     # Waiting for other nodes.
 
-    async def _current_routers(self) -> tuple[ProcessId, ...]:
-        """Wait for a router that is ready, and return the router group that it reports."""
-        others = [s.process for s in self.file.entries if s.role == "router" and s.node != self.me.node]
-        if self._startup is not None:
-            absent = self._startup.absent
-            # A request to a lost host takes a whole timeout, so try those last.
-            others.sort(key=lambda other: other.node in absent)
-        slow_wait = _SlowWaitLog(f"{self.me} is waiting for a router in order to join the cluster")
-        while True:
-            for other in others:
-                reply = await self._rpc.ask(node_of(other.node))
-                if reply is not None and any(host.is_ready for host in reply.hosts) and reply.routers:
-                    return reply.routers
-            slow_wait.wait("no router is responding; to start a new cluster, use --found")
-            await asyncio.sleep(RETRY_S)
-
-    async def _wait_for_routers(self) -> None:
-        """Wait for the other founding routers, which could otherwise be removed before they start."""
-        await self._wait_for_nodes(
-            [entry for entry in self.file.entries if entry.is_founding and entry.role == "router"],
-            f"{self.me} is waiting for the other founding routers",
-            limit_s=FOUNDING_S,
-        )
-
-    async def _wait_for_supervised(self) -> None:
-        # After a recovery, the members need not be the nodes that the file lists as founders.
-        members = {process.node for process in (*self._assembly.names.storages, *self._assembly.names.supers)}
-        await self._wait_for_nodes(
-            [entry for entry in self.file.entries if entry.node in members],
-            f"{self.me} is waiting for the processes it supervises",
-        )
-
-    async def _wait_for_nodes(self, entries: list[NodeEntry], what: str, limit_s: float = math.inf) -> None:
+    async def _wait_for(self, processes: Sequence[ProcessId], limit_s: float) -> None:
         """Wait until each node has responded once and, if it is a storage node, has started its process."""
-        missing = [entry for entry in entries if entry.node != self.me.node]
-        slow_wait = _SlowWaitLog(what)
+        missing, poller = [each for each in processes if each != self.me], self._startup.poller
         end_s = time.monotonic() + limit_s
-        while missing:
-            replies = await asyncio.gather(*(self._rpc.ask(node_of(entry.node)) for entry in missing))
+        while True:
+            replies = await asyncio.gather(*(self._rpc.ask(node_of(each.node)) for each in missing))
             missing = [
-                entry
-                for entry, reply in zip(missing, replies, strict=True)
-                if reply is None or (entry.role == "storage" and not reply.hosts)
+                each
+                for each, reply in zip(missing, replies, strict=True)
+                if reply is None or (each.role == "storage" and not reply.hosts)
             ]
-            if missing and time.monotonic() > end_s:
-                names = ", ".join(f"{entry.node} at {entry.address}" for entry in missing)
+            if not missing:
+                return
+            names = poller.describe(each.node for each in missing)
+            if time.monotonic() > end_s:
                 logger.warning("%s is starting without %s, which may join later", self.me, names)
                 return
-            if missing:
-                slow_wait.wait(", ".join(f"{entry.node} at {entry.address}" for entry in missing))
-                await asyncio.sleep(RETRY_S)
+            poller.activity = f"still waiting for other nodes to found the cluster; start {names}"
+            await asyncio.sleep(RETRY_S)
+
+    def _entries(self) -> tuple[NodeEntry, ...]:
+        return self.file.updated(self._neighbours.roster).entries
 
     def _run(self, coroutine: Any) -> Future[None]:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop.loop)
@@ -414,30 +427,52 @@ class Node:
             return self._processes.command_consensus(change.command)
         return self._processes.change_routers(add=change.add, remove=change.remove)
 
+    def _answer(self, peer: ProcessId, request: NodeRequest) -> DiscoveryReply:
+        leader = None if self._processes is None else self._processes.leader()
+        match request:
+            case ReadFile():
+                return (self._startup if self.file.data_dir else self._recovery).read_file(peer, request)
+            case StartupRequest() | Enrol() if request.applicant.record.node != peer.node:
+                return RosterReply(None, f"{peer.node} cannot speak for another node")
+            case StartupRequest():
+                if request.restart and self.file.data_dir and self._neighbours.roster is not None:
+                    self._restart(f"the cluster restarts from disk: {request.restart}")
+                return self._startup.reply(request, leader.broadcast.membership.members if leader else ())
+            case ShareRoster():
+                self._neighbours.learn(request.roster)
+                return RosterReply(self._neighbours.roster)
+        fault = NO_LEADER
+        if isinstance(leader, Registrar) and self._processes and (pump := self._processes[self.me].pump):
+            fault = leader.request(request)
+            pump.schedule_turn()
+        return RosterReply(self._neighbours.roster, fault)
+
     def describe(self) -> NodeStatus:
         """Return this node's reply to a `Describe` request."""
-        routers = self._assembly.names.routers if self.me.incarnation == 1 else ()
-        request_bytes = self.file.network.request_bytes
-        described = describe_processes(self._processes, routers, self._neighbours.places(), request_bytes)
+        if self._set_aside and self._directory is not None:  # Otherwise a request causes no disk I/O.
+            with suppress(DiskError):
+                self._set_aside = set_aside_paths(self._directory.disk)
+        places, request_bytes = addresses_of(self._entries()), self.file.network.request_bytes
         return replace(
-            described,
+            describe_processes(self._processes, self._routers, places, request_bytes),
             readiness=self.readiness(),
             is_stopping=self._is_stopping,
             plugins=self._components.plugins,
-            set_aside=self._startup.set_aside() if self._startup else (),
-            without=(*self.file.without, *self._startup.absent) if self._startup else (),
+            set_aside=self._set_aside,
+            roster=self._neighbours.roster or self._startup.poller.roster,
+            record=record_of(self.file, self._entry),
         )
 
 
-class _SlowWaitLog:
-    """Logs one warning when a wait exceeds `SLOW_WAIT_S`."""
-
-    def __init__(self, what: str) -> None:
-        self._what = what
-        self._since_s = time.monotonic()
-        self._is_logged = False
-
-    def wait(self, detail: str) -> None:
-        if not self._is_logged and time.monotonic() - self._since_s > SLOW_WAIT_S:
-            self._is_logged = True
-            logger.warning("%s: %s", self._what, detail)
+def _open_directory(file: ClusterFile, entry: NodeEntry, stack: ExitStack) -> DataDirectory | None:
+    """Lock a node's data directory. A router or supervisor can do without one."""
+    if file.data_dir is None:
+        return None
+    path = (file.data_dir / entry.node).expanduser()
+    try:
+        return DataDirectory(stack.enter_context(locked(path)), file.spec.durability, "node")
+    except DiskError as error:
+        if entry.role == "storage" or os.path.exists(path / ROSTER):
+            raise
+        logger.warning("%s does not store the roster: %s", entry.node, error)
+        return None

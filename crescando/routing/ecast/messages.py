@@ -12,13 +12,15 @@ from crescando.consensus.base import Ballot
 from crescando.routing.base import NotStable
 from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.limits import SENDER_BYTES
+from crescando.routing.roster import Roster
 from crescando.types import ProcessId
 
 
 class InstanceBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
-    """The value of one consensus instance: submissions in log order."""
+    """The value of one consensus instance: submissions in log order, or a new roster."""
 
     submissions: tuple[Submission, ...]
+    roster: Roster | None = None
 
     @property
     def n_bytes(self) -> int:

@@ -23,6 +23,7 @@ import numpy as np
 from crescando.routing.base import Config, Refusal, Route, Routes, destset, route, transition
 from crescando.routing.batch import CONFIG, Submission
 from crescando.routing.ecast.messages import InstanceBatch
+from crescando.routing.roster import Roster
 from crescando.types import NO_POSITION, Position, ProcessId, position
 
 C = TypeVar("C", bound=Config)
@@ -115,6 +116,8 @@ class MSeq(Generic[C]):
         Former members, oldest first.
     refused : dict of ProcessId to dict of int to str
         For each sender, the refused numbers that it has not acknowledged, with the reasons.
+    roster : Roster or None
+        The nodes of a networked cluster; None until its first roster has changed.
     """
 
     config: C
@@ -122,6 +125,7 @@ class MSeq(Generic[C]):
     learned: dict[ProcessId, int] = field(default_factory=dict)
     departed: dict[ProcessId, Departure] = field(default_factory=dict)
     refused: dict[ProcessId, dict[int, str]] = field(default_factory=dict)
+    roster: Roster | None = None
 
     def learned_of(self, sender: ProcessId) -> int:
         """Return the highest appended number of a current or former member, or 0."""
@@ -135,6 +139,8 @@ class MSeq(Generic[C]):
         With `defers`, data messages are not routed, and the caller must call `record_refusals` later.
         """
         learned: LearnedBatch[C] = LearnedBatch()
+        if batch.roster is not None and (self.roster is None or batch.roster.version > self.roster.version):
+            self.roster = batch.roster
         base = 0
         for submission in batch.submissions:
             self._append(instance, base, submission, learned)

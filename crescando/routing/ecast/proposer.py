@@ -27,6 +27,7 @@ from crescando.routing.batch import CONFIG, Submission
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES, RouterLimits
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.stability import SendWindow
+from crescando.routing.roster import Roster
 from crescando.types import ProcessId
 
 C = TypeVar("C", bound=Config)
@@ -69,6 +70,8 @@ class Proposer(Generic[C]):
         self.limits = limits
         self.n_bytes = 0
         self.first_proposed: int | None = None
+        self.roster: Roster | None = None
+        """A roster to propose. It has no destinations, so backpressure does not apply to it."""
         self._only: Submission | None = None
         """The only waiting submission, if it has just data. It enters a queue once it has to compete."""
         self._queues: dict[ProcessId, _SenderQueue] = {}
@@ -203,6 +206,11 @@ class Proposer(Generic[C]):
 
     def propose(self, window: SendWindow[C], config: C) -> bool:
         """Propose batches while consensus has room; return whether any was proposed."""
+        if self.roster is not None and self.broadcast.can_propose():
+            self._propose(InstanceBatch((), self.roster), 0, 0)
+            self.roster = None
+            self.propose(window, config)
+            return True
         if (only := self._only) is not None:
             limits, broadcast = self.limits, self.broadcast
             if (
@@ -213,7 +221,7 @@ class Proposer(Generic[C]):
                 and broadcast.can_propose()
             ):
                 self._only, self.n_bytes, self._owes_turn = None, 0, False
-                self._propose((only,), only.n_bytes, 0)
+                self._propose(InstanceBatch((only,)), only.n_bytes, 0)
                 return True
             self._queue_only()
         if not self._queues:
@@ -224,12 +232,12 @@ class Proposer(Generic[C]):
             draft = self._draft(window)
             if not draft.submissions:
                 break
-            self._propose(tuple(draft.submissions), draft.data_bytes, draft.config_bytes)
+            self._propose(InstanceBatch(tuple(draft.submissions)), draft.data_bytes, draft.config_bytes)
             proposed = True
         return proposed
 
-    def _propose(self, submissions: tuple[Submission, ...], data_bytes: int, config_bytes: int) -> None:
-        instance = self.broadcast.propose(InstanceBatch(submissions))
+    def _propose(self, batch: InstanceBatch, data_bytes: int, config_bytes: int) -> None:
+        instance = self.broadcast.propose(batch)
         if self.first_proposed is None:
             self.first_proposed = instance
         if self.broadcast.n_open:

@@ -55,6 +55,7 @@ from crescando.routing.ecast.proposer import Proposer
 from crescando.routing.ecast.reads import ReadRouter
 from crescando.routing.ecast.snapshot import RouterSnapshot
 from crescando.routing.ecast.stability import SendWindow
+from crescando.routing.roster import Roster
 from crescando.types import NO_POSITION, ProcessId
 
 C = TypeVar("C", bound=Config)
@@ -223,6 +224,10 @@ class Router(Generic[C]):
         number = self.broadcast.membership.number
         self._needs_flush = True
         return self.broadcast.request_change(Change(number, add=add, remove=remove, resizes=True))
+
+    def propose_roster(self, roster: Roster) -> None:
+        """Propose the next roster before any submission. It is dropped if the leader changes."""
+        self.proposer.roster = roster
 
     def _routers_message(self) -> Routers:
         membership = self.broadcast.membership

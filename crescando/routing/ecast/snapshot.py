@@ -15,6 +15,7 @@ from crescando.routing.base import Config, Refusal, Routes, destset
 from crescando.routing.batch import Submission
 from crescando.routing.ecast.mseq import Departure, MessageRun, MSeq
 from crescando.routing.ecast.stability import SendWindow, entry_of
+from crescando.routing.roster import Roster
 from crescando.types import Position, ProcessId
 
 C = TypeVar("C", bound=Config)
@@ -56,6 +57,7 @@ class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-s
     lost: tuple[tuple[ProcessId, int], ...]
     trimmed: tuple[tuple[ProcessId, int], ...]
     entries: tuple[EntryState, ...]
+    roster: Roster | None = None
 
 
 def take_snapshot(mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:
@@ -87,6 +89,7 @@ def take_snapshot(mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:
         lost=tuple((p, n) for p, numbers in window.lost.items() for n in sorted(numbers)),
         trimmed=tuple((p, box.trimmed) for p, box in window.outboxes.items()),
         entries=tuple(entries),
+        roster=mseq.roster,
     )
 
 
@@ -100,6 +103,7 @@ def restore(
         position=Position(snapshot.position),
         learned=dict(snapshot.learned),
         departed={p: Departure(at, learned) for p, at, learned in snapshot.departed},
+        roster=snapshot.roster,
     )
     for process, number, reason in snapshot.refused:
         mseq.refused.setdefault(process, {})[number] = reason

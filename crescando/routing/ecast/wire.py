@@ -43,6 +43,7 @@ from crescando.routing.packed import (
     unpack_delivery,
     unpack_submission,
 )
+from crescando.routing.roster import Roster
 from crescando.types import ProcessId
 
 V = TypeVar("V")
@@ -52,6 +53,7 @@ class PackedBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
     """The wire form of an `InstanceBatch`."""
 
     submissions: tuple[PackedSubmission, ...]
+    roster: Roster | None = None
 
 
 class _RouteRequest(msgspec.Struct, frozen=True, array_like=True, tag="route"):
@@ -82,7 +84,7 @@ class _DeliverRead(msgspec.Struct, frozen=True, array_like=True, tag="deliver-re
 def pack_batch(value: V) -> V | PackedBatch:
     """Pack a batch; return any other value unchanged."""
     return (
-        PackedBatch(tuple(map(pack_submission, value.submissions)))
+        PackedBatch(tuple(map(pack_submission, value.submissions)), value.roster)
         if isinstance(value, InstanceBatch)
         else value
     )
@@ -91,7 +93,7 @@ def pack_batch(value: V) -> V | PackedBatch:
 def unpack_batch(value: V) -> V | InstanceBatch:
     """Reverse `pack_batch`."""
     return (
-        InstanceBatch(tuple(map(unpack_submission, value.submissions)))
+        InstanceBatch(tuple(map(unpack_submission, value.submissions)), value.roster)
         if isinstance(value, PackedBatch)
         else value
     )

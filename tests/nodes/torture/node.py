@@ -65,13 +65,15 @@ def learned_in(path: Path) -> Iterator[tuple[int, InstanceBatch | None]]:
         at += length
 
 
-def recording(spec: ClusterSpec) -> Assembly:
+def recording(spec: ClusterSpec, **start: Any) -> Assembly:
     """Give a parts list whose routers write down what they learn."""
 
     def broadcast(me: ProcessId, membership: Membership, rng: random.Random) -> Any:
-        return WrittenBroadcast(me, Replica(me, membership, spec.paxos, rng), Path(os.environ[FOLDER]))
+        learned = start["learned"] if me in membership.members else 0
+        replica = Replica(me, membership, spec.paxos, rng, epoch=start["epoch"], learned=learned)
+        return WrittenBroadcast(me, replica, Path(os.environ[FOLDER]))
 
-    return Assembly(spec, broadcast=broadcast)
+    return Assembly(spec, broadcast=broadcast, **start)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,120 @@
+"""What a start of the whole cluster begins with, whether it founds the cluster or recovers it.
+
+A node that joins later receives this from a running one, so its own cluster file has no influence on it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import warnings
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.structs import replace
+
+from crescando.composition.assembly import Assembly, InitialProcesses
+from crescando.composition.durable import resume_assembly
+from crescando.durability.format import State
+from crescando.engine.base import Engine
+from crescando.errors import SpecError
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.roles.storage.persistence import Journal
+from crescando.routing.roster import FoundingSettings, NodeRecord, Roster
+from crescando.spec import ClusterSpec
+from crescando.types import ProcessId
+
+
+class Genesis(msgspec.Struct, frozen=True, array_like=True):
+    """The first roster, the encoded first Config, and the last consensus instance of the recovered data."""
+
+    roster: Roster
+    config: bytes
+    learned: int = 0
+
+    def initial(self, role: str) -> tuple[ProcessId, ...]:
+        """Return the initial processes of a role."""
+        return tuple(each.process for each in self.roster.nodes if each.role == role and each.incarnation)
+
+    def start_of(self, entry: NodeEntry) -> ProcessStart | None:
+        """Return what a node runs if it has an initial process; None if it must join."""
+        if entry.process not in self.initial(entry.role):
+            return None
+        return ProcessStart(entry.process, self, self.roster, self.initial("router"))
+
+
+@dataclass(slots=True)
+class ProcessStart:
+    """What a node runs after startup. `roster` has granted `me`, and `routers` is the present group."""
+
+    me: ProcessId
+    genesis: Genesis
+    roster: Roster
+    routers: tuple[ProcessId, ...]
+    engine: Engine | None = None
+    journal: Journal | None = None
+
+
+def settings_of(file: ClusterFile) -> FoundingSettings:
+    spec = file.spec
+    return FoundingSettings(
+        spec.routers, spec.storages, spec.supers, spec.replication, is_durable=file.data_dir is not None
+    )
+
+
+def record_of(file: ClusterFile, entry: NodeEntry) -> NodeRecord:
+    labels = dict(file.spec.labels.get(entry.node, {}))
+    return NodeRecord(entry.role, entry.node, (entry.host, entry.port), labels)
+
+
+def founding_genesis(file: ClusterFile) -> Genesis:
+    """Return the genesis of a new cluster without a data directory."""
+    founders = tuple(replace(record_of(file, x), incarnation=1) for x in file.entries if x.is_founding)
+    return Genesis(Roster(settings_of(file), founders), Assembly(file.spec).config.encode())
+
+
+def renewed(old: Roster, present: Iterable[NodeRecord], start: str) -> Roster:
+    """Return the roster of the next start, in which only the present nodes are members and none has run."""
+    roster, claims = old, {each.node: each for each in present}
+    for each in old.nodes:
+        if each.node not in claims:
+            standing = "absent" if each.standing == "member" else each.standing
+            roster = roster.changed(replace(each, incarnation=0, token="", standing=standing))
+    for each in claims.values():
+        roster = roster.granted(replace(each, token=""), 0)
+    for role in ("router", "storage", "super"):
+        if not _members(roster, role):
+            raise SpecError(f"no node of [{role}s] is left; start one, on any host")
+    return replace(roster, start=start, epoch=old.epoch + 1, version=0)
+
+
+def resumed_genesis(
+    spec: ClusterSpec, roster: Roster, state: State, position: int, last_routers: Collection[str] = ()
+) -> Genesis:
+    """Return the genesis of a cluster that continues from a state, given its `renewed` roster.
+
+    The nodes of `last_routers` stay in the router group. Standbys take the places of absent nodes.
+    """
+    settings, routers, storages = roster.settings, _members(roster, "router"), _members(roster, "storage")
+    routers.sort(key=lambda each: each.node not in last_routers)
+    names = InitialProcesses(
+        tuple(routers[: max(settings.routers, len(last_routers))]),
+        tuple(storages[: settings.storages]),
+        tuple(_members(roster, "super")[: settings.supers]),
+    )
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # `crescando doctor` reports an even number of routers.
+        spec = dataclasses.replace(
+            spec,
+            storages=settings.storages,
+            replication=settings.replication,
+            labels={each.node: each.labels for each in roster.nodes if each.labels},
+        )
+    assembly = resume_assembly(spec, state, position, [each.node for each in storages], names)
+    initial = {each.node for each in (*names.routers, *assembly.config.members())}
+    nodes = tuple(replace(each, incarnation=1) if each.node in initial else each for each in roster.nodes)
+    return Genesis(replace(roster, nodes=nodes), assembly.config.encode(), assembly.learned)
+
+
+def _members(roster: Roster, role: str) -> list[ProcessId]:
+    return [ProcessId(role, x.node, 1) for x in roster.nodes if x.role == role and x.standing == "member"]
