@@ -48,7 +48,12 @@ class Output(msgspec.Struct, kw_only=True, eq=False):
 
 
 class ProcessCore(Protocol):
-    """The methods that a driver calls on a core. Times are monotonic seconds."""
+    """The methods that a driver calls on a core. Times are monotonic seconds.
+
+    A core may also define ``on_progress(peer, now_s)``. It is called several times a second while a long
+    message arrives from `peer` or is being read by it. This proves that the peer is running, and that other
+    messages may be waiting in the connection. No turn follows, so the method should only postpone timeouts.
+    """
 
     @property
     def me(self) -> ProcessId:

@@ -10,6 +10,7 @@ import logging
 import math
 import traceback
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from crescando.errors import CrescandoError, RemoteProtocolError
@@ -110,7 +111,17 @@ class Pump:
         if old is not None:
             self.closed(old)
         self._channels[channel.peer] = channel
+        if hasattr(self.core, "on_progress") and isinstance(channel, Channel):
+            channel.watch_progress(partial(self._progressed, channel))
         self._guard(lambda now_s: self.core.on_connected(channel.peer, now_s))
+
+    def _progressed(self, channel: Channel) -> None:
+        if self._channels.get(channel.peer) is not channel:
+            return
+        try:
+            self.core.on_progress(channel.peer, self._now_s())  # type: ignore[attr-defined]
+        except Exception as error:  # noqa: BLE001  # Any error stops this process.
+            self.fail(error)
 
     def received(self, channel: Channel, message: Any) -> None:
         if not self.is_running or self._channels.get(channel.peer) is not channel:

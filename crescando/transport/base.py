@@ -2,7 +2,7 @@
 
 If neither end fails, messages arrive exactly once and in order. When a connection closes, each end is
 notified exactly once and messages in flight may be lost. No state carries over to the next connection;
-the state machines exchange their watermarks again.
+the state machines exchange their watermarks again. Only an urgent message (`is_urgent`) may arrive early.
 """
 
 from __future__ import annotations
@@ -99,6 +99,11 @@ def _payload_size(value: Any) -> int:
     return len(value) if isinstance(value, _STRING_TYPES) else 8
 
 
+def is_urgent(message: Any) -> bool:
+    """Return whether a message may overtake queued ones, which its class declares with ``is_urgent``."""
+    return getattr(message, "is_urgent", False)
+
+
 class Channel(ABC):
     """One end of a connection to the authenticated process ``peer``."""
 
@@ -115,6 +120,14 @@ class Channel(ABC):
     @abstractmethod
     def close(self) -> None:
         """Close the connection and notify both ends."""
+
+    def watch_progress(self, callback: Callable[[], None]) -> None:  # noqa: B027  # It is optional.
+        """Register a callback that reports the progress of long messages, in either direction.
+
+        A transport calls it several times a second while parts of a message arrive from the peer, or while
+        the peer's process reads parts of one. Bytes that only enter a buffer do not count. Without these
+        reports, a peer behind a slow link may be considered unresponsive.
+        """
 
 
 class Endpoint(Protocol):

@@ -7,6 +7,7 @@ Invariants:
   never reorder or invent any.
 - There are two exceptions. A *half-open* connection drops messages while one or both ends consider it open. A
   *repeat* delivers the last messages of one connection again at the start of the next.
+- Bandwidth is unlimited except across a `Throttle`, where urgent messages overtake queued ones.
 - With a codec, every message is serialised, so that no two processes share an object.
 """
 
@@ -20,7 +21,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from crescando.transport.base import QUEUE_BYTES, Channel, Codec, Endpoint, Transport, size_of
+from crescando.transport.bandwidth import Throttle, piece_bytes
+from crescando.transport.base import QUEUE_BYTES, Channel, Codec, Endpoint, Transport, is_urgent, size_of
 from crescando.types import ProcessId
 
 
@@ -84,6 +86,16 @@ class NetworkFaults:
 
     cut: set[tuple[ProcessId, ProcessId]] = field(default_factory=set)
     slow: dict[tuple[ProcessId, ProcessId], float] = field(default_factory=dict)
+    throttles: list[Throttle] = field(default_factory=list)
+
+
+@dataclass(slots=True, eq=False)
+class _Queued:
+    """A message that waits for bandwidth, and the event that delivers it."""
+
+    event: Callable[[Endpoint], None]
+    n_left: int
+    is_urgent: bool
 
 
 class SimulatedChannel(Channel):
@@ -104,6 +116,12 @@ class SimulatedChannel(Channel):
         self.arrives_s = 0.0  # The arrival time of the last event sent, which keeps the order FIFO.
         self.held: list[Callable[[Endpoint], None]] = []  # Events sent while the link is cut.
         self.arrived: deque[Any] = deque(maxlen=network.keep_arrived)
+        self.queued: deque[_Queued] = deque()
+        self.is_transmitting = False  # Whether a piece of a queued message is crossing a throttle.
+        self.on_progress: Callable[[], None] | None = None
+
+    def watch_progress(self, callback: Callable[[], None]) -> None:
+        self.on_progress = callback
 
     def send(self, message: Any) -> None:
         other = self.other
@@ -113,9 +131,10 @@ class SimulatedChannel(Channel):
             self.network.on_send(self.owner, self.peer, message)
         if self.is_broken:
             return
-        if self.unread_bytes > self.network.queue_bytes:
+        if self.unread_bytes > self.network.queue_bytes and not self.network.is_progressing(self):
             self.close()
             return
+        n_before = self.network.n_bytes
         carried, size = self.network.carry(self, message), self.network.message_size(message)
         self.unread_bytes += size
 
@@ -123,7 +142,17 @@ class SimulatedChannel(Channel):
             self.unread_bytes -= size
             other.deliver(endpoint, carried)
 
-        self.network.dispatch(self, read)
+        if self.queued or (self.network.faults.throttles and self.network.path_of(self)):
+            self._enqueue(_Queued(read, self.network.n_bytes - n_before, is_urgent(message)))
+        else:
+            self.network.dispatch(self, read)
+
+    def _enqueue(self, message: _Queued) -> None:
+        if message.is_urgent:
+            self.queued.insert(sum(each.is_urgent for each in self.queued), message)
+        else:
+            self.queued.append(message)
+        self.network.transmit(self)
 
     def announce(self, endpoint: Endpoint) -> None:
         """Notify this end that the connection is open."""
@@ -154,12 +183,14 @@ class SimulatedNetwork(Transport):
     keep_arrived : int
         How many of a connection's last messages `repeat` can deliver again.
     queue_bytes : int
-        Unread bytes in one direction above which a connection is closed.
+        Unread bytes in one direction above which a connection that makes no progress is closed.
 
     Attributes
     ----------
     on_send : callable or None
         Observes every message, with its sender and receiver.
+    n_bytes : int
+        The size of all messages sent: encoded if there is a codec, and otherwise estimated.
     """
 
     def __init__(
@@ -178,6 +209,7 @@ class SimulatedNetwork(Transport):
         self.on_send: Callable[[ProcessId, ProcessId, Any], None] | None = None
         self.faults = NetworkFaults()
         self.n_messages = 0
+        self.n_bytes = 0
         self._rng = rng
         self._delay_s = delay_s
         self._codec = codec
@@ -215,6 +247,14 @@ class SimulatedNetwork(Transport):
 
     # Fault injection.
 
+    def throttle(
+        self, nodes: Collection[str], bytes_per_s: float, *, peers: Collection[str] | None = None
+    ) -> Throttle:
+        """Put the named nodes behind one link, until the result is removed from `faults.throttles`."""
+        throttle = Throttle(frozenset(nodes), bytes_per_s, None if peers is None else frozenset(peers))
+        self.faults.throttles.append(throttle)
+        return throttle
+
     def stall(self, process: ProcessId) -> None:
         """Stop delivering to a process until `wake`; its connections fill up meanwhile."""
         self._stalled.setdefault(process, [])
@@ -223,6 +263,8 @@ class SimulatedNetwork(Transport):
         """Resume delivery to a stalled process, starting with its backlog."""
         for event in self._stalled.pop(process, ()):
             self._unless_stalled(process, event)
+        for channel in self._channels.get(process, {}).values():
+            self.transmit(channel)
 
     def _unless_stalled(self, process: ProcessId, event: Callable[[], None]) -> None:
         if process in self._stalled:
@@ -280,10 +322,14 @@ class SimulatedNetwork(Transport):
         if cut is None:
             self.faults.cut.clear()
             self.faults.slow.clear()
+            self.faults.throttles.clear()
         else:
             self.faults.cut.difference_update(cut)
         waiting = [
-            channel for channels in self._channels.values() for channel in channels.values() if channel.held
+            channel
+            for channels in self._channels.values()
+            for channel in channels.values()
+            if channel.held or (channel.queued and not channel.is_transmitting)
         ]
         for channel in waiting:
             if (channel.owner, channel.peer) in self.faults.cut or not channel.is_open:
@@ -294,18 +340,72 @@ class SimulatedNetwork(Transport):
             held, channel.held = channel.held, []
             for event in held:
                 self.dispatch(channel, event)
+            self.transmit(channel)
+
+    # Bandwidth.
+
+    def path_of(self, near: SimulatedChannel) -> list[Throttle]:
+        """Return the throttles that a connection crosses."""
+        return [each for each in self.faults.throttles if each.carries(near.owner, near.peer)]
+
+    def is_progressing(self, near: SimulatedChannel) -> bool:
+        """Return whether the peer is reading queued messages."""
+        return near.is_transmitting and near.peer not in self._stalled
+
+    def transmit(self, near: SimulatedChannel) -> None:
+        """Start the next piece of the first queued message, if the sender and its link are working."""
+        if not near.queued or near.is_transmitting or not self._can_send(near):
+            return
+        message, path, now_s = near.queued[0], self.path_of(near), self.time.now_s()
+        n_bytes = piece_bytes(path, message.n_left)
+        message.n_left -= n_bytes
+        near.is_transmitting = True
+        crossed_s = max((each.reserve(near.owner, n_bytes, now_s) for each in path), default=now_s)
+        self.time.call_at(crossed_s, partial(self._transmitted, near, message))
+
+    def _transmitted(self, near: SimulatedChannel, message: _Queued) -> None:
+        near.is_transmitting = False
+        if not message.n_left:
+            near.queued.remove(message)
+            self.dispatch(near, message.event)
+        if near.queued:
+            self._send_progress(near, is_receipt=False)
+        self.transmit(near)
+
+    def _can_send(self, near: SimulatedChannel) -> bool:
+        is_cut = (near.owner, near.peer) in self.faults.cut
+        return near.is_open and not (near.is_broken or is_cut or near.owner in self._stalled)
+
+    def _send_progress(self, near: SimulatedChannel, *, is_receipt: bool) -> None:
+        """Report a piece to the other end, which returns a receipt if it is running."""
+        far = near.other
+        assert far is not None
+
+        def arrive() -> None:
+            if not far.is_open or far.owner in self._stalled:
+                return
+            if far.on_progress is not None:
+                far.on_progress()
+            if not is_receipt:
+                self._send_progress(far, is_receipt=True)
+
+        if self._can_send(near):
+            self.time.call_at(self.time.now_s() + self._delay(near.owner, near.peer), arrive)
 
     # Delivery.
 
     def carry(self, channel: SimulatedChannel, message: Any) -> Any:
-        """Return the message as the receiver will see it."""
+        """Return the message as the receiver will see it, and count its bytes."""
         self.n_messages += 1
         if self._codec is None:
+            self.n_bytes += self.message_size(message)
             return message
         encode, decoder_for = self._codec
         decode = decoder_for(channel.owner, channel.peer, "")
         assert decode is not None, f"{channel.owner} sends {channel.peer} a {type(message).__name__}"
-        return decode(encode(message))
+        encoded = encode(message)
+        self.n_bytes += len(encoded)
+        return decode(encoded)
 
     def message_size(self, message: Any) -> int:
         """Return a message's size, computed once for a message sent to several peers in a row."""
