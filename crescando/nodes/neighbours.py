@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 from crescando.durability.roster_file import RosterFile
 from crescando.nodes.discovery import NodeClient
@@ -18,7 +19,7 @@ from crescando.routing.roster import Address, NodeRecord, Roster
 from crescando.types import ProcessId
 
 EXCHANGE_S = 2.0
-"""The interval between two exchanges."""
+"""The interval between two exchanges while the roster does not change."""
 
 REPLY_S = 0.5
 """How long an exchange waits for a node. The request still arrives if it takes longer."""
@@ -39,6 +40,7 @@ class Neighbours:
         self.on_move: Callable[[ProcessId], None] = lambda _: None
         self._own, self._stop = own, stop
         self._candidates: defaultdict[str, deque[Address]] = defaultdict(deque)
+        self._has_changed = asyncio.Event()
 
     @property
     def names(self) -> list[str]:
@@ -88,6 +90,7 @@ class Neighbours:
 
     def _adopt(self, roster: Roster, known: Roster) -> None:
         self.roster = roster
+        self._has_changed.set()
         for old in known.nodes:
             if (new := roster.get(old.node)) and new.address != old.address:
                 self.on_move(node_of(old.node))
@@ -117,7 +120,10 @@ class Neighbours:
     async def keep_exchanging(self, rpc: NodeClient) -> None:
         """Run until cancelled."""
         while True:
-            await asyncio.sleep(EXCHANGE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(EXCHANGE_S):
+                    await self._has_changed.wait()
+            self._has_changed.clear()
             if self.roster is not None:
                 partners = [each for each in self.roster.nodes if "router" in (each.role, self._own.role)]
                 await self.exchange(rpc, partners)

@@ -56,7 +56,7 @@ def test_missing_key_range_is_refused_with_its_cause(tmp_path):
         original = hosts.file.path.read_text()
         lines = original.replace("count = 2", "count = 1").splitlines()
         hosts.file.path.write_text("\n".join(line for line in lines if not line.startswith("s2")))
-        assert "only on s2, which the cluster file no longer lists" in hosts.start("r1", "s1", "u1")
+        assert "cannot start without s2" in hosts.start("r1", "s1", "u1", without=["s2"])
         hosts.kill()
 
         hosts.file.path.write_text(original)

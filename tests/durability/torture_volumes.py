@@ -139,7 +139,7 @@ def torture(hosts, rounds, rng, seen):
             hosts.write()
         else:
             assert has_stale, refusal
-            assert ("no replica left" if is_late else "do not cover every key range") in refusal, refusal
+            assert ("mount " if is_late else "do not cover every key range") in refusal, refusal
             seen["refusals"] += 1
 
         rejoins = refusal is None and not is_late and rng.random() < 0.5

@@ -35,14 +35,17 @@ class Census:
     Attributes
     ----------
     roster : Roster or None
-        That of the running cluster, or else the latest stored one.
+        That of the leader, or else the latest one.
+        A directory of another store than the running one is ignored.
     states : dict
         The replies, without those of the nodes that the roster refuses.
     """
 
     def __init__(self, replies: Mapping[str, Startup]) -> None:
-        running = [each.roster for each in replies.values() if each.phase == RUNNING]
-        self.roster = roster = newest(running or [each.roster for each in replies.values()])
+        stores = {each.store for each in replies.values() if each.phase == RUNNING}
+        related = [each for each in replies.values() if not stores or not each.store or each.store in stores]
+        leaders = [each for each in related if each.routers]
+        self.roster = roster = newest(each.roster for each in leaders or related)
         self.states = {
             node: replies[node]
             for node in sorted(replies, key=name_order)

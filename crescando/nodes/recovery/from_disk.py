@@ -107,6 +107,13 @@ class DiskRecovery:
                 f"cannot start without {', '.join(self._absent)}: no other node has stored data; check "
                 "data_dir on each host, or start every node"
             )
+        recorders = [node for node, each in self._census.states.items() if each.layout is not None]
+        if not self._generation and recorders:
+            raise self._refusal(
+                f"{', '.join(recorders)} took part in an earlier start, but no storage node has data; mount "
+                f"the data directory of {', '.join(self._storages)}, or, to found an empty cluster, delete "
+                f"that of {', '.join(recorders)} too"
+            )
         starts = {x.start: node for node, x in self._storages.items() if x.generation == self._generation}
         if len(starts) > 1:
             raise self._refusal(

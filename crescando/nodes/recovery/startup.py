@@ -296,12 +296,14 @@ class NodeStartup:
                 return states[process.node].phase == WAITING
             return process.node in census.given_up
 
-        routers = [each.process for each in roster.nodes if each.role == "router" and each.incarnation]
+        started = [each for each in roster.nodes if each.incarnation and each.standing == "member"]
+        routers = [each.process for each in started if each.role == "router"]
         status = await self._newest_router([each.node for each in routers if each.node in census.running])
         members = status.routers if status else routers
         n_gone = sum(map(is_gone, members))
-        is_led = any(each.routers for each in states.values())
-        if n_gone == len(members) or (status is not None and not is_led and 2 * n_gone >= len(members)):
+        # Without a router's report, it is unknown which of the routers were standbys.
+        lacks_majority = 2 * n_gone >= len(members) if status else n_gone == len(members)
+        if lacks_majority and not any(each.routers for each in states.values()):
             return "a majority of the routers has restarted"
         if status is not None and roster.settings.is_durable:
             config = decode_config(status.config)

@@ -395,7 +395,7 @@ class Node:
     async def _wait_for(self, processes: Sequence[ProcessId], limit_s: float) -> None:
         """Wait until each node has responded once and, if it is a storage node, has started its process."""
         missing, poller = [each for each in processes if each != self.me], self._startup.poller
-        end_s = time.monotonic() + limit_s
+        end_s = self._loop.loop.time() + limit_s
         while True:
             replies = await asyncio.gather(*(self._rpc.ask(node_of(each.node)) for each in missing))
             missing = [
@@ -406,7 +406,7 @@ class Node:
             if not missing:
                 return
             names = poller.describe(each.node for each in missing)
-            if time.monotonic() > end_s:
+            if self._loop.loop.time() > end_s:
                 logger.warning("%s is starting without %s, which may join later", self.me, names)
                 return
             poller.activity = f"still waiting for other nodes to found the cluster; start {names}"
