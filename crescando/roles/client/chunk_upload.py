@@ -1,13 +1,14 @@
 """Prepare the steps of bulk loads out of band, before the client submits them to the log.
 
-A step is a chunk of rows or the end of a load. `Client` drives the uploader, which resends a step to the
-replicas until all confirm it, and fails it with `RefusedError` after `beside_s`. Steps are not ordered with
-the session's other operations.
+A step is a chunk of rows or the end of a load. `Client` drives the uploader, which sends a step to the
+replicas, and fails it with `RefusedError` after `beside_s` without progress. Steps are not ordered with the
+session's other operations.
 
 Invariants:
 
 - A chunk is logged once all its replicas, by the cached Config, have acknowledged its bytes. The bytes are
   kept until the chunk has its outcome, because a replica unknown to this client may fetch them.
+- A chunk is sent to a replica again only after a refusal or on a new connection.
 - A commit or seal is logged once every replica, by a Config no older than the last chunk, has confirmed that
   it lacks no chunk of the winning attempts (one per input partition). All replicas can then execute it
   without waiting for data.
@@ -54,21 +55,24 @@ RETRY_S = 0.2
 """Delay before retrying a replica that had no room, lacked chunks or was disconnected."""
 
 REPLY_TIMEOUT_S = 2.0
-"""Delay before resending to a replica that has not replied."""
+"""Time without a reply or progress after which a replica may have been replaced."""
 
 
 @dataclass(slots=True, eq=False)
 class _PendingStep:
     """A step that is not logged yet.
 
-    `due_s` maps the replicas that have not confirmed it to the time of the next message to each. `config` is
-    the Config that determined the replicas.
+    `due_s` maps the replicas that have not confirmed it to the time of the next attempt for each. `awaited`
+    are those that have not replied to it on their current connection. `config` is the Config that determined
+    the replicas. The timeout runs from `progressed_s`.
     """
 
     token: int
     request: Request
-    started_s: float
+    progressed_s: float
+    first_refused_s: float | None = None
     due_s: dict[ProcessId, float] = field(default_factory=dict)
+    awaited: set[ProcessId] = field(default_factory=set)
     confirmed: set[ProcessId] = field(default_factory=set)
     config: Config | None = None
     n_bytes: int = 0
@@ -165,19 +169,32 @@ class ChunkUploader:
         return next((each.payload for each in self._logged.values() if each.digest == digest), None)
 
     def _on_reply(self, step: _PendingStep, peer: ProcessId, *, is_done: bool) -> None:
+        step.awaited.discard(peer)
         if peer not in step.due_s:
             return
         if is_done:
             del step.due_s[peer]
             step.confirmed.add(peer)
         else:
+            # Attempts that are refused again were no progress.
+            if step.first_refused_s is None:
+                step.first_refused_s = step.progressed_s
+            step.progressed_s = step.first_refused_s
             step.n_retries += 1
             step.due_s[peer] = self._now_s + RETRY_S * 2.0 ** min(step.n_retries // 4, 2)
+
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Postpone the timeouts of the steps that wait in a connection on which data is moving."""
+        for step in self._pending.values():
+            if peer in step.awaited and peer in step.due_s:
+                step.progressed_s = now_s
+                step.due_s[peer] = now_s + REPLY_TIMEOUT_S
 
     def on_disconnected(self, peer: ProcessId) -> None:
         """Resend at once whatever the peer has not confirmed."""
         self._queries = {number: each for number, each in self._queries.items() if each[1] != peer}
         for step in self._pending.values():
+            step.awaited.discard(peer)
             if peer in step.due_s:
                 step.due_s[peer] = 0.0
 
@@ -198,7 +215,7 @@ class ChunkUploader:
             elif step.config is not None and not step.due_s:
                 self._close(step)
                 ready.append(TokenBatch.of_one(step.token, self._log_request(step)))
-            elif now_s >= step.started_s + self.limits.beside_s:
+            elif now_s >= step.progressed_s + self.limits.beside_s:
                 self._close(step)
                 self._events.append(Completion(step.token, error=self._timeout_error(step)))
             else:
@@ -260,7 +277,7 @@ class ChunkUploader:
             replicas = _replicas_of(config, self.me, step.request.shape.table, ranges)
         except Refusal as refusal:
             # The cached Config may be stale, so wait briefly for a newer one.
-            if step.config is None and self._now_s < step.started_s + REPLY_TIMEOUT_S:
+            if step.config is None and self._now_s < step.progressed_s + REPLY_TIMEOUT_S:
                 self._config_cache.refresh()
                 return None
             return refusal_error(refusal.reason)
@@ -271,7 +288,7 @@ class ChunkUploader:
         return None
 
     def _send_due(self, step: _PendingStep, now_s: float, reachable: Collection[ProcessId]) -> None:
-        """Send the due messages; refresh the Config in case an unreachable replica was replaced."""
+        """Send the due messages; refresh the Config in case an unresponsive replica was replaced."""
         load = step.request.load
         for replica, due_s in step.due_s.items():
             if now_s < due_s:
@@ -281,6 +298,12 @@ class ChunkUploader:
                 step.due_s[replica] = now_s + RETRY_S
                 continue
             step.due_s[replica] = now_s + REPLY_TIMEOUT_S
+            if replica in step.awaited:
+                self._config_cache.refresh()
+                # A `StagingRequest` is repeated, because a later one for the same load replaces it.
+                if isinstance(load, StagedChunk):
+                    continue
+            step.awaited.add(replica)
             if isinstance(load, StagedChunk):
                 self._to_send.append((replica, ChunkData(load.digest, load.payload)))
             elif load is not None:
@@ -321,7 +344,7 @@ class ChunkUploader:
 
     def _next_s(self) -> float | None:
         due = [due_s for step in self._pending.values() for due_s in step.due_s.values()]
-        deadlines = [step.started_s + self.limits.beside_s for step in self._pending.values()]
+        deadlines = [step.progressed_s + self.limits.beside_s for step in self._pending.values()]
         return earliest(
             min(due, default=None),
             min(deadlines, default=None),

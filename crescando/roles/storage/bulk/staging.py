@@ -60,7 +60,7 @@ from crescando.scopes import common
 from crescando.types import FULL_RING, LoadId, ProcessId, Scope
 
 FETCH_S = 0.5
-"""Time that a source has to send a requested chunk before the next source is tried."""
+"""Time without progress from the source of a requested chunk, after which the next source is tried."""
 
 FAILED_ROUNDS_MAX = 3
 """Failed rounds over all sources after which a chunk is lost. A source may receive it between rounds."""
@@ -117,6 +117,8 @@ class _MissingChunk:
     sources: deque[ProcessId]
     source: ProcessId | None = None
     retry_at_s: float = 0.0
+    awaited: set[ProcessId] = field(default_factory=set)
+    """The sources that have not answered a request on their current connection, and so get no other."""
     declined: set[ProcessId] = field(default_factory=set)
     n_failed_rounds: int = 0
     """The number of rounds in which every source replied that it lacks the data."""
@@ -199,8 +201,15 @@ class LoadStaging:
         self._connected.discard(peer)
         self._status_requests = {key: each for key, each in self._status_requests.items() if key[0] != peer}
         for missing in self._missing.values():
+            missing.awaited.discard(peer)
             if missing.source == peer:
                 missing.source, missing.retry_at_s = None, 0.0
+
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Keep waiting for the chunks that were requested from a peer whose data is moving."""
+        for missing in self._missing.values():
+            if peer in missing.awaited:
+                missing.source, missing.retry_at_s = peer, now_s + FETCH_S
 
     @property
     def is_idle(self) -> bool:
@@ -215,9 +224,10 @@ class LoadStaging:
     def needed_peers(self) -> frozenset[ProcessId]:
         """Return the storage processes from which chunks are being fetched."""
         return frozenset(
-            each.source
+            peer
             for each in self._missing.values()
-            if each.source is not None and each.source.role == self.me.role
+            for peer in (each.source, *each.awaited)
+            if peer is not None and peer.role == self.me.role
         )
 
     # Chunk data.
@@ -232,6 +242,7 @@ class LoadStaging:
                 if len(payload) > CHUNK_BYTES_MAX or load_digest(payload) != digest:
                     return False
                 refusal = self._receive(digest, payload)
+                self.on_progress(peer, now_s)
                 if peer.role == "client":
                     self._to_send.append((peer, ChunkAck(digest, refusal)))
             case FetchChunk(digest):
@@ -241,6 +252,7 @@ class LoadStaging:
             case ChunkUnknown(digest):
                 missing = self._missing.get(digest)
                 if missing is not None:
+                    missing.awaited.discard(peer)
                     missing.declined.add(peer)
                     if missing.source == peer:
                         missing.source, missing.retry_at_s = None, 0.0
@@ -466,13 +478,18 @@ class LoadStaging:
             return
         missing.source, missing.retry_at_s = source, self._now_s + FETCH_S
         if source in self._connected or source in self._clients:
+            self._send_fetch(source, digest, missing)
+
+    def _send_fetch(self, source: ProcessId, digest: bytes, missing: _MissingChunk) -> None:
+        if source not in missing.awaited:
+            missing.awaited.add(source)
             self._to_send.append((source, FetchChunk(digest)))
 
     def resume_fetches(self, peer: ProcessId) -> None:
         """Send the requests that were waiting for a connection to this peer."""
-        self._to_send += [
-            (peer, FetchChunk(digest)) for digest, missing in self._missing.items() if missing.source == peer
-        ]
+        for digest, missing in self._missing.items():
+            if missing.source == peer:
+                self._send_fetch(peer, digest, missing)
 
     def _status(self, request: StagingRequest, delivered: int) -> StagingReply | None:
         """Return the reply to a client's status request, or None if it must wait."""

@@ -172,6 +172,28 @@ def test_what_is_lacking_is_fetched_from_those_whom_order_and_layout_name() -> N
     assert host.turn() == [(THIRD, ChunkData(digest, payload))]
 
 
+def test_chunk_is_requested_once_per_connection_and_elsewhere_only_without_progress() -> None:
+    host, fetch = Host(), FetchChunk(load_digest(rows(1, 2)))
+    host.staging.on_connected(OTHER)
+    host.order(rows(1, 2))
+
+    def wait(*, is_moving):
+        sent = []
+        for _ in range(20):
+            sent += host.turn()
+            if is_moving:
+                host.staging.on_progress(OTHER, host.now_s)
+            host.now_s += FETCH_S / 2
+        return sent
+
+    assert wait(is_moving=True) == [(OTHER, fetch)]
+    assert wait(is_moving=False) == [(WORKER, fetch)]
+    assert host.staging.needed_peers() == {OTHER}
+    host.staging.on_disconnected(OTHER)
+    host.staging.on_connected(OTHER)
+    assert wait(is_moving=False) == [(OTHER, fetch)]
+
+
 COUNTS = ((0, 7),)
 
 
