@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import logging
+import math
 import os
 import sys
 import threading
@@ -51,6 +52,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         failed=lambda why: _print_status(failed=why),
         waiting=lambda why: _print_status(waiting=why),
         parent=_watch_parent(),
+        ready_s=math.inf,  # The launcher has the deadline, if there is one.
     )
 
 

@@ -17,6 +17,7 @@ from crescando.errors import CrescandoError
 from crescando.nodes.address_book import AddressBook, addresses_of
 from crescando.protocol.discovery import (
     NO_LEADER,
+    NODE,
     ChangeRouters,
     Describe,
     DiscoveryClient,
@@ -205,7 +206,9 @@ def as_client(
 ) -> T:
     """Run a coroutine that sends requests to the nodes of a cluster file, and return its result."""
     loop = LoopThread("crescando-asking", new_event_loop())
-    client = min(credentials.certificate.identities, key=lambda each: each.role != "client")
+    client = min(
+        credentials.certificate.identities, key=lambda each: (each.role != "client", each.role != NODE)
+    )
     me = ProcessId(client.role, client.node, 1 + random.SystemRandom().getrandbits(52))
     book = AddressBook(addresses_of(file.entries))
 

@@ -194,7 +194,8 @@ class Node:
         self._launch_future = self._run(self._launch(founds=self._founds))
 
     async def _listen(self) -> None:
-        await self._transport.listen((self.file.listen or self._entry.host, self._entry.port))
+        host = self.file.listen or self._entry.host
+        await self._transport.listen(("" if host == "*" else host, self._entry.port))
         self._server.start()
         self._rpc.start()
         self._exchanging = asyncio.create_task(self._neighbours.keep_exchanging(self._rpc))
