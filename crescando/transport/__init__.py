@@ -2,8 +2,8 @@
 
 Entry point: `base.Transport`; for plug-ins, `network.NetworkContext`.
 
-Reading order: base, inprocess, network, then sockets with connection, framing, handshake and tls; simulated
-injects faults.
+Reading order: base, inprocess, network, then sockets with connection, framing, pieces, handshake and tls;
+simulated and bandwidth inject faults.
 """
 
 from crescando.transport.addresses import parse_address

@@ -1,11 +1,14 @@
 """An asyncio stream connection that carries frames, optionally over TLS.
 
-It does not interpret frames; its `ConnectionHandler`, the socket transport, does.
+It splits and reassembles long messages and reports their progress. Its `ConnectionHandler`, the socket
+transport, interprets the other frames.
 
 Invariants:
 
 - Frames are queued until `write`, so that one event-loop iteration costs one system call.
-- The send queue is bounded, except for one frame of any size. Overflow aborts the connection.
+- Messages for which the socket has no room wait in a backlog. Control frames and urgent messages overtake it.
+- Unsent data is bounded, except for one message of any size. Overflow aborts the connection.
+- Progress is reported only for bytes that the peer sent, never for bytes that a buffer accepted.
 - An unauthenticated peer can send only `UNAUTHENTICATED_BYTES_MAX`; more aborts the connection.
 - The handler's `ended` is called exactly once, and only `gone` follows it.
 """
@@ -13,14 +16,15 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
+import math
 import socket
 import ssl
 from collections.abc import Callable
 from typing import Any, Protocol, cast
 
 from crescando.errors import RemoteProtocolError
+from crescando.transport.base import is_urgent
 from crescando.transport.causes import (
     CLOSED_IN_HANDSHAKE,
     MAGIC_BYTES,
@@ -30,6 +34,7 @@ from crescando.transport.causes import (
     explain_tls_error,
 )
 from crescando.transport.framing import HEADER_BYTES, Body, FrameKind, Framer, header
+from crescando.transport.pieces import PIECE_BYTES, Backlog, Reassembly
 from crescando.transport.tls import TlsStream
 
 LINGER_S = 5.0
@@ -50,9 +55,14 @@ RECEIVE_BYTES = 65536
 The default is so large that the C library maps and unmaps memory for each read.
 """
 
-ENCRYPT_BYTES = 1 << 18
-"""Bytes encrypted per call, limited because TLS buffers never shrink."""
+PROGRESS_S = 0.02
+"""Minimum interval between reports that part of a message has arrived."""
 
+READING_S, READING_FACTOR = 5.0, 4
+"""For this long after a receipt, the queue limit is multiplied by this factor.
+
+A peer that is merely slow keeps its connection, and memory stays bounded.
+"""
 
 _MESSAGE = FrameKind.MESSAGE
 """A global is faster to look up than an enum member."""
@@ -74,6 +84,10 @@ class ConnectionHandler(Protocol):
 
         Raises `RemoteProtocolError` if the frame is unexpected, which ends the connection.
         """
+        ...
+
+    def acknowledge(self, connection: StreamConnection) -> None:
+        """Part of a message has arrived; the handler must send a receipt."""
         ...
 
     def broken(self, connection: StreamConnection, why: str) -> None:
@@ -99,14 +113,16 @@ class StreamConnection(asyncio.Protocol):
     Parameters
     ----------
     body_bytes_max : int
-        Limit on frame bodies in both directions until `establish` is called.
+        Limit on frame bodies and messages in both directions until `establish` is called.
     queue_bytes_max : int
-        Limit on unsent bytes, not counting the largest queued frame.
+        Limit on unsent bytes, not counting the largest queued message.
 
     Attributes
     ----------
     has_received : bool
         Set whenever data arrives; the idle check clears it.
+    on_progress : callable or None
+        See `Channel.watch_progress`.
     """
 
     def __init__(
@@ -128,8 +144,12 @@ class StreamConnection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._queue: list[bytes] = []
         self._n_queued = 0
-        self._n_buffered = 0  # Bytes in the event loop's write buffer when last checked.
-        self._n_longest = 0  # The largest unsent frame, which is exempt from the queue limit.
+        self._backlog = Backlog()
+        self._is_paused = False  # Whether the event loop's write buffer is full.
+        self._reassembly = Reassembly()
+        self._reported_s = self._receipt_s = -math.inf
+        self.on_progress: Callable[[], None] | None = None
+        self._n_longest = 0  # The largest message of the backlog, which is exempt from the queue limit.
         self._n_unauthenticated = 0
         self._first_bytes = b""  # The peer's first four bytes, to recognise a foreign protocol.
         self._has_socket = False
@@ -163,59 +183,73 @@ class StreamConnection(asyncio.Protocol):
         self._receive = receive
 
     def send(self, kind: FrameKind, body: bytes) -> None:
-        """Queue a frame for the next `write`; it is dropped if the connection is not open."""
-        if not self._is_open:
+        """Queue a frame for the next `write`, ahead of the backlog; a closed connection drops it."""
+        if not self._is_open or not self._admit(len(body)):
             return
-        if self._n_queued + self._n_buffered > self._queue_bytes_max and not self._has_room():
-            self.abort("send queue overflow: the peer is not reading fast enough")
-            return
-        n_bytes = len(body)
-        if n_bytes > self._n_longest:
-            if n_bytes > self._send_max:
-                self.abort(f"cannot send a frame of {n_bytes} bytes; the limit is {self._send_max}")
-                return
-            self._n_longest = n_bytes
         if not self._queue:
             self._handler.unsent(self)
         self._queue += header(kind, body), body
-        self._n_queued += HEADER_BYTES + n_bytes
+        self._n_queued += HEADER_BYTES + len(body)
 
-    def _has_room(self) -> bool:
-        """Check the queue limit against the current size of the event loop's write buffer."""
-        self._n_buffered = self._transport.get_write_buffer_size()
-        return self._n_queued + self._n_buffered <= self._queue_bytes_max + HEADER_BYTES + self._n_longest
+    def send_message(self, body: bytes, message: Any) -> None:
+        """Queue the encoding of a message, behind earlier messages unless it is urgent."""
+        if not self._is_open:
+            return
+        n_queued = self._n_queued + HEADER_BYTES + len(body)
+        is_congested = self._is_paused or self._backlog.n_bytes
+        if not is_congested and n_queued <= PIECE_BYTES and n_queued <= self._send_max:
+            # Nearly every message takes this branch, which repeats `send` without the checks of limits.
+            if not self._queue:
+                self._handler.unsent(self)
+            self._queue += header(_MESSAGE, body), body
+            self._n_queued = n_queued
+        elif is_urgent(message):
+            self.send(_MESSAGE, body)
+        elif self._admit(len(body)):
+            if not self._backlog.n_bytes:
+                self._handler.unsent(self)
+            self._backlog.append(body)
+            self._n_longest = max(self._n_longest, len(body))
+
+    def _admit(self, n_bytes: int) -> bool:
+        """Return whether more data may be queued; if not, abort the connection."""
+        if n_bytes > self._send_max:
+            self.abort(f"cannot send a frame of {n_bytes} bytes; the limit is {self._send_max}")
+            return False
+        n_unsent = self._n_queued + self._backlog.n_bytes + self._transport.get_write_buffer_size()
+        n_counted = n_unsent - HEADER_BYTES - self._n_longest
+        if n_counted <= self._queue_bytes_max:
+            return True
+        is_reading = self._loop.time() < self._receipt_s + READING_S
+        if is_reading and n_counted <= READING_FACTOR * self._queue_bytes_max:
+            return True
+        self.abort("send queue overflow: the peer is not reading fast enough")
+        return False
 
     def write(self) -> None:
-        """Write the queued frames to the socket."""
-        if not self._queue:
-            return
-        # Joining is cheaper than a system call and a TLS record for each frame.
-        data = b"".join(self._queue)
-        self._queue.clear()
-        self._n_queued = 0
-        if self._tls is None:
-            self._transport.write(data)
-        else:
-            try:
-                self._write_encrypted(self._transport, self._tls, data)
-            except ssl.SSLError as error:
-                self.abort(str(error))
-                return
-        self._n_buffered = self._transport.get_write_buffer_size()
-        if not self._n_buffered:
+        """Write the queued frames to the socket, and as much of the backlog as it has room for."""
+        if self._queue:
+            # Joining is cheaper than a system call and a TLS record for each frame.
+            data = b"".join(self._queue)
+            self._queue.clear()
+            self._n_queued = 0
+            self._write(data)
+        while self._backlog.n_bytes and not (self._is_paused or self._transport.is_closing()):
+            self._write(self._backlog.take())
+        if not self._is_paused:
             self._n_longest = 0
 
-    def _write_encrypted(self, transport: asyncio.Transport, tls: TlsStream, data: bytes) -> None:
-        if len(data) <= ENCRYPT_BYTES:
-            transport.write(tls.encrypt(data))
-            return
-        view = memoryview(data)
-        for at in range(0, len(data), ENCRYPT_BYTES):
-            transport.write(tls.encrypt(view[at : at + ENCRYPT_BYTES]))
+    def _write(self, data: bytes) -> None:
+        try:
+            self._transport.write(data if self._tls is None else self._tls.encrypt(data))
+        except ssl.SSLError as error:
+            self.abort(str(error))
 
     def close(self, why: str = "", *, is_permanent: bool = False) -> None:
         """Flush the queued frames and close; nothing more is received."""
         self.write()
+        while self._backlog.n_bytes and not self._transport.is_closing():
+            self._write(self._backlog.take())
         if self._is_ended:
             return
         if self._is_open:
@@ -228,7 +262,7 @@ class StreamConnection(asyncio.Protocol):
         self._end(CloseReason(why, is_permanent))
 
     def half_close(self, why: str, *, is_permanent: bool = False) -> None:
-        """Like `close`, but half-close the socket first, so that the peer can read the last frames."""
+        """Drop the backlog and half-close the socket, so that the peer can read the last control frames."""
         self.write()
         if self._is_ended:
             return
@@ -248,14 +282,15 @@ class StreamConnection(asyncio.Protocol):
         if self._is_ended and self._has_socket:
             self._transport.abort()
         elif not self._is_ended:
-            self._queue.clear()
-            self._n_queued = 0
             if self._is_open:
                 self._transport.abort()
             self._end(CloseReason(why, is_permanent))
 
     def _end(self, cause: CloseReason) -> None:
         self._is_open, self._is_ended = False, True
+        self._queue.clear()
+        self._n_queued = 0
+        self._backlog, self._reassembly = Backlog(), Reassembly()
         # Deferred, because the handler is not re-entrant.
         self._loop.call_soon(self._handler.ended, self, cause)
 
@@ -263,10 +298,6 @@ class StreamConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        raw = self._transport.get_extra_info("socket")
-        if raw is not None and raw.family in (socket.AF_INET, socket.AF_INET6):
-            with contextlib.suppress(OSError):
-                raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if hasattr(transport, "max_size"):
             transport.max_size = RECEIVE_BYTES
         self._has_socket = True
@@ -279,6 +310,14 @@ class StreamConnection(asyncio.Protocol):
             self._handler.made(self)
         else:
             self._decrypt(self._tls, b"")
+
+    def pause_writing(self) -> None:
+        self._is_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_paused = False
+        # Deferred, because the event loop's transport is in the middle of a write.
+        self._loop.call_soon(self.write)
 
     def _decrypt(self, tls: TlsStream, data: bytes) -> bytes:
         """Feed received bytes to TLS, send its handshake records or alerts, and return the plaintext."""
@@ -320,12 +359,37 @@ class StreamConnection(asyncio.Protocol):
             return
         if self._tls is not None and self._tls.is_eof:
             self.close(PEER_CLOSED.text)
-        elif self._receive is None and self._n_unauthenticated > UNAUTHENTICATED_BYTES_MAX:
-            self.abort("the peer sent too much data before authenticating")
+        elif self._receive is None:
+            if self._n_unauthenticated > UNAUTHENTICATED_BYTES_MAX:
+                self.abort("the peer sent too much data before authenticating")
+        # A part of a TLS record yields no plaintext.
+        elif self._framer.is_mid_frame or self._reassembly.received or not data:
+            self._on_partial_message()
+
+    def _on_partial_message(self) -> None:
+        """Report to both ends that a message is arriving."""
+        now_s = self._loop.time()
+        if now_s >= self._reported_s + PROGRESS_S:
+            self._reported_s = now_s
+            self._handler.acknowledge(self)
+            self._report_progress()
+
+    def _report_progress(self) -> None:
+        if self._is_open and self.on_progress is not None:
+            self.on_progress()
 
     def _on_frame(self, kind: FrameKind, body: Body) -> bool:
-        if kind is _MESSAGE and self._receive is not None:
+        if self._receive is None:
+            self._handler.framed(self, kind, body)
+        elif kind is _MESSAGE:
             self._receive(body)
+        elif kind in (FrameKind.PIECE, FrameKind.LAST_PIECE):
+            self._reassembly.add(body, self._framer.body_bytes_max)
+            if kind is FrameKind.LAST_PIECE:
+                self._receive(self._reassembly.take())
+        elif kind is FrameKind.RECEIPT:
+            self._receipt_s = self._loop.time()
+            self._report_progress()
         else:
             self._handler.framed(self, kind, body)
         return self._is_open
@@ -335,8 +399,6 @@ class StreamConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if not self._is_ended:
-            self._queue.clear()
-            self._n_queued = 0
             in_handshake = self._tls is not None and not self._tls.is_ready
             closed = CLOSED_IN_HANDSHAKE if in_handshake else PEER_CLOSED
             # ENOTCONN only means that the peer closed while a reply was being sent.

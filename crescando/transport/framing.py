@@ -56,6 +56,12 @@ class FrameKind(IntEnum):
     """A request for the processes at this address."""
     HERE = 9
     """The reply to `WHO`."""
+    PIECE = 10
+    """A part of a long message."""
+    LAST_PIECE = 11
+    """The part that completes a long message."""
+    RECEIPT = 12
+    """The sender of this frame has read part of a message."""
 
 
 _HEADS = {kind: MAGIC | VERSION << 32 | int(kind) << 48 for kind in FrameKind}
@@ -75,6 +81,7 @@ class Framer:
 
     def __init__(self, body_bytes_max: int) -> None:
         self.body_bytes_max = body_bytes_max
+        self.is_mid_frame = False
         self._chunks: list[bytes | bytearray] = []
         self._n_buffered = 0
         self._n_needed = HEADER_BYTES
@@ -85,7 +92,7 @@ class Framer:
         Raises `RemoteProtocolError` for an invalid or oversized frame. After that, or after `on_frame`
         returns False, the parser must not be used again.
         """
-        if self._chunks:
+        if self.is_mid_frame:
             self._add(data)
             if self._n_buffered < self._n_needed:
                 if self._n_needed == HEADER_BYTES:
@@ -93,6 +100,7 @@ class Framer:
                 return
             data = b"".join(self._chunks)
             self._chunks.clear()
+            self.is_mid_frame = False
         at, end = 0, len(data)
         while end - at >= HEADER_BYTES:
             head, n_bytes, checksum = _HEADER.unpack_from(data, at)
@@ -121,6 +129,7 @@ class Framer:
 
     def _keep(self, rest: bytes, n_needed: int) -> None:
         self._n_buffered, self._n_needed = 0, n_needed
+        self.is_mid_frame = True
         self._add(rest)
 
     def _add(self, chunk: bytes) -> None:

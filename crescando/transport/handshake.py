@@ -61,9 +61,10 @@ class SocketLimits:
     client_bytes_max : int
         Maximum size of an encoded message from a client; see `request_bytes`.
     queue_bytes_max : int
-        Unsent bytes above which a connection is closed. Must be well above the flow-control windows.
+        Unsent bytes above which a connection is closed; four times as many while the peer is reading.
+        Must be well above the flow-control windows.
     handshake_s : float
-        Timeout for establishing a connection.
+        Timeout for each stage of establishing a connection: TCP, TLS and the greeting.
     handshake_bytes_max : int
         Maximum frame size during the handshake.
     half_open_max : int

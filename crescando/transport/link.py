@@ -10,7 +10,7 @@ from typing import Any
 
 from crescando.transport.base import Channel, Decode, Endpoint
 from crescando.transport.connection import StreamConnection
-from crescando.transport.framing import Body, FrameKind
+from crescando.transport.framing import Body
 from crescando.transport.identity import Certificate
 from crescando.types import ProcessId
 
@@ -41,7 +41,10 @@ class SocketChannel(Channel):
 
     def send(self, message: Any) -> None:
         if self.is_open:
-            self._connection.send(FrameKind.MESSAGE, self._encode(message))
+            self._connection.send_message(self._encode(message), message)
+
+    def watch_progress(self, callback: Callable[[], None]) -> None:
+        self._connection.on_progress = callback
 
     def receive(self, body: Body) -> None:
         if self.endpoint is not None:

@@ -27,6 +27,7 @@ from typing import Any, TypeVar
 
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
 from crescando.registry import Plugin
+from crescando.transport import tcp
 from crescando.transport.admission import HALF_OPEN_DIVISOR, ConnectionLimiter, HalfOpenLimiter, files_max
 from crescando.transport.audit import Audit
 from crescando.transport.base import Codec, Decode, Endpoint, NetworkTransport
@@ -244,13 +245,14 @@ class SocketTransport(NetworkTransport):
         if self._backoff.is_denied(peer, self._loop.time()):
             self._loop.call_soon(self._notify_refused, pair)
             return
-        timer = self._loop.call_later(
-            self.limits.handshake_s, self._refuse, pair, CloseReason("timed out waiting for a response")
-        )
-        dial = self._dials[pair] = Dial(None, timer)
+        dial = self._dials[pair] = Dial(None, self._dial_timer(pair))
         if pair not in self._welcomed:
             dial.task = self._loop.create_task(self._dial(pair, dial))
         # Otherwise the peer's dial is in progress, and satisfies this request if it succeeds.
+
+    def _dial_timer(self, pair: Pair) -> asyncio.TimerHandle:
+        cause = CloseReason("timed out waiting for a response")
+        return self._loop.call_later(self.limits.handshake_s, self._refuse, pair, cause)
 
     async def _dial(self, pair: Pair, dial: Dial) -> None:
         if delay_s := self._backoff.delay_s(pair[1]):
@@ -312,10 +314,19 @@ class SocketTransport(NetworkTransport):
     def _accept(self) -> StreamConnection:
         link = SocketLink(None, 0)
         connection = self._new_connection(link)
-        link.timer = self._loop.call_later(
-            self.limits.handshake_s, connection.abort, "the handshake timed out"
-        )
+        self._restart_timeout(link)
         return connection
+
+    def _restart_timeout(self, link: SocketLink) -> None:
+        """Give the next stage of a handshake its own timeout, because a congested link delays each."""
+        if link.is_incoming:
+            link.cancel_timer()
+            link.timer = self._loop.call_later(
+                self.limits.handshake_s, link.connection.abort, "the handshake timed out"
+            )
+        elif link.dialled is not None and (dial := self._dials.get(link.dialled)) and dial.link is link:
+            dial.timer.cancel()
+            dial.timer = self._dial_timer(link.dialled)
 
     def _new_connection(self, link: SocketLink) -> StreamConnection:
         stream: TlsStream | None = None
@@ -335,11 +346,17 @@ class SocketTransport(NetworkTransport):
         return connection
 
     def connected(self, connection: StreamConnection) -> None:
-        if self._links[connection].is_incoming:
+        if connection.raw_socket is not None:
+            tcp.configure(connection.raw_socket, self.limits.idle_s)
+        link = self._links[connection]
+        if link.is_incoming:
             self._half_open.add(connection, connection.address)
+        else:
+            self._restart_timeout(link)
 
     def made(self, connection: StreamConnection) -> None:
         link = self._links[connection]
+        self._restart_timeout(link)
         fault = self._authenticate(link)
         if link.dialled is not None:
             wanted = link.dialled[1]
@@ -400,6 +417,9 @@ class SocketTransport(NetworkTransport):
             self._send_control(connection, FrameKind.PONG)
         elif kind is not FrameKind.PONG:
             raise RemoteProtocolError(f"unexpected {kind.name.lower()} frame")
+
+    def acknowledge(self, connection: StreamConnection) -> None:
+        self._send_control(connection, FrameKind.RECEIPT)
 
     def broken(self, connection: StreamConnection, why: str) -> None:
         self._reject(self._links[connection], Refuse(why, is_permanent=True))

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 import pytest
 
 from crescando.errors import CredentialsError
-from crescando.transport import connection as connections
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.framing import FrameKind, header
 from crescando.transport.handshake import PROTOCOL, Hello, SocketLimits, encode_handshake
+from crescando.transport.pieces import PIECE_BYTES
 from crescando.types import ProcessId
 from tests.transport.socket_worlds import SocketWorld, tcp, tls
 from tests.transport.witness import A, B, Witness, pair
@@ -346,12 +346,11 @@ def test_what_goes_to_several_peers_is_encoded_once() -> None:
     world.close()
 
 
-def test_long_messages_are_sealed_piece_by_piece(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_messages_are_sealed_piece_by_piece() -> None:
     pytest.importorskip("cryptography")
-    monkeypatch.setattr(connections, "ENCRYPT_BYTES", 1000)
     world = tls()
     a, b = pair(world)
-    sent = ["x" * n for n in (999, 1000, 1001, 250_000, 3)]
+    sent = ["x" * n for n in (*range(PIECE_BYTES - 6, PIECE_BYTES), 2 * PIECE_BYTES - 5, 250_000, 3)]
 
     for message in sent:
         a.channel.send(message)
