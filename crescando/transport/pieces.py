@@ -10,8 +10,8 @@ from collections import deque
 from crescando.errors import RemoteProtocolError
 from crescando.transport.framing import HEADER_BYTES, Body, FrameKind, header
 
-PIECE_BYTES = 64 << 10
-"""A piece takes about 50 ms at 10 Mbit/s. Smaller ones would cost throughput on fast links."""
+PIECE_BYTES = 256 << 10
+"""A piece takes 0.2 s at 10 Mbit/s. Smaller ones would cost throughput on fast links."""
 
 
 class Backlog:
