@@ -166,6 +166,8 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
         Whether the process accepts `ReadPinned`. Nodes of version 0.1.0 omit this field.
     avoided : tuple of int
         The ids of the pinned tables that it stores, but whose reads the routing Config sends elsewhere.
+    routing_state : bytes
+        The routing plug-in's state at `position`, for backups; empty unless it derives from `BaseConfig`.
     """
 
     position: int
@@ -176,6 +178,7 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     absent: tuple[int, ...] = ()
     is_readable: bool = False
     avoided: tuple[int, ...] = ()
+    routing_state: bytes = b""
 
 
 class PinReplicas:

@@ -25,6 +25,9 @@ C = TypeVar("C", bound=Config)
 LEFT = "left the cluster"
 """The prefix of the stop reason of a process that left voluntarily."""
 
+DRAINED = "drained"
+"""The same for a process that left because its node is stopping."""
+
 
 def submit_config(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
     """Submit a configuration message and return its number."""
@@ -47,6 +50,8 @@ class ConfigFollower(Generic[C]):
         Whether the process is no longer a member.
     is_leaving : bool
         Whether it has asked to leave.
+    is_departing : bool
+        Whether it has drained and asked to depart; see `drain`.
     """
 
     def __init__(self, me: ProcessId, config: C | None, config_type: type[C]) -> None:
@@ -54,6 +59,7 @@ class ConfigFollower(Generic[C]):
         self.position: Position = NO_POSITION
         self.is_expelled = False
         self.is_leaving = False
+        self.is_departing = False
         self._config = config
         self._config_type = config_type
 
@@ -88,6 +94,8 @@ class ConfigFollower(Generic[C]):
     def on_expelled(self, event: ExpelledEvent) -> str:
         """Record that the process is no longer a member, and return the reason to stop."""
         self.is_expelled = True
+        if self.is_departing:
+            return f"{DRAINED} at position {event.position}"
         return f"{LEFT} at position {event.position}" if self.is_leaving else event.reason
 
     def apply(self, delivery: Delivery, index: int) -> tuple[Message, C | None]:

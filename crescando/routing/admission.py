@@ -15,9 +15,13 @@ from crescando.routing.catalog import Catalog
 from crescando.routing.control import (
     CatalogMessage,
     Denied,
+    Depart,
+    Drain,
     Expel,
     Follow,
     LoadMessage,
+    MembershipMessage,
+    OpenInquiry,
     Pin,
     Publish,
     Suspect,
@@ -38,9 +42,7 @@ FOLLOW_S_MAX = 14 * 86_400.0
 
 def check_control(
     sender: ProcessId,
-    body: Suspect
-    | Trust
-    | Expel
+    body: MembershipMessage
     | CatalogMessage
     | Pin
     | Sync
@@ -55,7 +57,10 @@ def check_control(
 ) -> None:
     """Raise `Refusal` if a member's message must not take effect."""
     match body:
-        case Suspect(accused) | Trust(accused):
+        case Drain() | Depart():
+            if sender.role == "client":
+                raise Refusal(f"{sender} cannot drain: a client leaves instead")
+        case OpenInquiry(accused) | Suspect(accused) | Trust(accused):
             _check_voter(sender, accused, membership)
         case Expel(processes):
             if sender.role != "super" or sender in processes:

@@ -39,10 +39,35 @@ class Leave(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
     process: ProcessId
 
 
-class Suspect(msgspec.Struct, frozen=True, array_like=True, tag="suspect"):
-    """A supervisor's vote that a member has failed."""
+class Drain(msgspec.Struct, frozen=True, array_like=True, tag="drain"):
+    """Announces that the sender is stopping, so that other replicas take over its reads and results."""
+
+
+class Depart(msgspec.Struct, frozen=True, array_like=True, tag="depart"):
+    """Removes a stopping sender, unless no other replica would stay. Its node is not retired."""
+
+
+class OpenInquiry(msgspec.Struct, frozen=True, array_like=True, tag="open_inquiry"):
+    """Makes the supervisors probe a member that seems to have failed. Earlier votes against it expire."""
 
     accused: ProcessId
+
+
+class Suspect(msgspec.Struct, frozen=True, array_like=True, tag="suspect"):
+    """A supervisor's vote that a member has failed.
+
+    Attributes
+    ----------
+    inquiry : int
+        The number of the inquiry after which a probe failed; the vote is void if a later one has begun.
+        With 0, the vote is unconditional, and all storage processes count as witnesses.
+    witnesses : tuple of ProcessId
+        The storage processes that answered the same probe.
+    """
+
+    accused: ProcessId
+    inquiry: int = 0
+    witnesses: tuple[ProcessId, ...] = ()
 
 
 class Trust(msgspec.Struct, frozen=True, array_like=True, tag="trust"):
@@ -56,9 +81,9 @@ class Trust(msgspec.Struct, frozen=True, array_like=True, tag="trust"):
 
 
 class Expel(msgspec.Struct, frozen=True, array_like=True, tag="expel"):
-    """Removes processes that consensus has declared lost.
+    """Removes the supervisors among the processes that consensus has declared lost.
 
-    One supervisor suffices, because a majority of them may be lost too. A last live replica remains a member.
+    One supervisor suffices, because a majority of them may be lost. The rest then vote on the others.
     """
 
     processes: tuple[ProcessId, ...]
@@ -398,6 +423,7 @@ class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
     reason: str
 
 
+MembershipMessage = OpenInquiry | Suspect | Trust | Expel | Drain | Depart
 ColumnMessage = AddColumn | DropColumn | RenameColumn
 CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine | Stage | Publish | SetCounter | SetLock
 LoadMessage = (
@@ -414,9 +440,7 @@ LoadMessage = (
 ControlMessage = (
     Join
     | Leave
-    | Suspect
-    | Trust
-    | Expel
+    | MembershipMessage
     | CatalogMessage
     | Ready
     | DropChange

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from crescando.routing.batch import Message
 from crescando.routing.catalog import difference
-from crescando.routing.control import Leave, decode_control
+from crescando.routing.control import Depart, Leave, decode_control
 from crescando.routing.definitions import declared
 from crescando.routing.events import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
 from crescando.routing.store import StoreConfig
@@ -20,7 +20,7 @@ from crescando.types import ProcessId, Scope
 
 def events_of(before: StoreConfig, message: Message, after: StoreConfig) -> tuple[EventBody, ...]:
     """Return the events of a delivered message, given the Configs before and after it."""
-    leaver = message.sender if isinstance(decode_control(message.payload), Leave) else None
+    leaver = message.sender if isinstance(decode_control(message.payload), Leave | Depart) else None
     return *_members(before, after, leaver=leaver), *_availability(before, after), *_tables(before, after)
 
 

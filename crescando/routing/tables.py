@@ -37,10 +37,10 @@ from crescando.routing.control import (
     DropChange,
     DropColumn,
     DropTable,
-    Expel,
     Follow,
     Join,
     Leave,
+    MembershipMessage,
     Pin,
     Publish,
     PublishLoad,
@@ -51,16 +51,14 @@ from crescando.routing.control import (
     SetCounter,
     SetLock,
     Stage,
-    Suspect,
     Sync,
-    Trust,
     Votes,
     decode_control,
 )
 from crescando.routing.definitions import declared
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
-from crescando.routing.membership import AppMembership
+from crescando.routing.membership import AppMembership, ReplicaGroups, has_survivors
 from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
@@ -323,7 +321,7 @@ class TableConfig:
             body = self._admitted(message)
             if body is None:
                 return {}
-            if not isinstance(body, Join | Leave | Suspect | Trust | Expel):
+            if not isinstance(body, Join | Leave | MembershipMessage):
                 self._after(body, message, is_strict=True)  # Called only to raise refusals.
             joiner = set() if message.sender.role == "client" else {message.sender}
             return dict.fromkeys(sorted(self.storages | self.supers | joiner), ())
@@ -412,12 +410,8 @@ class TableConfig:
                 return self._with(retired=state.retired - node)._settled(members.joined(sender))
             case Leave():
                 return self._with(retired=state.retired | node)._settled(members.without(sender))
-            case Suspect(accused):
-                return self._settled(members.voted(accused, sender))
-            case Expel(processes):
-                return self._settled(members.expelled(processes))
-            case Trust(accused):
-                return self._settled(members.withdrawn(accused, sender))
+            case _ if isinstance(body, MembershipMessage):
+                return self._settled(members.after(body, sender, self._groups))
             case CreateTable() | Stage():
                 after = self._with_catalog(self.catalog.after(body, sender))
                 for schema in after.tables:
@@ -479,18 +473,17 @@ class TableConfig:
         loads = loads_after(self.loads, self.catalog, catalog)
         return self._with(catalog=catalog, tables=tables, loads=loads)
 
-    def _is_last_replica(self, process: ProcessId, members: AppMembership) -> bool:
-        groups = (self._state.founders, *(table.holders for table in self._tables.values()))
-        return any(members.storages.intersection(group) == {process} for group in groups)
+    @cached_property
+    def _groups(self) -> ReplicaGroups:
+        return self._state.founders, *(table.holders for table in self._tables.values())
 
     def _settled(self, members: AppMembership) -> Self:
-        """Expel the convicted members, except last replicas, and route around them."""
-        for accused in members.convicted():
-            if not self._is_last_replica(accused, members):
-                return self._settled(members.without(accused))
+        """Expel the convicted members that leave survivors, and route around them."""
+        members = members.settled_among(self._groups)
         after = self._with_catalog(self.catalog.among(members))
         after = after._with(membership=members, headroom=self._state.headroom.among(members.storages))
         is_same = (after.failed, after.pending) == (self.failed, self.pending)
+        is_same = is_same and members.draining == self.membership.draining
         return after if is_same else after._routed(after.tables)
 
     def _placed(self, schema: TableSchema, is_strict: bool) -> Self:
@@ -502,7 +495,8 @@ class TableConfig:
             if is_strict and isinstance(reason := self._tables[original.id].write, str):
                 raise Refusal(reason)
             return self._with(tables=self._tables | {schema.id: self._tables[original.id]})
-        live = tuple(each for each in self._state.founders if each in self.storages - self.pending)
+        staying = self.membership.staying()
+        live = tuple(each for each in self._state.founders if each in staying)
         try:
             table = _Table(live if schema.view else self._targets("create", name, live))
         except Refusal as refusal:
@@ -547,7 +541,7 @@ class TableConfig:
             if node not in _nodes(members.storages):
                 raise Refusal(f"{self.plugin} suspects {node!r}, which is not a live storage node")
             for process in sorted(each for each in members.storages if each.node == node):
-                if self._is_last_replica(process, members):
+                if not has_survivors(process, self._groups, members.staying()):
                     raise Refusal(f"{self.plugin} cannot expel {process}, which holds a last replica")
                 members = members.without(process)
         after = self._with(rules=saved)._settled(members)
@@ -583,8 +577,12 @@ class TableConfig:
             if responding != live and (kind == "write" or not responding):
                 down = min(self.pending.intersection(live))
                 return f"table {schema.name!r} is unavailable: {down} is not responding"
+            relieved = self.membership.relieved([live])
+            if kind == "read":
+                responding = tuple(each for each in responding if each not in relieved)
             try:
-                return self._targets(kind, schema.name, responding)
+                # The first destination of a write reports its result.
+                return tuple(sorted(self._targets(kind, schema.name, responding), key=relieved.__contains__))
             except Refusal as refusal:
                 if is_strict and isinstance(refusal, _Fault):
                     raise

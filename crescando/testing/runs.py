@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from crescando.engine.scan.engine import ScanEngine
 from crescando.testing.harness.attempt import DrawFaults, RunSeed, attempt
@@ -22,6 +23,12 @@ from crescando.testing.simulation.elastic import (
 )
 from crescando.testing.simulation.locks import LOCK_SITUATIONS, run_lock_seed
 from crescando.testing.simulation.migrations import MIGRATION_SITUATIONS, run_migration_seed
+from crescando.testing.simulation.outages import (
+    OUTAGE_KINDS,
+    OUTAGE_SITUATIONS,
+    draw_outage_faults,
+    run_outage_seed,
+)
 from crescando.testing.simulation.run import SPAN_S, run_seed
 from crescando.testing.simulation.session_runs import TRANSACTION_KINDS, draw_transaction_faults
 from crescando.testing.simulation.stages import STEPS
@@ -85,6 +92,9 @@ WORLDS: dict[str, WorldSpec] = {
     "cluster": WorldSpec(run_cluster_seed, draw_cluster_faults, KINDS),
     "elastic": WorldSpec(
         run_changing_seed, draw_changing_faults, ELASTIC_KINDS, tuple(f"step_{step}" for step in STEPS)
+    ),
+    "outages": WorldSpec(
+        partial(run_outage_seed, engine=small_engine), draw_outage_faults, OUTAGE_KINDS, OUTAGE_SITUATIONS
     ),
     "transactions": WorldSpec(
         run_transaction_seed, draw_transaction_faults, TRANSACTION_KINDS, TRANSACTION_SITUATIONS

@@ -15,6 +15,7 @@ class ScriptedMulticast:
 
     def __init__(self, lead: ProcessId | None = None) -> None:
         self.lead = lead
+        self.routers = () if lead is None else (lead,)
         self.next_number = 1
         self.acknowledged = 0
         self.n_unstable = 0

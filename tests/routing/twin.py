@@ -17,6 +17,7 @@ from typing import Final
 
 from crescando.errors import CrescandoError
 from crescando.routing.batch import Message
+from crescando.routing.control import OpenInquiry
 from crescando.routing.rubberband import (
     AddColumn,
     Contract,
@@ -84,6 +85,10 @@ class View:
     tables: tuple[TableSchema, ...] = ()
     changes: tuple[Underway, ...] = ()
     layout: MessageId | None = None
+    opened: tuple[ProcessId, ...] = ()
+    """The accused of every inquiry so far."""
+    evidence: frozenset[tuple[ProcessId, ProcessId]] = frozenset()
+    """(accused, voter or witness) of the latest inquiries."""
 
     @property
     def everyone(self) -> Processes:
@@ -315,10 +320,16 @@ def twin_after(view: View, message: Message) -> View:
             )
         case Leave(process):
             view = _gone(view, process)
-        case Suspect(accused):
+        case OpenInquiry(accused):
+            view = _opened(view, accused, convicted(view))
+        case Suspect(accused, inquiry, witnesses) if inquiry in (0, view.opened.count(accused)):
             view = replace(view, votes=view.votes | {(accused, message.sender)})
+            if accused in view.opened:
+                named = (message.sender, *(witnesses if inquiry else view.storages))
+                view = replace(view, evidence=view.evidence | {(accused, each) for each in named})
         case Trust(accused):
-            view = replace(view, votes=view.votes - {(accused, message.sender)})
+            vote = {(accused, message.sender)}
+            view = replace(view, votes=view.votes - vote, evidence=view.evidence - vote)
         case Reconfigure(transformation, copies, _):
             target = moved(_last_ring(view), view.replication, transformation)
             begun = Underway(at, target, copies, frozenset())
@@ -334,7 +345,7 @@ def twin_after(view: View, message: Message) -> View:
         case DropChange(change, _):
             view = _dropped(view, [each.id for each in view.changes].index(change), at)
     while True:
-        due = sorted(process for process in convicted(view) if not _is_last(view, process))
+        due = sorted(process for process in convicted(view) if _is_proven(view, process))
         able = view.storages - convicted(view)
         hopeless = [place for place, each in enumerate(view.changes) if not each.parties <= able]
         if due:
@@ -418,7 +429,27 @@ def _is_last(view: View, process: ProcessId) -> bool:
     return False
 
 
+def _is_proven(view: View, process: ProcessId) -> bool:
+    if process not in view.opened:
+        return not _is_last(view, process)
+    survivors = {each for each in view.storages - convicted(view) if (process, each) in view.evidence}
+    is_last = _is_last(replace(view, storages=frozenset({process, *survivors})), process)
+    return process in convicted(replace(view, votes=view.evidence)) and not is_last
+
+
+def _opened(view: View, accused: ProcessId, kept: Processes) -> View:
+    return replace(
+        view,
+        opened=(*view.opened, accused),
+        votes=frozenset((a, v) for a, v in view.votes if a != accused or a in kept),
+        evidence=frozenset((a, v) for a, v in view.evidence if a != accused),
+    )
+
+
 def _gone(view: View, process: ProcessId) -> View:
+    if process in view.supers:
+        for accused in sorted(set(view.opened)):
+            view = _opened(view, accused, convicted(view))
     return replace(
         view,
         clients=view.clients - {process},
@@ -449,7 +480,7 @@ def _config_destset(view: View, message: Message) -> Mapping[ProcessId, Scope] |
         case Leave(process):
             in_part = {party for change in view.changes for party in change.parties}
             is_allowed = process == sender and process not in in_ring | in_part
-        case Suspect(accused) | Trust(accused):
+        case OpenInquiry(accused) | Suspect(accused) | Trust(accused):
             is_allowed = sender.role == "super" and accused != sender and accused in view.everyone
         case CreateTable(schema):
             is_allowed = schema.name not in tables and _is_valid(schema)

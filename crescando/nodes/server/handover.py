@@ -1,5 +1,6 @@
-"""Before a storage node without a data directory stops, move the rows that only it holds to other nodes.
+"""Prepare a node's orderly stop: hand over its last replicas, and then `drain` it.
 
+A storage node without a data directory moves the rows that only it holds to other nodes.
 The Config lags behind failures, so a replica counts only if its node responds and is not stopping. A node
 marks itself as stopping before it polls the others. Of two replicas that stop together, at least one
 therefore sees that it cannot rely on the other.
@@ -19,8 +20,10 @@ from collections.abc import Iterator, Set
 from crescando.composition.hosting import HostedProcess
 from crescando.nodes.discovery import NodeClient
 from crescando.protocol.discovery import node_of
+from crescando.roles import drain as draining
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.core import Storage
+from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.keyspace import Contract, Replace, Transformation
@@ -37,6 +40,15 @@ GRACE_S = 10.0
 
 ATTEMPTS = 3
 """Attempts per move; a receiver that is short of memory aborts every one."""
+
+
+async def drain(hosted: HostedProcess) -> None:
+    """Take a storage process or supervisor out of service, in its event loop; see `roles.drain`."""
+    if isinstance(hosted.core, Storage | Supervisor):
+        drainer = draining.Drainer(hosted.core, time.monotonic())
+        while hosted.pump is not None and not drainer.poll(time.monotonic()):
+            hosted.pump.schedule_turn()
+            await asyncio.sleep(draining.POLL_S)
 
 
 def holds_last_copy(me: ProcessId, ring: Ring, staying: Set[ProcessId]) -> bool:

@@ -6,6 +6,8 @@ message                permitted senders
 join                   A non-member, for itself, as its first message.
 leave                  A member, for itself, if it has no ring position and no part in a change.
 suspect, trust, expel  Supervisors, about other members.
+open inquiry           Supervisors, about other members.
+drain, depart          Storage processes and supervisors, for themselves.
 create, drop, alter    Clients and supervisors.
 reconfigure            Administrators' clients and supervisors; a storage process only to give up
                        its own position. It must be planned for the current layout.

@@ -34,10 +34,10 @@ from crescando.routing.control import (
     CreateTable,
     Denied,
     DropChange,
-    Expel,
     Follow,
     Join,
     Leave,
+    MembershipMessage,
     MessageId,
     Pin,
     Publish,
@@ -45,14 +45,12 @@ from crescando.routing.control import (
     Ready,
     SealLoad,
     Stage,
-    Suspect,
     Sync,
-    Trust,
     Votes,
 )
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
-from crescando.routing.membership import AppMembership, Vote
+from crescando.routing.membership import AppMembership, Inquiry, Vote, replica_groups
 from crescando.routing.placement import Labels, rule_of
 from crescando.routing.rubberband.admission import admitted
 from crescando.routing.rubberband.changes import (
@@ -98,6 +96,8 @@ class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberba
     zones: tuple[KeyRange, ...] = (FULL_RING,)
     has_references: bool = False
     founding_replication: int = 0
+    inquiries: tuple[Inquiry, ...] = ()
+    draining: tuple[ProcessId, ...] = ()
 
 
 # A module global is ten times faster to look up than an enum member.
@@ -263,14 +263,14 @@ class Rubberband:
 
     @property
     def pending(self) -> frozenset[ProcessId]:
-        """Processes that a majority suspects, but that remain members as last live replicas."""
+        """Processes that a majority suspects, but that remain members for lack of a survivor."""
         return frozenset(self.membership.convicted())
 
     @property
     def standbys(self) -> tuple[ProcessId, ...]:
         """The responding storage processes with no position on the current or the target ring, sorted."""
         taken = {*self.ring.processes, *self.target.processes}
-        return tuple(sorted(self.storages - self.pending - taken))
+        return tuple(sorted(self.membership.staying() - taken))
 
     @property
     def target(self) -> Ring:
@@ -432,6 +432,8 @@ class Rubberband:
                     self.ring.zones,
                     self.ring.has_references,
                     self.founding_replication,
+                    self.membership.inquiries,
+                    tuple(sorted(self.membership.draining)),
                 )
             )
         return self._memo.encoded
@@ -452,6 +454,8 @@ class Rubberband:
             frozenset(encoded.storages),
             frozenset(encoded.supers),
             frozenset(encoded.votes),
+            encoded.inquiries,
+            frozenset(encoded.draining),
         )
         return cls(
             ring,
@@ -499,7 +503,8 @@ class Rubberband:
 
     def _cover(self) -> Cover:
         if self._memo.cover is None:
-            self._memo.cover = cover_of(self.ring, self.storages, self.pending, self._receiving())
+            relieved = self.membership.relieved(replica_groups(self.ring))
+            self._memo.cover = cover_of(self.ring, self.storages, self.pending, self._receiving(), relieved)
         return self._memo.cover
 
     def _write_everywhere(self) -> Route:
@@ -553,12 +558,8 @@ class Rubberband:
                 membership = membership.joined(process)
             case Leave(process):
                 membership = membership.without(process)
-            case Suspect(accused):
-                membership = membership.voted(accused, message.sender)
-            case Expel(processes):
-                membership = membership.expelled(processes)
-            case Trust(accused):
-                membership = membership.withdrawn(accused, message.sender)
+            case _ if isinstance(body, MembershipMessage):
+                membership = membership.after(body, message.sender, replica_groups(self.ring))
             case _ if isinstance(body, CatalogMessage):
                 after = self._with_catalog(self.catalog.after(body, message.sender))
                 return (self if after is self else self._share_cover(after)), frozenset()
@@ -626,6 +627,7 @@ class Rubberband:
         if (
             after.storages == self.storages
             and after.pending == self.pending
+            and after.membership.draining == self.membership.draining
             and after.ring == self.ring
             and after.changes == self.changes
         ):

@@ -68,6 +68,8 @@ class Cover:
         The live ring members that are not responding.
     receiving : mapping of ProcessId to int, optional
         For each receiver of a transfer, the mask of the ranges whose writes it also gets.
+    relieved : frozenset of ProcessId, optional
+        Draining processes, which get writes, but no reads, and report no results.
 
     Attributes
     ----------
@@ -81,8 +83,10 @@ class Cover:
         live: frozenset[ProcessId],
         pending: frozenset[ProcessId],
         receiving: Mapping[ProcessId, int] = NO_RECEIVERS,
+        relieved: frozenset[ProcessId] = frozenset(),
     ) -> None:
         self.ring = ring
+        self._relieved = relieved
         self._routes: dict[tuple[int, int, int], Route] = {}
         self._runs: dict[int, tuple[Submission, int, int, Routes]] = {}
         self._prepare(live, pending, receiving)
@@ -102,7 +106,8 @@ class Cover:
         # Process k owns the primary partitions k - f + 1 … k.
         self._owned = tuple(self._rotated(window, k - f + 1) for k in range(n))
         self._live = tuple(process in live for process in ring.processes)
-        self._readable = tuple(process in live and process not in pending for process in ring.processes)
+        serving = live - pending - self._relieved
+        self._readable = tuple(process in serving for process in ring.processes)
         # For each primary partition, the clockwise distance to its farthest readable owner, or -1.
         self._farthest = tuple(
             max((r for r in range(f) if self._readable[(i + r) % n]), default=-1) for i in range(n)
@@ -112,8 +117,8 @@ class Cover:
         unwritable = 0
         for i in range(n):
             owners = [(i + r) % n for r in range(f) if self._live[(i + r) % n]]
-            if owners and all(self._readable[k] for k in owners):
-                reports[owners[0]] |= 1 << i
+            if owners and pending.isdisjoint(ring.processes[k] for k in owners):
+                reports[next(k for k in owners if self._readable[k])] |= 1 << i
             else:
                 unwritable |= 1 << i
         self._reports = tuple(reports)  # By process, the partitions whose write results it reports.
@@ -275,7 +280,7 @@ class ZonedCover(Cover):
         first = 0
         for circle in self.ring.circles:
             received = {process: mask >> first for process, mask in receiving.items()}
-            self._zones.append((Cover(circle, live, pending, received), first))
+            self._zones.append((Cover(circle, live, pending, received, self._relieved), first))
             first += len(circle.key_ranges)
 
     def n_choices(self, mask: int) -> int:
@@ -304,10 +309,11 @@ class SharingCover(Cover):
         self, live: frozenset[ProcessId], pending: frozenset[ProcessId], receiving: Mapping[ProcessId, int]
     ) -> None:
         ring = self.ring
-        self._partitions = _partition_cover(ring)(ring, live, pending, receiving)
+        self._partitions = _partition_cover(ring)(ring, live, pending, receiving, self._relieved)
         self._references, self._around = 1 << len(ring.key_ranges), ring.mask((REFERENCE_RANGE,))
         self._members = [each for each in ring.processes if each in live]
         self._responding = [each for each in self._members if each not in pending]
+        self._serving = [each for each in self._responding if each not in self._relieved]
         self._receivers = [each for each, mask in sorted(receiving.items()) if mask & self._around]
 
     def mask(self, ranges: Iterable[tuple[int, int]]) -> int:
@@ -322,7 +328,7 @@ class SharingCover(Cover):
     def n_choices(self, mask: int) -> int:
         if rest := mask & ~self._references:
             return self._partitions.n_choices(rest)
-        return max(1, len(self._responding))
+        return max(1, len(self._serving))
 
     def read(self, mask: int, offset: int) -> Route:
         return self._cached_route(mask, offset % self.n_choices(mask), 0)
@@ -330,13 +336,13 @@ class SharingCover(Cover):
     def _read(self, mask: int, start: int, turn: int) -> Route:
         if rest := mask & ~self._references:
             return self._with_references(mask, self._partitions.read(rest, start))
-        if not self._responding:
+        if not self._serving:
             return Refusal("the reference tables are unavailable: no replica is responding")
-        return MappingProxyType({self._responding[start]: (REFERENCE_RANGE,)})
+        return MappingProxyType({self._serving[start]: (REFERENCE_RANGE,)})
 
     def _write(self, mask: int) -> Route:
         rest = mask & ~self._references
-        route = self._partitions.write(rest) if rest else {self._members[0]: ()}
+        route = self._partitions.write(rest) if rest else {(self._serving or self._members)[0]: ()}
         if rest == mask or isinstance(route, Refusal):
             return route
         if silent := [str(each) for each in self._members if each not in self._responding]:
@@ -352,16 +358,20 @@ class SharingCover(Cover):
         """Add the reference tables to the scope of the first destination, unless some scope has them."""
         if isinstance(route, Refusal) or not mask & self._references or mask & self._around:
             return route
-        process, scope = next(iter(route.items()))
+        process, scope = next(each for each in route.items() if each[0] not in self._relieved)
         return MappingProxyType({**route, process: tuple(sorted((*scope, REFERENCE_RANGE)))})
 
 
 def cover_of(
-    ring: Ring, live: frozenset[ProcessId], pending: frozenset[ProcessId], receiving: Mapping[ProcessId, int]
+    ring: Ring,
+    live: frozenset[ProcessId],
+    pending: frozenset[ProcessId],
+    receiving: Mapping[ProcessId, int],
+    relieved: frozenset[ProcessId],
 ) -> Cover:
     """Return the kind of `Cover` that a ring needs."""
     kind = SharingCover if ring.shares_references else _partition_cover(ring)
-    return kind(ring, live, pending, receiving)
+    return kind(ring, live, pending, receiving, relieved)
 
 
 def _partition_cover(ring: Ring) -> type[Cover]:

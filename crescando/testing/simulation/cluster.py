@@ -30,6 +30,7 @@ from crescando.routing.control import (
     CreateTable,
     DropColumn,
     DropTable,
+    OpenInquiry,
     RenameColumn,
     Suspect,
     encode_message,
@@ -406,7 +407,7 @@ class SimulatedCluster(World):
             if submitted.process.role == "super"
             for index in range(len(submitted.batch))
         )
-        return {vote.accused for vote in votes if isinstance(vote, Suspect)}
+        return {vote.accused for vote in votes if isinstance(vote, OpenInquiry | Suspect)}
 
     def _unreachable(self) -> set[ProcessId]:
         """Return the processes that may be accused soon: paused, or partitioned from a supervisor."""

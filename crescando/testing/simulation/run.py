@@ -9,6 +9,7 @@ from typing import Any
 
 from crescando.engine.base import Engine
 from crescando.protocol.requests import Isolation, ReadOutcome
+from crescando.roles.membership import DRAINED
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.config import Rubberband
 from crescando.testing.checks.checkers import (
@@ -200,7 +201,7 @@ def check_cluster(
     violations += [
         f"{process} failed: {node.stopped}"
         for process, node in world.nodes.items()
-        if node.stopped and not node.stopped.startswith(("expelled", "removed from the routers"))
+        if node.stopped and not node.stopped.startswith(("expelled", DRAINED, "removed from the routers"))
     ]
     violations += _check_completion(world, correct)
     violations += _check_replicas(world, model, log, timeline.last)

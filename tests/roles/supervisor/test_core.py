@@ -11,8 +11,9 @@ from crescando.protocol.messages import Watch as Question
 from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.roles.supervisor.core import SuperTiming, Supervisor
 from crescando.roles.supervisor.repair import HealingPolicy
-from crescando.routing.base import ExpelledEvent
+from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.batch import gather, submission
+from crescando.routing.control import OpenInquiry
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
 from crescando.routing.events import Event, Joined
 from crescando.routing.rubberband import ConfigMessage, Join, Rubberband, Suspect, Trust, decode_message
@@ -77,6 +78,7 @@ class Watch:
         output = Output()
         for _ in range(round(seconds / TIMING.ping_s)):
             self.now_s += TIMING.ping_s
+            self.core.on_progress(ROUTER, self.now_s)
             for process in alive:
                 self.core.on_message(process, Pong(self.now_s), self.now_s)
             output = self.core.flush(self.now_s)
@@ -126,7 +128,7 @@ def test_silence_is_voted_upon_once() -> None:
     assert watch.votes() == []
     watch.pass_time(20.0, alive=(S1, PEER, FIRST, CLIENT))
 
-    assert watch.votes() == [Suspect(S0)]
+    assert watch.votes() == [OpenInquiry(S0)]
     assert watch.core.suspicions == 1
 
 
@@ -137,7 +139,7 @@ def test_a_session_alone_is_no_sign_of_life() -> None:
         watch.pass_time(0.5, alive=(S1, PEER, FIRST, CLIENT))
         watch.core.on_disconnected(S0, watch.now_s)
 
-    assert watch.votes() == [Suspect(S0)]
+    assert watch.votes() == [OpenInquiry(S0)]
 
 
 def test_one_that_answers_again_is_trusted_again() -> None:
@@ -145,20 +147,56 @@ def test_one_that_answers_again_is_trusted_again() -> None:
     watch.connect(S0, S1, PEER)
     watch.pass_time(4.0, alive=(S1, PEER, FIRST, CLIENT))
 
+    watch.deliver(ME, OpenInquiry(S0))
+    watch.pass_time(1.0, alive=(S1, PEER, FIRST, CLIENT))
+
     watch.pass_time(1.0)
-    assert watch.votes() == [Suspect(S0), Trust(S0)]
+    assert watch.votes() == [OpenInquiry(S0), Suspect(S0, 1, (S1,)), Trust(S0)]
 
     watch.pass_time(4.0, alive=(S1, PEER, FIRST, CLIENT))
-    assert watch.votes() == [Suspect(S0), Trust(S0), Suspect(S0)]
+    assert watch.votes()[3:] == [OpenInquiry(S0)]
 
 
-def test_votes_are_numbered_consecutively() -> None:
+def test_an_inquiry_that_arrives_late_causes_no_vote() -> None:
+    watch = Watch()
+    watch.pass_time(4.0, alive=(S1, PEER, FIRST, CLIENT))
+    watch.pass_time(0.5)
+
+    watch.deliver(ME, OpenInquiry(S0))
+    watch.pass_time(2.0)
+
+    assert watch.votes() == [OpenInquiry(S0)]
+
+
+def test_the_answer_to_an_earlier_ping_makes_no_witness() -> None:
+    watch = Watch()
+    watch.pass_time(4.0, alive=(S1, PEER, FIRST, CLIENT))
+    watch.deliver(ME, OpenInquiry(S0))
+    watch.pass_time(0.5, alive=())
+
+    watch.core.on_message(S1, Pong(4.0), watch.now_s)
+    watch.pass_time(4.0, alive=())
+
+    assert Suspect(S0, 1, ()) in watch.votes()
+
+
+def test_a_config_without_inquiries_gets_an_unconditional_vote() -> None:
+    watch = Watch()
+    watch.pass_time(4.0, alive=(S1, PEER, FIRST, CLIENT))
+
+    watch.multicast.events.append(StableEvent(0, (NotStable(1, "refused", "unknown message"),)))
+    watch.pass_time(1.0, alive=(S1, PEER, FIRST, CLIENT))
+
+    assert watch.votes() == [OpenInquiry(S0), Suspect(S0, 0, (S1,))]
+
+
+def test_without_any_storage_only_replicas_are_accused() -> None:
     watch = Watch()
 
     watch.pass_time(4.0, alive=())
 
-    assert watch.votes() == [Suspect(accused) for accused in sorted(EVERYBODY)]
-    assert [batch.first for batch in watch.multicast.submitted] == [1, 2, 3, 4, 5]
+    assert watch.votes() == [OpenInquiry(S0), OpenInquiry(S1)]
+    assert [batch.first for batch in watch.multicast.submitted] == [1, 2]
 
 
 def test_refused_sessions_mean_that_nobody_is_there_any_more() -> None:
@@ -172,7 +210,7 @@ def test_refused_sessions_mean_that_nobody_is_there_any_more() -> None:
     watch.core.on_refused(S0, watch.now_s)
     watch.pass_time(0.5, alive=(S1, PEER, FIRST, CLIENT))
 
-    assert watch.votes() == [Suspect(S0)]
+    assert watch.votes() == [OpenInquiry(S0)]
 
 
 def test_a_process_without_a_first_heartbeat_gets_time_to_start() -> None:
@@ -184,7 +222,7 @@ def test_a_process_without_a_first_heartbeat_gets_time_to_start() -> None:
 
     watch.pass_time(0.5, alive=(S1, PEER, FIRST, CLIENT))
 
-    assert watch.votes() == [Suspect(S0)]
+    assert watch.votes() == [OpenInquiry(S0)]
 
 
 def test_a_client_asks_itself_for_its_session_and_is_told_who_there_is() -> None:
@@ -198,7 +236,7 @@ def test_a_client_asks_itself_for_its_session_and_is_told_who_there_is() -> None
         Ping(0.5, tuple(sorted(CONFIG.supers)), tuple(sorted(CONFIG.storages)))
     ]
     watch.pass_time(3.5, alive=(S0, S1, PEER, FIRST))
-    assert watch.votes() == [Suspect(CLIENT)]
+    assert watch.votes() == [OpenInquiry(CLIENT)]
 
 
 def test_a_sign_of_life_or_a_session_makes_refusals_count_anew() -> None:
@@ -237,7 +275,7 @@ def test_it_follows_who_is_a_member() -> None:
 
     assert output.connect == [new]
     watch.pass_time(4.0)
-    assert watch.votes() == [Suspect(new)]
+    assert watch.votes() == [OpenInquiry(new)]
 
 
 def test_one_that_is_no_member_any_more_is_left_alone() -> None:
@@ -279,7 +317,7 @@ def test_one_that_starts_later_joins_and_watches_nobody_before_it_is_told_of_any
     assert watch.core.follower.config == CONFIG
     assert set(output.connect) == {S0, S1, PEER}
     watch.pass_time(4.0, alive=(S1, PEER, CLIENT, FIRST))
-    assert watch.votes() == [Join(ME), Suspect(S0)]
+    assert watch.votes() == [Join(ME), OpenInquiry(S0)]
 
 
 def lagging(watch: Watch, *processes: ProcessId, router: ProcessId = ROUTER) -> None:
@@ -292,20 +330,22 @@ def test_one_that_lives_but_lags_is_voted_upon_until_it_gets_on() -> None:
     watch.connect(S0, S1, PEER)
     lagging(watch, S0)
     watch.pass_time(2.0, alive=EVERYBODY)
+    watch.deliver(ME, OpenInquiry(S0))
     lagging(watch, S0)
     watch.pass_time(2.0, alive=EVERYBODY)
-    assert watch.votes() == [Suspect(S0)]
+    assert watch.votes() == [OpenInquiry(S0), Suspect(S0, 1, (S1,))]
 
     lagging(watch)
     watch.pass_time(0.5, alive=EVERYBODY)
 
-    assert watch.votes() == [Suspect(S0), Trust(S0)]
+    assert watch.votes()[2:] == [Trust(S0)]
 
 
 def test_only_the_leader_says_who_lags() -> None:
     watch = Watch()
 
     lagging(watch, S0, router=ProcessId("router", "r2", 1))
+    watch.pass_time(1.0)
 
     assert watch.votes() == []
 
@@ -360,7 +400,7 @@ def test_an_own_pause_does_not_make_later_silence_longer() -> None:
     watch.core.flush(watch.now_s)
     watch.pass_time(4.0, alive=(S1, PEER, FIRST, CLIENT))
 
-    assert watch.votes() == [Suspect(S0)]
+    assert watch.votes() == [OpenInquiry(S0)]
 
 
 def test_one_that_refuses_is_probed_sooner() -> None:

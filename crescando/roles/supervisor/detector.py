@@ -1,0 +1,187 @@
+"""A supervisor's failure detector: decides from responses and timers which members are overdue.
+
+A member is overdue if it has not responded for `suspicion_s`, or if it responded once and now refuses
+connections; one that has never responded may still be starting. The leader can also report it as lagging or
+lost.
+
+Silence during an outage is no evidence of a failure, and connections recover one after another. The timers
+of silent members therefore restart:
+
+- after a pause of the supervisor, or a step of its clock;
+- when a majority of the routers responds again;
+- when another process responds again, unless the member had fallen silent well before it. A process that
+  stalls repeatedly thus cannot protect a dead one.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+from crescando.types import ProcessId
+
+RECONNECT_S = 3.0
+"""How long refusals and reports of lag are ignored after an outage, unless `suspicion_s` is shorter."""
+
+BACKOFF_S_MAX = 10.0
+"""Limit on the time allowed for TCP's retransmission backoff, which can last as long as the outage did."""
+
+
+@dataclass(frozen=True, slots=True)
+class SuperTiming:
+    """Failure detection timing of one supervisor. Times are in seconds.
+
+    Parameters
+    ----------
+    suspicion_s : float
+        Time without a response after which a process is suspected of having failed. Must be at least
+        twice ``ping_s``.
+    ping_s : float
+        Interval between pings to each process.
+    refusals : int
+        Number of consecutive refused connections after which a process that has responded before is
+        suspected, without waiting for ``suspicion_s``.
+    probe_s : float
+        Interval between attempts to reach a process that has refused a connection, and the time that a
+        suspected process has to answer a last probe.
+    """
+
+    suspicion_s: float = 3.0
+    ping_s: float = 0.5
+    refusals: int = 3
+    probe_s: float = 0.1
+
+
+@dataclass(slots=True)
+class Peer:
+    """The detector's state for one process.
+
+    Attributes
+    ----------
+    heard_s : float
+        When it last responded, or else when monitoring began.
+    deadline_s : float
+        When its silence makes it overdue.
+    answered_s : float
+        The send time of the last ping that it answered.
+    refusals_from_s, lag_from_s : float
+        The times before which refused connections and reports of lag are ignored.
+    """
+
+    heard_s: float
+    deadline_s: float
+    answered_s: float = -math.inf
+    refusals_from_s: float = -math.inf
+    lag_from_s: float = -math.inf
+    refusals: int = 0
+    was_refused: bool = False  # Since its last response; `refusals` also restarts with a connection.
+    has_responded: bool = False
+    is_lagging: bool = False
+    is_lost: bool = False
+    is_full: bool = False
+
+
+class FailureDetector:
+    """The timers of the monitored `members` and of the routers."""
+
+    def __init__(self, timing: SuperTiming) -> None:
+        self.timing = timing
+        self.members: dict[ProcessId, Peer] = {}
+        self.quorum_s = -math.inf
+        """When a majority of the routers was last known to be responding."""
+        self._routers: dict[ProcessId, Peer] = {}
+        self._stall_s = timing.suspicion_s / 3  # A longer delay counts as an interruption.
+        self._reconnect_s = min(RECONNECT_S, timing.suspicion_s)
+
+    def set_members(self, members: Iterable[ProcessId], now_s: float) -> None:
+        self.members = {each: self.members.get(each) or self._new_peer(now_s) for each in members}
+
+    def set_routers(self, routers: Iterable[ProcessId], now_s: float) -> None:
+        self._routers = {each: self._routers.get(each) or self._new_peer(now_s) for each in routers}
+
+    def _new_peer(self, now_s: float) -> Peer:
+        return Peer(now_s, now_s + self.timing.suspicion_s)
+
+    # Observations.
+
+    def on_refused(self, process: ProcessId) -> None:
+        if peer := self.members.get(process) or self._routers.get(process):
+            peer.refusals += 1
+            peer.was_refused = True
+
+    def on_response(self, process: ProcessId, now_s: float) -> None:
+        """Record a sign of life, which may end an outage."""
+        if process in self.members:
+            self._record_response(process, self.members[process], now_s)
+        elif process in self._routers:
+            was_isolated = self.quorum_s > -math.inf and not self.reaches_routers(now_s)
+            self._record_response(process, self._routers[process], now_s)
+            if self.reaches_routers(now_s):
+                if was_isolated:
+                    self.restart(now_s, outage_s=now_s - self.quorum_s + self._interruption_s)
+                self.quorum_s = now_s
+
+    def _record_response(self, process: ProcessId, peer: Peer, now_s: float) -> None:
+        if peer.has_responded and self._is_interrupted(peer, now_s):
+            peer.lag_from_s = now_s + self._reconnect_s
+            for member, other in self.members.items():
+                # Applications stall for reasons of their own, which must not delay a node's expulsion.
+                is_comparable = process.role != "client" or member.role == "client"
+                if is_comparable and other.heard_s >= peer.heard_s - self._interruption_s:
+                    self._restart_timer(other, now_s, now_s - peer.heard_s)
+        peer.heard_s, peer.deadline_s = now_s, now_s + self.timing.suspicion_s
+        peer.refusals, peer.refusals_from_s = 0, -math.inf
+        peer.has_responded, peer.was_refused = True, False
+
+    def on_report(self, lagging: Collection[ProcessId], lost: Collection[ProcessId], now_s: float) -> None:
+        """Record the leader's report of overdue confirmations and of members on lost nodes."""
+        has_recovered = any(peer.is_lagging and each not in lagging for each, peer in self.members.items())
+        for process, peer in self.members.items():
+            peer.is_lagging, peer.is_lost = process in lagging, process in lost
+            if has_recovered:
+                peer.lag_from_s = now_s + self._reconnect_s
+
+    def on_late_timer(self, delay_s: float, now_s: float) -> None:
+        """Restart the timers if the delay shows that this process was paused."""
+        if delay_s > self._stall_s:
+            self.restart(now_s)
+
+    def restart(self, now_s: float, outage_s: float = 0.0) -> None:
+        """Disregard all silence and lag so far."""
+        for peer in self.members.values():
+            peer.lag_from_s = now_s + self._reconnect_s
+            self._restart_timer(peer, now_s, outage_s)
+
+    def _restart_timer(self, peer: Peer, now_s: float, outage_s: float) -> None:
+        if self._is_interrupted(peer, now_s):
+            timeout_s = max(self.timing.suspicion_s, min(outage_s, BACKOFF_S_MAX))
+            peer.deadline_s = max(peer.deadline_s, now_s + timeout_s)
+            peer.refusals, peer.refusals_from_s = 0, now_s + self._reconnect_s
+
+    # Conclusions.
+
+    @property
+    def _interruption_s(self) -> float:
+        return self.timing.ping_s + self._stall_s
+
+    def _is_interrupted(self, peer: Peer, now_s: float) -> bool:
+        return peer.was_refused or now_s - peer.heard_s > self._interruption_s
+
+    def is_healthy(self, peer: Peer, now_s: float) -> bool:
+        """Return whether a process is responding, and the leader reports nothing against it."""
+        return peer.has_responded and not (
+            self._is_interrupted(peer, now_s) or peer.is_lagging or peer.is_lost
+        )
+
+    def is_overdue(self, peer: Peer, now_s: float) -> bool:
+        """Return whether a member appears to have failed."""
+        if peer.is_lost or now_s > peer.deadline_s:
+            return True
+        if peer.is_lagging and now_s >= peer.lag_from_s:
+            return True
+        return peer.has_responded and peer.refusals >= self.timing.refusals and now_s >= peer.refusals_from_s
+
+    def reaches_routers(self, now_s: float) -> bool:
+        """Return whether a majority of the routers is responding."""
+        return 2 * sum(self.is_healthy(peer, now_s) for peer in self._routers.values()) > len(self._routers)
