@@ -72,7 +72,7 @@ def run_node(
 ) -> int:
     """Run a node until it is signalled or stops by itself, and return its exit status.
 
-    The first SIGTERM or SIGINT hands over any last replica before stopping; a second one stops at once.
+    The first SIGTERM or SIGINT hands over any last replica and drains the node; a second one stops at once.
     Removal by an administrator also yields `EXIT_OK`.
 
     Parameters
@@ -101,6 +101,9 @@ def run_node(
     def should_stop() -> bool:
         return bool(signals) or is_cluster_stopping()
 
+    def is_hurried() -> bool:
+        return len(signals) > 1 or is_cluster_stopping()
+
     report_at_s = time.monotonic() + REPORT_S
 
     def ends_wait() -> bool:
@@ -121,7 +124,8 @@ def run_node(
         while not should_stop() and not node.ended.is_set():
             time.sleep(POLL_S)
         if signals and not is_cluster_stopping():
-            obstacle = node.hand_over(lambda: len(signals) > 1 or is_cluster_stopping())
+            obstacle = node.hand_over(is_hurried)
+            node.drain(is_hurried)
     except CrescandoError as error:
         failed(str(error))
         return EXIT_REFUSED if isinstance(error, NodeRefusedError) else EXIT_FAILED

@@ -44,7 +44,7 @@ from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.genesis import ProcessStart, record_of
 from crescando.nodes.recovery.participant import RecoveryParticipant
 from crescando.nodes.recovery.startup import NodeStartup
-from crescando.nodes.server.handover import GRACE_S, Handover
+from crescando.nodes.server.handover import GRACE_S, Handover, drain
 from crescando.nodes.server.registrar import Registrar
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import (
@@ -353,6 +353,16 @@ class Node:
             if is_cancelled() and outcome.cancel():
                 return "the handover was interrupted" if handover.is_last else ""
         return outcome.result()
+
+    def drain(self, is_cancelled: Callable[[], bool]) -> None:
+        """Leave the cluster through the log, so that no client waits for a failure detector."""
+        if self._processes is None:
+            return
+        outcome = self._run(drain(self._processes[self.me]))
+        while not wait([outcome], POLL_S).done:
+            if is_cancelled() and outcome.cancel():
+                return
+        outcome.result()
 
     @property
     def reason(self) -> str:
