@@ -84,6 +84,9 @@ class BasicBroadcast(Protocol[V]):
 
     The optional attribute ``is_quiet`` is true if the last message added no output for `flush`. If the
     attribute exists, the router may skip `flush` until other input arrives or the wake-up time is reached.
+
+    The optional method ``on_progress(peer, now_s)`` reports that a long message to or from a member is making
+    progress. It should only postpone timeouts, because no `flush` follows.
     """
 
     @property

@@ -54,6 +54,10 @@ class FailureDetector:
             self._set_gap(gap_s)
         self.last_seen_s = now_s
 
+    def on_progress(self, now_s: float) -> None:
+        """Record part of a message. A congested connection may stall, so allow one more `election_s`."""
+        self.last_seen_s = now_s + self.election_s
+
     def on_heartbeat(self, now_s: float) -> None:
         """Record a heartbeat, which also decays the longest gap."""
         self._set_gap(self.gap_s * DECAY)

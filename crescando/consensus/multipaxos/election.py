@@ -7,11 +7,13 @@ member waits for a random time so that candidates do not keep colliding.
 
 from __future__ import annotations
 
+import math
 import random
 from dataclasses import dataclass, field
 
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.consensus.multipaxos.detector import FailureDetector
+from crescando.consensus.multipaxos.timing import recovery_s
 from crescando.types import ProcessId
 
 
@@ -33,6 +35,8 @@ class Election:
         The members that granted the pre-vote; None if none is running.
     campaign_at_s : float or None
         When to start a pre-vote; None while following a leader.
+    recovered_at_s : float
+        When all connections should work again, if the last time without a leader was a network outage.
     """
 
     election_s: float
@@ -43,6 +47,9 @@ class Election:
     highest: int = field(init=False)
     granted: set[ProcessId] | None = None
     campaign_at_s: float | None = None
+    recovered_at_s: float = -math.inf
+    _campaigning_since_s: float | None = None
+    _preparing_until_s: float = -math.inf
     detector: FailureDetector = field(init=False)
 
     def __post_init__(self) -> None:
@@ -64,11 +71,27 @@ class Election:
     def follow(self, leader: ProcessId, now_s: float) -> None:
         """Accept the sender of a message as the leader, and cancel any candidacy."""
         if self.followed != leader:
-            self.followed = leader
+            self.set_leader(leader, now_s)
             self.detector.reset(now_s)
         self.detector.on_message(now_s)
         self.campaign_at_s = None
         self.granted = None
+
+    def extend_phase_one(self, now_s: float) -> None:
+        """Neither start nor support another election while a long promise is in transit."""
+        self._preparing_until_s = now_s + self.election_s / 2
+        if self.campaign_at_s is not None:
+            self.campaign_at_s = max(self.campaign_at_s, now_s + self.election_s)
+
+    def is_preparing(self, now_s: float) -> bool:
+        return now_s < self._preparing_until_s
+
+    def set_leader(self, leader: ProcessId, now_s: float) -> None:
+        """Record the winner of an election, which may be this member."""
+        self.followed = leader
+        since_s, self._campaigning_since_s = self._campaigning_since_s, None
+        if since_s is not None:
+            self.recovered_at_s = max(self.recovered_at_s, now_s + recovery_s(now_s - since_s))
 
     def has_live_leader(self, now_s: float) -> bool:
         """Return whether a leader is known and has not timed out."""
@@ -97,6 +120,8 @@ class Election:
         """Choose a ballot number above all known ones, and grant it to this member."""
         self.attempt = max(self.highest, promised.attempt) + 1
         self.granted = {me}
+        if self._campaigning_since_s is None:
+            self._campaigning_since_s = now_s
         self._back_off(now_s)
 
     def open_ballot(self, ballot: Ballot, now_s: float) -> None:

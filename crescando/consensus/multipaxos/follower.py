@@ -74,6 +74,7 @@ class Follower(ABC, Generic[V]):
         self._deferred: dict[int, tuple[ProcessId, Accept[V]]] = {}  # Proposals too far ahead to vote on.
         self._fetching: tuple[ProcessId, int] | None = None  # The open `Fetch`: peer and first instance.
         self._fetch_sent_s = self._fetch_timeout_s = 0.0
+        self._receiving_until_s = 0.0  # Until when the reply to the open `Fetch` is presumed in transit.
         self._change_took_effect = False
         self._out: BroadcastOutput[V] = BroadcastOutput()
 
@@ -241,7 +242,10 @@ class Follower(ABC, Generic[V]):
         """
         # A joiner asks for instance 0 to get a snapshot, which includes the membership.
         first = self.learned + 1 if self._knows_members else 0
-        is_open = self._fetching == (peer, first)
+        if self._fetching is not None and now_s < self._receiving_until_s:
+            return
+        # Any peer's snapshot will do, so a joiner has one request open at a time.
+        is_open = self._fetching == (peer, first) or (self._fetching is not None and not self._knows_members)
         if peer == self.me or (is_open and now_s < self._fetch_sent_s + self._fetch_timeout_s):
             return
         self._fetch_timeout_s = 2 * (self._fetch_timeout_s if is_open else self.timing.election_s)

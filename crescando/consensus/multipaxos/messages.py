@@ -140,6 +140,13 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="petition"):
     epoch: int
 
 
+class JoinReply(msgspec.Struct, frozen=True, array_like=True, tag="join-reply"):
+    """A follower's newest membership number. An applicant that lacks it fetches from one such follower."""
+
+    epoch: int
+    number: int
+
+
 class Removed(msgspec.Struct, frozen=True, array_like=True, tag="removed"):
     """Reports that the receiver is no longer a member, or that its epoch has ended."""
 
@@ -152,7 +159,7 @@ def epoch_of(message: Any) -> int | None:
     match message:
         case PreVote() | PreVoteReply():
             return message.attempt >> EPOCH_SHIFT
-        case Fetch() | JoinRequest() | Removed():
+        case Fetch() | JoinRequest() | JoinReply() | Removed():
             return message.epoch
         case Nack():
             return message.promised.epoch

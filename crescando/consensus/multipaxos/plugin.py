@@ -53,6 +53,7 @@ class MultiPaxos(Replica[Any]):
             m.HeartbeatReply,
             m.Nack,
             m.JoinRequest,
+            m.JoinReply,
             m.Removed,
         )
         return [

@@ -11,6 +11,7 @@ In order of priority:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 
@@ -53,10 +54,22 @@ class MembershipPolicy:
         """Forget an applicant that has disconnected."""
         self.applicants.pop(peer, None)
 
+    def expected(self, memberships: MembershipHistory) -> list[ProcessId]:
+        """Return the applicants that have a vacancy to fill or a predecessor to replace."""
+        nodes = [member.node for member in memberships.newest.members]
+        return [peer for peer in self.applicants if peer.node in nodes or len(nodes) < memberships.size]
+
     def due_changes(
-        self, memberships: MembershipHistory, connected: Collection[ProcessId], now_s: float
+        self,
+        memberships: MembershipHistory,
+        connected: Collection[ProcessId],
+        now_s: float,
+        since_s: float = -math.inf,
     ) -> Iterator[Change]:
-        """Yield the changes that are due, most urgent first. The leader proposes at most one."""
+        """Yield the changes that are due, most urgent first. The leader proposes at most one.
+
+        Silence before `since_s` is not counted.
+        """
         newest = memberships.newest
         for peer in [known for known in self.applicants if known in newest.members]:
             del self.applicants[peer]
@@ -71,7 +84,7 @@ class MembershipPolicy:
             yield Change(newest.number, add=waiting[0])
         self._replied_s = {member: self._replied_s.get(member, now_s) for member in newest.members}
         if len(newest.members) > self.minimum:
-            silent_s = {m: now_s - at_s for m, at_s in self._replied_s.items() if m != self.me}
+            silent_s = {m: now_s - max(at_s, since_s) for m, at_s in self._replied_s.items() if m != self.me}
             for member in sorted(silent_s, key=lambda m: silent_s[m], reverse=True):
                 if silent_s[member] > self.removal_s:
                     yield Change(newest.number, remove=member)

@@ -30,6 +30,7 @@ from crescando.consensus.multipaxos.messages import (
     Fetch,
     Heartbeat,
     HeartbeatReply,
+    JoinReply,
     JoinRequest,
     Nack,
     Prepare,
@@ -95,7 +96,6 @@ class Replica(Follower[V]):
         self.is_leader = False
         self._leader: Leader[V] | None = None
         self._tenure = Tenure(me, timing)
-        self._sent_membership: dict[ProcessId, int] = {}  # The membership number sent to each applicant.
         self._join_at_s: float | None = None  # When to ask to join again; None for a member.
         self._is_change_due = False  # Whether to consult `reconfiguration`; set at each heartbeat.
         self._wake_at_s: float | None = None
@@ -187,13 +187,26 @@ class Replica(Follower[V]):
         self._connected.discard(peer)
         self._tenure.answered_s.pop(peer, None)
         self.reconfiguration.forget(peer)
-        self._sent_membership.pop(peer, None)
         if self._fetching is not None and self._fetching[0] == peer:
             self._fetching = None
         self._election.suspect(peer, now_s)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         self._election.suspect(peer, now_s)
+
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Postpone the timeouts for the messages that may be waiting behind a transfer."""
+        election = self._election
+        if self.is_leader:
+            if peer in self._peers:
+                self._tenure.on_progress(peer, now_s)
+                self.reconfiguration.on_reply(peer, now_s)
+        elif peer == election.followed:
+            election.detector.on_progress(now_s)
+        elif self._leader is not None or peer == self.ballot.node:
+            election.extend_phase_one(now_s)
+        if self._is_fetching_from(peer):
+            self._receiving_until_s = now_s + 2 * self.timing.election_s
 
     def observe(self, ballot: Ballot, now_s: float) -> None:
         # A non-member can report any ballot, so it is not adopted: the next attempt would have to exceed it,
@@ -278,6 +291,7 @@ class Replica(Follower[V]):
             self._knows_members
             and peer not in self._peers
             and not isinstance(message, Accept | Heartbeat | Prepare)
+            and not (isinstance(message, Fetch) and peer in self.reconfiguration.applicants)
             and not (isinstance(message, Decided | Snapshot) and self._is_fetching_from(peer))
         ):
             # The sender may be a member whose addition is not learned yet. Leader messages are validated by
@@ -300,6 +314,8 @@ class Replica(Follower[V]):
                 self._on_promise(peer, message, now_s)
             case Nack():
                 self._on_member_ballot(message.promised, now_s)
+            case JoinReply() if not self._knows_members or message.number > self.membership.number:
+                self._fetch(peer, now_s)
             case Fetch():
                 self._on_fetch(peer, message)
             case Decided():
@@ -363,13 +379,11 @@ class Replica(Follower[V]):
     def _on_join_request(self, peer: ProcessId) -> None:
         """Record an applicant, and make sure that it can find the leader.
 
-        A follower sends it a snapshot, which lists the members, once per connection and membership.
+        A follower offers it a snapshot, which lists the members.
         """
         self.reconfiguration.on_join_request(peer)
-        newest = self.memberships.newest.number
-        if self.is_member and not self.is_leader and self._sent_membership.get(peer) != newest:
-            self._sent_membership[peer] = newest
-            self._out.snapshot_for.append(peer)
+        if self.is_member and not self.is_leader:
+            self._send(peer, JoinReply(self.epoch, self.memberships.newest.number))
 
     def _request_join(self, now_s: float) -> None:
         """Ask to join. The request is repeated, because the leader may change."""
@@ -403,6 +417,7 @@ class Replica(Follower[V]):
         """Grant it if no leader is alive, the ballot is higher, and the candidate needs no snapshot."""
         is_granted = (
             not self._election.has_live_leader(now_s)
+            and not self._election.is_preparing(now_s)
             and not self.is_backed(now_s)
             and message.attempt > self.acceptor.promised.attempt
             and message.learned >= self.learner.trimmed
@@ -499,7 +514,7 @@ class Replica(Follower[V]):
 
     def _become_leader(self, leader: Leader[V], now_s: float) -> None:
         leader.is_prepared = self.is_leader = True
-        self._election.followed = self.me
+        self._election.set_leader(self.me, now_s)
         self._tenure.begin(now_s)
         self.reconfiguration.reset()
         self.begin_round(now_s)
@@ -544,7 +559,8 @@ class Replica(Follower[V]):
             self._is_change_due = False
         elif self.can_propose():
             self._is_change_due = False
-            for change in self.reconfiguration.due_changes(self.memberships, self._connected, now_s):
+            since_s = self._election.recovered_at_s
+            for change in self.reconfiguration.due_changes(self.memberships, self._connected, now_s, since_s):
                 if not self.request_change(change):
                     return
 
@@ -557,7 +573,10 @@ class Replica(Follower[V]):
 
     def _trim_watermark(self) -> int:
         """Return the last instance that all members have learned, or a later one to bound memory."""
-        members = (member for known in self.memberships.governing for member in known.members)
+        members = [member for known in self.memberships.governing for member in known.members]
+        if self.reconfiguration.applicants:
+            # Keep what follows a joiner's snapshot, or it would need a second one.
+            members += self.reconfiguration.expected(self.memberships)
         floor = self.learner.lag_floor(self.timing.lag, self.timing.lag_bytes)
         return max(self._tenure.learned_by_all(members, self.learned), floor)
 

@@ -28,7 +28,7 @@ class Tenure:
     heartbeat_at_s : float
         When the next heartbeat is due.
     answered_s : dict of ProcessId to float
-        The *send* time of the last heartbeat that each member acknowledged.
+        The *send* time of the last heartbeat that each member acknowledged; see also `on_progress`.
     learned_by : dict of ProcessId to int
         The last instance that each member has learned.
     round : int
@@ -63,6 +63,10 @@ class Tenure:
         self.answered_s[peer] = max(message.sent_s, self.answered_s.get(peer, message.sent_s))
         self.learned_by[peer] = message.learned
         self.answered_round[peer] = max(message.round, self.answered_round.get(peer, 0))
+
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Count a transfer as a reply, with the allowance of `FailureDetector`. It confirms no round."""
+        self.answered_s[peer] = now_s + self.timing.election_s
 
     def retain(self, peers: Collection[ProcessId]) -> None:
         """Discard the replies of all other processes."""

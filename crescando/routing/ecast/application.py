@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from crescando.consensus.base import NO_BALLOT, Ballot
-from crescando.process import Output
+from crescando.process import Output, earliest
 from crescando.routing.base import ExpelledEvent, MulticastEvent, ReadsEvent, StableEvent
 from crescando.routing.batch import Submission
 from crescando.routing.ecast.messages import (
@@ -29,7 +29,9 @@ from crescando.routing.ecast.messages import (
     DeliverRead,
     Expelled,
     Fenced,
+    FromLeader,
     Outdated,
+    PathReply,
     Pulse,
     Resume,
     RouteRequest,
@@ -39,6 +41,7 @@ from crescando.routing.ecast.messages import (
     Stable,
 )
 from crescando.routing.ecast.outgoing import SendQueue
+from crescando.routing.ecast.path import CHECK_S, PathMonitor
 from crescando.types import NO_POSITION, ProcessId
 
 ROUTER = "router"
@@ -54,13 +57,14 @@ class Application:
 
     It keeps a connection to every router, starting with `routers`; the routers announce later changes.
     `delivered` and `confirmed` are log positions, while `acknowledged` is the sequence number up to which all
-    outcomes have arrived.
+    outcomes have arrived. `lead` is the leader, or the follower that relays to it. Routers of an earlier
+    cluster epoch than `epoch` refuse this process.
     """
 
-    def __init__(self, me: ProcessId, routers: Sequence[ProcessId]) -> None:
+    def __init__(self, me: ProcessId, routers: Sequence[ProcessId], *, epoch: int = 0) -> None:
         self.me = me
         self.routers = tuple(routers)
-        self._membership = (0, -1)  # The (epoch, number) of the router list in `routers`.
+        self._membership = (epoch, -1)  # The (epoch, number) of the router list in `routers`.
         self.ballot: Ballot = NO_BALLOT
         self.lead: ProcessId | None = None
         self.delivered: int = NO_POSITION
@@ -73,6 +77,7 @@ class Application:
         self.fenced = 0  # The number of deliveries rejected for an outdated ballot.
         self.confirmed: int = NO_POSITION
         self._outgoing = SendQueue()
+        self._path = PathMonitor()
         self._reconnect_at_s: dict[ProcessId, float] = {}
         self._backoff_s: dict[ProcessId, float] = {}
         self._confirm_to: ProcessId | None = None  # The router that is owed a confirmation.
@@ -117,6 +122,7 @@ class Application:
         if peer.role == ROUTER:
             self._reconnect_at_s.pop(peer, None)
             self._backoff_s.pop(peer, None)
+            self._path.on_connected(peer)
             self._out.send.append((peer, RouterHello(self._membership[0])))
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
@@ -137,8 +143,15 @@ class Application:
             self._backoff_s[peer] = min(2 * backoff_s, RECONNECT_S_MAX)
             self._reconnect_at_s[peer] = now_s + backoff_s
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Count the progress of a long message as a sign of life."""
+        if peer == self.lead:
+            self._path.silent_checks = 0
+
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        if peer.role != ROUTER:
+        if peer == self.lead:
+            self._path.silent_checks = 0
+        elif peer.role != ROUTER:
             return
         match message:
             case Deliver():
@@ -157,11 +170,19 @@ class Application:
                 self._on_expelled(message)
             case Outdated():
                 self._on_outdated(message)
+            case FromLeader():
+                self.on_message(peer, message.message, now_s)
+            case PathReply():
+                self._path.on_reply(peer, message)
 
     def _on_welcome(self, peer: ProcessId, message: RouterWelcome) -> None:
         if message.is_leader and message.ballot >= self.ballot:
             self.ballot = message.ballot
+            if peer not in (message.ballot.node, self.lead):
+                # A relay begins. The leader has closed the direct connection, but this end may never notice.
+                self._out.reset.append(message.ballot.node)
             self.lead = peer
+            self._path.silent_checks = 0
             self._outgoing.restart(message.learned, message.credit)
             if not self._holds_confirms:
                 self.confirmed = min(self.delivered, self._confirm_limit)
@@ -288,8 +309,15 @@ class Application:
             self._out.send.append((self.lead, Confirm(self.confirmed, is_starved)))
             self._reported_starved = is_starved
         out, self._out = self._out, Output()
+        if len(self.routers) > 1 and not self.is_expelled:
+            path = self._path
+            if path.check_at_s is None:
+                path.check_at_s = now_s + CHECK_S
+            elif now_s >= path.check_at_s:
+                out.send += path.check(self.routers, now_s, has_lead=self.lead is not None)
+            out.wake_at_s = path.check_at_s
         if self._reconnect_at_s:
-            out.wake_at_s = min(self._reconnect_at_s.values())
+            out.wake_at_s = earliest(out.wake_at_s, *self._reconnect_at_s.values())
         return out
 
     def _reconnect_due(self, now_s: float) -> None:

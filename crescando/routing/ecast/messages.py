@@ -6,6 +6,8 @@ unstable bytes that the receiver may have in flight.
 
 from __future__ import annotations
 
+from typing import ClassVar, Generic, TypeVar
+
 import msgspec
 
 from crescando.consensus.base import Ballot
@@ -14,6 +16,8 @@ from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.limits import SENDER_BYTES
 from crescando.routing.roster import Roster
 from crescando.types import ProcessId
+
+M = TypeVar("M")
 
 
 class InstanceBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
@@ -31,7 +35,7 @@ class InstanceBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
 
 
 class RouterHello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """An application process's first message on a connection, with the cluster epoch that it knows."""
+    """The first message on a connection to a router, with the cluster epoch that the sender knows."""
 
     epoch: int = 0
 
@@ -259,3 +263,42 @@ class QuorumStatus(msgspec.Struct, frozen=True, array_like=True, tag="quorum"):
     """Reports that a router has long had no majority-backed leader, or has one again."""
 
     has_leader: bool
+
+
+class PathProbe(msgspec.Struct, frozen=True, array_like=True, tag="path-probe"):
+    """Requests a `PathReply`; sent by an application process whose lead router is silent or unknown."""
+
+    is_urgent: ClassVar[bool] = True
+
+
+class PathReply(msgspec.Struct, frozen=True, array_like=True, tag="path-reply"):
+    """A router's sign of life, with the leader to which it can relay, if any."""
+
+    leader: ProcessId | None
+    is_urgent: ClassVar[bool] = True
+
+
+class RelayRequest(msgspec.Struct, frozen=True, array_like=True, tag="relay-request"):
+    """Asks a follower to relay this connection to `leader`. It is ignored if the leader has changed."""
+
+    leader: ProcessId
+
+
+class RelayProgress(msgspec.Struct, frozen=True, array_like=True, tag="relay-progress"):
+    """A follower's report that a long message is moving between it and a relayed process."""
+
+
+class ToLeader(msgspec.Struct, Generic[M], frozen=True, array_like=True, tag="to-leader"):
+    """A relayed message from `process`. A `RouterHello` opens the session, and None closes it."""
+
+    process: ProcessId
+    session: int
+    message: M | None
+
+
+class FromLeader(msgspec.Struct, Generic[M], frozen=True, array_like=True, tag="from-leader"):
+    """A relayed message for `process`. None closes the session."""
+
+    process: ProcessId
+    session: int
+    message: M | None

@@ -23,12 +23,16 @@ RECONNECT_S = 0.2
 
 
 class RouterPeers:
-    """Schedules connection attempts to other routers. `due_s` holds each one's next retry time."""
+    """Schedules connection attempts to other routers.
+
+    `due_s` holds each one's next retry time, and `greeted` those whose hello has named this router's epoch.
+    """
 
     def __init__(self, me: ProcessId, broadcast: AtomicBroadcast[Any]) -> None:
         self.me = me
         self.broadcast = broadcast
         self.due_s: dict[ProcessId, float] = {}
+        self.greeted: set[ProcessId] = set()
         self._connected: set[ProcessId] = set()
         self._notify_at_s = 0.0
         self._notified: set[ProcessId] = set()  # The former members already tried in this rotation.
@@ -50,6 +54,7 @@ class RouterPeers:
     def on_disconnected(self, peer: ProcessId) -> bool:
         """Record a closed connection; return whether this router should reconnect immediately."""
         self._connected.discard(peer)
+        self.greeted.discard(peer)
         if peer not in self.broadcast.peers or not self._initiates(peer):
             return False
         self.due_s.pop(peer, None)

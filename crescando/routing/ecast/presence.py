@@ -6,6 +6,10 @@ is not reported.
 
 from __future__ import annotations
 
+import math
+
+from crescando.consensus.multipaxos.timing import recovery_s
+
 
 class LeaderPresence:
     """A debounced flag: `has_leader` becomes false after `timeout_s` without a leader."""
@@ -13,6 +17,8 @@ class LeaderPresence:
     def __init__(self, timeout_s: float) -> None:
         self.timeout_s = timeout_s
         self.has_leader = True
+        self.recovered_at_s = -math.inf
+        """When all connections should work again, if the last absence was a network outage."""
         self._absent_since_s: float | None = None
 
     def update(self, *, is_present: bool, now_s: float) -> bool:
@@ -20,13 +26,19 @@ class LeaderPresence:
         if is_present and self._absent_since_s is None:
             return False
         before = self.has_leader
-        if is_present:
+        if is_present and self._absent_since_s is not None:
+            self.recovered_at_s = max(self.recovered_at_s, now_s + recovery_s(now_s - self._absent_since_s))
             self._absent_since_s, self.has_leader = None, True
         elif self._absent_since_s is None:
             self._absent_since_s = now_s
         elif now_s >= self._absent_since_s + self.timeout_s:
             self.has_leader = False
         return self.has_leader != before
+
+    def on_progress(self, now_s: float) -> None:
+        """Restart a running timeout, because the election may be waiting for a transfer between routers."""
+        if self.wake_at_s is not None:
+            self._absent_since_s = now_s
 
     @property
     def was_present(self) -> bool:

@@ -11,6 +11,7 @@ Invariants:
 - Two simultaneous leaders are safe: positions come from consensus, destinations reject the lower ballot, and
   duplicates are recognised by their sequence numbers.
 - Each destination is sent its unstable messages in log order, starting at the position that it reports.
+- A router of another cluster epoch is ignored, although it may have the name of a member.
 """
 
 from __future__ import annotations
@@ -34,11 +35,16 @@ from crescando.routing.ecast.messages import (
     Deliver,
     Expelled,
     Fenced,
+    FromLeader,
     InstanceBatch,
     LeaseRequest,
     Outdated,
+    PathProbe,
+    PathReply,
     Pulse,
     QuorumStatus,
+    RelayProgress,
+    RelayRequest,
     Resume,
     RouteRequest,
     RouterHello,
@@ -46,6 +52,7 @@ from crescando.routing.ecast.messages import (
     RouterWelcome,
     SnapshotReadRequest,
     StableUpTo,
+    ToLeader,
 )
 from crescando.routing.ecast.mseq import Departure, LearnedBatch, MSeq
 from crescando.routing.ecast.notices import stable_notices
@@ -53,6 +60,7 @@ from crescando.routing.ecast.peers import RouterPeers
 from crescando.routing.ecast.presence import LeaderPresence
 from crescando.routing.ecast.proposer import Proposer
 from crescando.routing.ecast.reads import ReadRouter
+from crescando.routing.ecast.relay import Forwarder, RelayedPeers, RelayPath
 from crescando.routing.ecast.snapshot import RouterSnapshot
 from crescando.routing.ecast.stability import SendWindow
 from crescando.routing.roster import Roster
@@ -71,6 +79,10 @@ ECAST_MESSAGES = frozenset(
         ConfigRequest,
         LeaseRequest,
         StableUpTo,
+        PathProbe,
+        RelayRequest,
+        ToLeader,
+        FromLeader,
     }
 )
 """The messages that the router handles itself. All others from routers go to the broadcast."""
@@ -108,6 +120,9 @@ class Router(Generic[C]):
         self._pulsed: deque[ProcessId] = deque()  # The processes yet to get a heartbeat in this rotation.
         self._snapshot_for: dict[ProcessId, None] = {}
         self.peers = RouterPeers(me, broadcast)
+        self.forwarder = Forwarder()
+        self.relayed = RelayedPeers()
+        self._foreign: set[ProcessId] = set()  # Connected routers of other epochs.
         self._is_leaderless = True
         # A broadcast that has `is_quiet` needs flushing only after relevant input or at its wake-up time.
         self._may_be_quiet = hasattr(broadcast, "is_quiet")
@@ -148,19 +163,29 @@ class Router(Generic[C]):
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
         """Handle a new connection. An application process counts as connected only after its hello."""
         if peer.role == self.me.role:
+            self._out.send.append((peer, RouterHello(self.broadcast.epoch)))
             self.peers.on_connected(peer)
             self.broadcast.on_connected(peer, now_s)
             self._needs_flush = True
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Handle a closed connection. Unconfirmed deliveries are sent again after reconnection."""
+        self.forwarder.on_disconnected(peer, self._out)
         if peer.role == self.me.role:
+            for process in self.relayed.behind(peer):
+                self._end_session(process)
+            self._foreign.discard(peer)
             self.broadcast.on_disconnected(peer, now_s)
             self._needs_flush = True
             self._snapshot_for.pop(peer, None)
             if self.peers.on_disconnected(peer):
                 self._out.connect.append(peer)
-            return
+        elif peer not in self.relayed.paths:
+            self._end_session(peer)
+
+    def _end_session(self, peer: ProcessId) -> None:
+        """Discard the state of an application process's direct or relayed connection."""
+        self.relayed.close(peer, self._out)
         self._connected.pop(peer, None)
         self._acknowledged.pop(peer, None)
         self.reads.on_disconnected(peer)
@@ -175,13 +200,27 @@ class Router(Generic[C]):
             self._needs_flush = True
             self.peers.retry_later(peer, now_s)
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Postpone the timeouts of a peer while a long message to or from it makes progress."""
+        if peer.role != self.me.role:
+            self.lag_monitor.on_progress(peer, now_s)
+            self.forwarder.forward(peer, RelayProgress(), self._out)
+        elif peer not in self._foreign:
+            self.presence.on_progress(now_s)
+            for process in self.relayed.behind(peer):
+                self.lag_monitor.on_progress(process, now_s)
+            if hasattr(self.broadcast, "on_progress"):
+                self.broadcast.on_progress(peer, now_s)
+
     def on_executed(self, result: Any, now_s: float) -> None:
         """Routers execute nothing."""
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message, and set `is_quiet` if it produces no output."""
         kind = type(message)
-        if kind is Confirm:
+        if (self._foreign or self.relayed.paths or self.forwarder.sessions) and self._divert(peer, message):
+            self.is_quiet = False
+        elif kind is Confirm:
             # Checked first, because half of a leader's messages are confirmations.
             self.is_quiet = not self._confirm(peer, message.position, message.is_starved)
         elif kind is RouteRequest:
@@ -196,8 +235,20 @@ class Router(Generic[C]):
             if not self.is_quiet:
                 self._needs_flush = True
 
+    def _divert(self, peer: ProcessId, message: Any) -> bool:
+        """Forward or drop a message that this router must not handle; return whether it was one."""
+        if peer in self._foreign:
+            return True
+        if isinstance(message, PathProbe | RelayRequest):
+            return False
+        if peer in self.relayed.paths and isinstance(message, RouterHello):
+            self._end_session(peer)
+        return peer in self.relayed.paths or self.forwarder.forward(peer, message, self._out)
+
     def _dispatch(self, peer: ProcessId, message: Any, now_s: float) -> None:
         match message:
+            case RouterHello() if peer.role == self.me.role:
+                self._on_router_hello(peer, message.epoch)
             case RouterHello():
                 self._on_hello(peer, message)
             case Resume():
@@ -218,6 +269,49 @@ class Router(Generic[C]):
             case StableUpTo():
                 if peer.role == self.me.role and not self.broadcast.is_leader:
                     self.log.set_hint(message)
+            case PathProbe():
+                self._out.send.append((peer, PathReply(self._relay_target)))
+            case RelayRequest() if peer in self._connected and message.leader == self._relay_target:
+                self.forwarder.open(peer, message.leader, self.broadcast.epoch, self._out)
+            case ToLeader() if peer in self.peers.greeted and message.process.role != self.me.role:
+                self._on_relayed(RelayPath(peer, message.session), message.process, message.message, now_s)
+            case FromLeader():
+                self.forwarder.on_reply(peer, message, self._out)
+
+    def _on_router_hello(self, peer: ProcessId, epoch: int) -> None:
+        own = self.broadcast.epoch
+        if epoch == own:
+            self.peers.greeted.add(peer)
+            return
+        # The connection stays open, so that the obsolete router receives the hello that stops it.
+        self._foreign.add(peer)
+        if epoch > own:
+            self._out.stop = f"cluster epoch {epoch} has begun; this router belongs to epoch {own}"
+
+    @property
+    def _relay_target(self) -> ProcessId | None:
+        """The leader, if it is another router and connected."""
+        leader = self.broadcast.leader
+        return leader if leader in self.peers.greeted else None
+
+    def _on_relayed(self, path: RelayPath, process: ProcessId, message: Any, now_s: float) -> None:
+        """Handle a message that a follower has relayed, as if the process had sent it directly."""
+        if isinstance(message, RouterHello):
+            self._end_session(process)
+            self.relayed.open(process, path)
+        if self.relayed.paths.get(process) != path:
+            return
+        match message:
+            case None:
+                self._end_session(process)
+            case Confirm():
+                self._confirm(process, message.position, message.is_starved)
+            case RouteRequest():
+                self._on_route(process, message.submission)
+            case RelayProgress():
+                self.lag_monitor.on_progress(process, now_s)
+            case _:
+                self._dispatch(process, message, now_s)
 
     def change_routers(self, *, add: ProcessId | None = None, remove: ProcessId | None = None) -> str:
         """Propose adding a standby or removing a router; return an error message or an empty string."""
@@ -242,6 +336,10 @@ class Router(Generic[C]):
     def _on_hello(self, peer: ProcessId, message: RouterHello) -> None:
         if message.epoch > self.broadcast.epoch:
             # The peer knows a later epoch, so this router is obsolete.
+            self._out.reset.append(peer)
+            return
+        if peer.role != "client" and 0 < message.epoch < self.broadcast.epoch:
+            # A survivor of an earlier epoch must not confirm or vote for the member that now has its name.
             self._out.reset.append(peer)
             return
         self._connected[peer] = None
@@ -289,7 +387,8 @@ class Router(Generic[C]):
         if self._is_leading and self.broadcast.is_backed(now_s):
             # Only the current leader receives confirmations. A deposed one would see every process as
             # lagging.
-            lagging = self.lag_monitor.overdue(now_s)
+            self.lag_monitor.on_poll(now_s)
+            lagging = self.lag_monitor.overdue(now_s, self.presence.recovered_at_s)
         config = self.log.mseq.config.encode() if message.wants_config else b""
         storages = sorted(member for member in self.log.mseq.config.members() if member.role == "storage")
         nodes = getattr(self.broadcast, "lost_nodes", ())
@@ -488,9 +587,20 @@ class Router(Generic[C]):
             )
         if is_behind:
             wake_at_s = now_s
+        if self.forwarder.sessions:
+            self.forwarder.retain(broadcast.leader, self._out)
+        if self.relayed.paths:
+            self._redirect()
         out, self._out = self._out, Output()
         out.wake_at_s = wake_at_s
         return out
+
+    def _redirect(self) -> None:
+        """Send this turn's output for relayed processes through their followers."""
+        for process in self._out.reset.copy():
+            if process in self.relayed.paths:
+                self._end_session(process)
+        self.relayed.redirect(self._out)
 
     def _lead(self, now_s: float) -> None:
         """Send the leader's deliveries, heartbeats and stability notices."""

@@ -5,7 +5,10 @@ Messages that contain batches are serialised in a packed form with the same tag;
 
 from __future__ import annotations
 
-from typing import TypeVar
+from collections.abc import Sequence
+from functools import reduce
+from operator import or_
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -19,13 +22,18 @@ from crescando.routing.ecast.messages import (
     DeliverRead,
     Expelled,
     Fenced,
+    FromLeader,
     InstanceBatch,
     Lease,
     LeaseRequest,
     Outdated,
+    PathProbe,
+    PathReply,
     Pulse,
     QuorumStatus,
     ReadRefused,
+    RelayProgress,
+    RelayRequest,
     Resume,
     RouteRequest,
     RouterHello,
@@ -34,6 +42,7 @@ from crescando.routing.ecast.messages import (
     SnapshotReadRequest,
     Stable,
     StableUpTo,
+    ToLeader,
 )
 from crescando.routing.packed import (
     PackedDelivery,
@@ -105,14 +114,15 @@ def _leader(message: Deliver | DeliverRead | Pulse) -> ProcessId:
 
 _TO_ROUTER = [(role, "router") for role in ("client", "storage", "super")]
 _FROM_ROUTER = [(router, role) for role, router in _TO_ROUTER]
+_BETWEEN_ROUTERS = [("router", "router")]
 
-MESSAGES = (
-    *(Declaration(kind, _TO_ROUTER) for kind in (RouterHello, Resume, Fenced, Confirm, ConfigRequest)),
+_SESSION_MESSAGES = (
+    Declaration(RouterHello, [*_TO_ROUTER, *_BETWEEN_ROUTERS]),
+    *(Declaration(kind, _TO_ROUTER) for kind in (Resume, Fenced, Confirm, ConfigRequest)),
     *(
         Declaration(kind, _FROM_ROUTER)
         for kind in (RouterWelcome, Routers, Stable, Expelled, Outdated, ConfigState, QuorumStatus)
     ),
-    Declaration(StableUpTo, [("router", "router")]),
     Declaration(LeaseRequest, [("storage", "router")]),
     Declaration(Lease, [("router", "storage")]),
     Declaration(ReadRefused, [*_FROM_ROUTER, ("storage", "client")]),
@@ -151,4 +161,38 @@ MESSAGES = (
         pack=lambda m: _DeliverRead(m.ballot, m.position, m.previous, tuple(map(pack_delivery, m.parts))),
         unpack=lambda m: DeliverRead(m.ballot, m.position, m.previous, tuple(map(unpack_delivery, m.parts))),
     ),
+)
+"""The messages between an application process and the leader, which a follower can relay."""
+
+
+def _envelope(kind: Any, roles: Sequence[tuple[str, str]], contents: Sequence[Declaration]) -> Declaration:
+    """Declare a relay's envelope, which holds one of `contents` in its wire form."""
+
+    def converted(envelope: Any, converters: dict[type, Any]) -> Any:
+        convert = converters.get(type(envelope.message))
+        return kind(envelope.process, envelope.session, convert(envelope.message)) if convert else envelope
+
+    packers = {each.message: each.pack for each in contents}
+    unpackers = {each.form: each.unpack for each in contents}
+    return Declaration(
+        kind[reduce(or_, [each.message for each in contents])],
+        roles,
+        form=kind[reduce(or_, [each.form or each.message for each in contents])],
+        pack=lambda envelope: converted(envelope, packers),
+        unpack=lambda envelope: converted(envelope, unpackers),
+    )
+
+
+def _session_messages(roles: Sequence[tuple[str, str]]) -> list[Declaration]:
+    return [each for each in _SESSION_MESSAGES if not set(each.roles).isdisjoint(roles)]
+
+
+MESSAGES = (
+    *_SESSION_MESSAGES,
+    Declaration(StableUpTo, _BETWEEN_ROUTERS),
+    Declaration(PathProbe, _TO_ROUTER),
+    Declaration(PathReply, _FROM_ROUTER),
+    Declaration(RelayRequest, _TO_ROUTER),
+    _envelope(ToLeader, _BETWEEN_ROUTERS, [*_session_messages(_TO_ROUTER), Declaration(RelayProgress)]),
+    _envelope(FromLeader, [*_BETWEEN_ROUTERS, *_FROM_ROUTER], _session_messages(_FROM_ROUTER)),
 )

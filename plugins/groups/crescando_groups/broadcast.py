@@ -190,6 +190,12 @@ class GroupBroadcast:
         if self._is_peer(peer):
             self._member.on_connection(peer.node, False, now_s)
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Postpone the timeouts for the messages that may be waiting behind a transfer."""
+        if self._is_peer(peer):
+            self._member.context.links[peer.node].on_progress(now_s)
+            self.values.on_progress(peer.node, now_s, is_leader=peer == self.ballot.node)
+
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message from a router of the group, and ignore any other."""
         if not self._is_peer(peer):

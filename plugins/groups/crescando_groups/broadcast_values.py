@@ -44,7 +44,8 @@ class Values:
         self._decisions: deque[tuple[int, int]] = deque()
         self._snapshot: Snapshot[Any] | None = None
         self._fetched = self._n_fetches = 0
-        self._retry_at_s = 0.0
+        self._retry_at_s = self._receiving_until_s = 0.0
+        self._source = ""  # The peer of the last fetch.
 
     def decide(self, last: int) -> None:
         """Fill the undecided instances up to `last` with the current attempt's values."""
@@ -68,6 +69,11 @@ class Values:
         if self._is_needed(value):
             self.pending[value.attempt, value.instance] = value
             self.outbox.append((peer, ValueAck(value.attempt, value.instance, self.learned)))
+
+    def on_progress(self, peer: str, now_s: float, *, is_leader: bool) -> None:
+        """Fetch nothing while the missing values may be in transit."""
+        if is_leader or peer == self._source:
+            self._receiving_until_s = now_s + self._timing.election_s / 2
 
     def on_fetch(self, peer: str, fetch: Fetch) -> None:
         """Send the requested value if it is here, or request a snapshot if it was trimmed."""
@@ -115,9 +121,11 @@ class Values:
         is_waiting = self.learned < self._fetched and now_s < self._retry_at_s
         if self.learned == self.decided or is_waiting or self._snapshot is not None or not peers:
             return
+        if now_s < self._receiving_until_s:
+            return
         ahead = [peer for peer in peers if self.reported[peer] > self.learned]
         self._n_fetches += 1
-        source = (ahead or peers)[self._n_fetches % len(ahead or peers)]
+        source = self._source = (ahead or peers)[self._n_fetches % len(ahead or peers)]
         # A peer that is ahead will reply, possibly with much data; any other may have nothing.
         self._retry_at_s = now_s + (self._timing.election_s if ahead else self._timing.heartbeat_s)
         self._fetched = min(self.decided, self.learned + self._timing.window)

@@ -119,6 +119,10 @@ class Link:
         self._unreported_bytes += sum(map(_size, new))
         return new + frame.unreliable
 
+    def on_progress(self, now_s: float) -> None:
+        """Restart the timeout, because frames may be waiting behind a long message."""
+        self._heard_s = now_s
+
     def check(self, now_s: float) -> bool:
         """Suspect a silent peer; return whether that happened now."""
         if self.is_trusted and now_s >= self._heard_s + self._timeout_s:

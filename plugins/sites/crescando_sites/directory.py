@@ -72,6 +72,12 @@ class Directory:
         if known is None or (beacon.attempt, peer) >= (known[1].attempt, known[0]):
             self.coordinators[beacon.site], self.heard_s[beacon.site] = (peer, beacon), now_s
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Count a transfer to or from a coordinator as its heartbeat."""
+        for site, (coordinator, _) in self.coordinators.items():
+            if coordinator == peer:
+                self.heard_s[site] = now_s
+
     def keep(self, view: View) -> None:
         """Forget sites that are not active."""
         self.coordinators = {site: x for site, x in self.coordinators.items() if site in view.sites}

@@ -111,6 +111,8 @@ class Sites:
         self._now_s, self._tick_at_s = 0.0, -math.inf
         self._out: BroadcastOutput[Any] = BroadcastOutput()
         self._is_excluded = False
+        self._transferring_until_s = -math.inf  # Until when a transfer within this site counts as running.
+        self._recovered_at_s = -math.inf  # When all connections should work again after an outage.
         self.membership = directory.membership(view)
         self.round = 0
 
@@ -213,6 +215,11 @@ class Sites:
     def _silent(self, limit_s: float) -> tuple[str, ...]:
         others = [site for site in self._log.view.sites if site != self._site] if self._log.view else []
         return self._directory.silent(others, self._now_s, limit_s)
+
+    def _suspects(self) -> tuple[str, ...]:
+        """Return the sites that were silent for `disaster_s`, not counting an outage of the whole network."""
+        is_recovering = self._now_s < self._recovered_at_s + self._disaster_s
+        return () if is_recovering else self._silent(self._disaster_s)
 
     def _ballot_in(self, view: View) -> Ballot:
         assert self._local is not None
@@ -339,6 +346,16 @@ class Sites:
         if local := self._local_for(peer):
             local.on_refused(peer, now_s)
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Postpone the timeouts for the messages that may be waiting behind a transfer."""
+        if local := self._local_for(peer):
+            local.on_progress(peer, now_s)
+            self._transferring_until_s = now_s + self._timing.election_s
+            return
+        self._directory.on_progress(peer, now_s)
+        if self._primary is not None:
+            self._primary.on_progress(peer, now_s)
+
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message from a router."""
         home = self._directory.node_sites.get(peer.node)
@@ -359,6 +376,8 @@ class Sites:
     def _on_beacon(self, peer: ProcessId, beacon: Beacon, now_s: float) -> None:
         """Stop if this site was declared lost; after a restart, rejoin according to the view."""
         self._directory.on_beacon(peer, beacon, now_s)
+        if self._primary is not None and (beacon.is_transferring or now_s < self._transferring_until_s):
+            self._primary.on_progress(peer, now_s)
         view = beacon.view
         if view is None:
             return
@@ -479,7 +498,7 @@ class Sites:
         term = directory.next_term(view.term, self._name)
         if self._declared:
             self._declared &= {site.name for site in view.sites}
-        if lost := self._declared or set(self._silent(self._disaster_s)):
+        if lost := self._declared or set(self._suspects()):
             survivors = tuple(site for site in view.sites if site.name not in lost)
             is_declared = self._declared or directory.is_agreed(lost, survivors[1:])
             if is_declared and survivors[0] == self._site:
@@ -516,13 +535,26 @@ class Sites:
         self._tick_at_s, self._announced = now_s + self._timing.election_s / 4, state
         if view is not None:
             directory.keep(view)
+            if 2 * len(self._silent(self._disaster_s / 2)) > len(view.sites):
+                self._recovered_at_s = now_s + self._disaster_s
             directory.merge(Roster(x.name, x.generation, -1, x.founders) for x in view.sites)
         if local is not None and site is not None:
             own = local.membership
             directory.merge([Roster(site.name, site.generation, own.number, own.members)])
             if local.is_leader:
-                suspects, rosters = self._silent(self._disaster_s), tuple(directory.rosters.values())
-                beacon = Beacon(site, local.ballot.attempt, view, self._is_established, suspects, rosters)
+                rosters, is_transferring = (
+                    tuple(directory.rosters.values()),
+                    now_s < self._transferring_until_s,
+                )
+                beacon = Beacon(
+                    site,
+                    local.ballot.attempt,
+                    view,
+                    self._is_established,
+                    self._suspects(),
+                    rosters,
+                    is_transferring,
+                )
                 self._out.send += [(peer, beacon) for peer in self._connected if not self._local_for(peer)]
         if (membership := directory.membership(view)) != self.membership:
             self.membership = self._out.membership = membership

@@ -89,7 +89,8 @@ class Beacon(msgspec.Struct, frozen=True, array_like=True, tag="sites.beacon"):
     """A coordinator's heartbeat to the other sites.
 
     `view` is None until a returning site has its snapshot, and `is_established` once all its sites have
-    adopted it. `attempt` identifies the coordinator's election within its site.
+    adopted it. `attempt` identifies the coordinator's election within its site. With `is_transferring`, a
+    long message within the site delays its acknowledgements.
     """
 
     site: Site
@@ -98,6 +99,7 @@ class Beacon(msgspec.Struct, frozen=True, array_like=True, tag="sites.beacon"):
     is_established: bool
     suspects: tuple[str, ...]
     rosters: tuple[Roster, ...]
+    is_transferring: bool = False
 
 
 class RejoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="sites.waiting"):

@@ -67,6 +67,12 @@ class Primary:
                 link.stored, link.round = max(link.stored, message.end), max(link.round, message.round)
                 link.heard_s = now_s
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Keep the link to a coordinator whose acknowledgement is waiting for a transfer."""
+        for link in self.links.values():
+            if link.target and link.target[0] == peer:
+                link.heard_s = now_s
+
     def next_append(self, link: Link) -> Append[Any]:
         """Return what a backup has not been sent, or the whole uncommitted suffix on a new link."""
         log = self._log

@@ -24,6 +24,7 @@ from crescando.routing.ecast.messages import (
     RouterWelcome,
     Stable,
 )
+from crescando.routing.ecast.path import CHECK_S
 from crescando.routing.ecast.stability import entry_of
 from crescando.types import NO_POSITION, ProcessId, position
 from tests.routing.ecast.parties import CLIENT, R1, R2, S0, S1, batch, of, point, write
@@ -382,7 +383,7 @@ def test_a_lost_or_refused_session_is_asked_for_again_after_a_pause() -> None:
 
     output = app.flush(1.0 + RECONNECT_S)
     assert output.connect == [R1, R2]
-    assert output.wake_at_s is None
+    assert output.wake_at_s == 1.0 + CHECK_S
 
 
 def test_no_confirmation_goes_to_a_router_that_is_gone() -> None:
