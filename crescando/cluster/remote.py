@@ -60,6 +60,7 @@ from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.limits import ClientLimits
+from crescando.routing.ecast.application import Application
 from crescando.routing.roster import Roster, Standing, newest
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread, new_event_loop
@@ -208,7 +209,8 @@ class RemoteCluster(Administration):
     def _make_core(self, kind: type[C]) -> C:
         me, described = self._next_process(), self._description
         limits = ClientLimits(request_bytes=described.request_bytes or REQUEST_BYTES_MAX)
-        return make_client(kind, me, decode_config(described.config), described.routers, limits)
+        multicast = partial(Application, epoch=described.roster.epoch if described.roster else 0)
+        return make_client(kind, me, decode_config(described.config), described.routers, limits, multicast)
 
     def _discover(self) -> asyncio.Task[StoreConfig | None]:
         """Look for a working router; all sessions share one search."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from crescando.composition.components import Components, MulticastFactory, make_client
@@ -94,7 +95,7 @@ class Assembly:
         self.config = config or self.components.make_config(spec, self.names.storages, self.names.supers)
         if spec.balancing.is_on and not isinstance(self.config, Rubberband):
             raise unsupported(self.config, "balancing")
-        self._multicast = multicast or Application
+        self._multicast = multicast or partial(Application, epoch=epoch)
         self._broadcast = broadcast or self._make_broadcast
 
     def router(

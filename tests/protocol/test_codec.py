@@ -42,6 +42,7 @@ from crescando.protocol.requests import Explanation
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast
 from crescando.routing.ecast.snapshot import take_snapshot
+from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster
 from crescando.routing.rubberband import Copy, Expand, MessageId, Suspect, happenings
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, LoadId, ProcessId
@@ -70,6 +71,8 @@ WRITTEN = Written.of(5, 9, (Count(FULL_RING, 3, 1, Rejection((None, 7, 1.5, "k",
 PATH = AccessPath("k = ?", "point", 1.0)
 CHANGE = MessageId(CLIENT, 3)
 PIN = pinned.PinId(CLIENT, 4)
+APPLICANT = Applicant(NodeRecord("storage", "s1", ("db2", 7421), {"region": "eu"}), ("db1", 7421))
+ROSTER = Roster(FoundingSettings(3, 3, 3, 3, is_durable=True), (APPLICANT.record,), "start", 2, 5)
 EVENTS = tuple(
     happenings.Event(1 << 30, what)
     for what in (
@@ -167,8 +170,12 @@ MESSAGES: list[Any] = [
     description.Describe(),
     description.Recover("attempt", 2, b"plan"),
     description.Recovering("attempt", 1, b"holding", "fault"),
-    description.StartupRequest("a reason"),
-    description.Startup("token", 2, "view", "store", 3, b"genesis"),
+    description.StartupRequest(APPLICANT, "a reason"),
+    description.Startup(APPLICANT, ROSTER.settings, roster=ROSTER, genesis=b"genesis"),
+    description.ShareRoster(ROSTER),
+    description.Enrol(APPLICANT, "start", 2),
+    description.RemoveNode("s1", "removed"),
+    description.RosterReply(ROSTER, "a fault"),
     description.ReadFile("view", "generation-000003", -1),
     description.FileContent(b"data", ("log-000001",)),
     description.ChangeRouters(remove=ProcessId("router", "r1", 1)),
@@ -355,6 +362,7 @@ SPEAKING_OF_OTHERS = {
     ecast.StableUpTo,
     ecast.RouterWelcome,
     description.NodeStatus,
+    description.Startup,
 }
 """Those that name processes, and not the one that sends them."""
 
