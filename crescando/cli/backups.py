@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import crescando
-from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file, url_of
+from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file
 from crescando.cli.output import printable
 from crescando.cli.target import open_directory
 from crescando.errors import SpecError
@@ -53,13 +53,7 @@ def _recover(args: argparse.Namespace) -> int:
     file, folder = find_file(args.file)
     with chdir(folder):
         done = recover(file, client_credentials(file.certificates, ADMIN), force=args.force)
-    with crescando.connect(
-        url_of(file),
-        tls=folder / file.certificates,
-        client=ADMIN,
-        transport=file.spec.transport,
-        connect_s=120,
-    ) as store:
+    with connected(file, folder, connect_s=120) as store:
         rows = {name: store.table(name).count() for name in store.tables()}
     if args.json:
         print(json.dumps(asdict(done) | {"rows": rows}))

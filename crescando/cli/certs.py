@@ -105,7 +105,7 @@ def _init(args: argparse.Namespace) -> int:
 def _issue(args: argparse.Namespace) -> int:
     certificates = _certificates()
     authority = certificates.Authority(args.dir)
-    options = {} if args.days is None else {"lifetime": datetime.timedelta(days=_days(args.days))}
+    options = {} if args.days is None else {"lifetime": datetime.timedelta(days=checked_days(args.days))}
     names = [certificates.with_right(name) if args.admin else (name,) for name in args.names]
     if args.together is not None:
         together = [name for each in names for name in each]
@@ -120,7 +120,8 @@ def _issue(args: argparse.Namespace) -> int:
     return 0
 
 
-def _days(days: float) -> float:
+def checked_days(days: float) -> float:
+    """Return the value of ``--days``, or raise `SpecError`."""
     if not 0 < days <= 3650:
         raise SpecError(f"--days must be greater than 0 and at most 3650, not {days:g}")
     return days

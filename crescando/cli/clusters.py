@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import logging
+import math
 import os
 import signal
 import subprocess
@@ -25,6 +26,7 @@ from crescando.errors import SpecError
 if TYPE_CHECKING:
     from crescando.cluster.remote import RemoteCluster
     from crescando.nodes.clusterfile import ClusterFile
+    from crescando.nodes.launch.run_directory import RunRecord
     from crescando.session.store import Store
     from crescando.types import ProcessId
 
@@ -43,9 +45,10 @@ _CLEAR = "\x1b[H\x1b[2J"
 def register(commands: Any) -> None:
     up = commands.add_parser(
         "up",
-        help="start a cluster, or one of its nodes, on this host",
+        help="start a cluster, or some of its nodes, on this host",
         description="Start each node in the cluster file as a separate process on this host and report "
-        "when the cluster is ready. Ctrl-C stops it. With --node, run a single node.",
+        "when the cluster is ready. Ctrl-C stops it. In a folder from 'crescando hosts', run the nodes of "
+        "that host. With --node, run a single node.",
     )
     up.add_argument(
         "-f", "--file", type=Path, default=DEFAULT_FILE, help=f"cluster file (default: {DEFAULT_FILE})"
@@ -61,14 +64,14 @@ def register(commands: Any) -> None:
         type=seconds,
         metavar="SECONDS",
         default=None,
-        help="seconds to wait for startup (default: 120)",
+        help="seconds to wait for startup (default: 120, and no limit in a host's folder)",
     )
     up.add_argument("--node", metavar="NAME", help="run only this node, in the foreground")
     up.add_argument(
         "--found",
         action="store_true",
-        help="with --node: start as a founding member of a new cluster, instead of joining a running one; "
-        "use only on the first start",
+        help="with --node or in a host's folder, without data_dir: found a new cluster instead of joining a "
+        "running one; use only on the first start",
     )
     up.add_argument(
         "--replace",
@@ -87,7 +90,8 @@ def register(commands: Any) -> None:
     up.set_defaults(run=_up)
 
     down = commands.add_parser(
-        "down", help="stop the cluster started from this directory; without data_dir its rows are lost"
+        "down",
+        help="stop the nodes started from this directory; a whole cluster without data_dir loses its rows",
     )
     down.add_argument(
         "-f",
@@ -203,27 +207,32 @@ def _up(args: argparse.Namespace) -> int:
     from crescando.nodes.server.lifecycle import READY_S
 
     file = read_cluster_file(args.file).giving_up(args.without)
-    timeout_s = READY_S if args.timeout is None else args.timeout
+    default_s = math.inf if file.host else READY_S
+    timeout_s = default_s if args.timeout is None else args.timeout
     if args.node is not None:
         if args.detach:
             raise SpecError("--node cannot be combined with --detach; omit -d, or use a service manager")
         return _run_node(file, args, timeout_s)
-    if args.found:
+    if args.found and not file.host:
         raise SpecError("--found requires --node; omit it to start the whole cluster")
     if args.detach:
-        return _up_detached(file, timeout_s)
-    launcher = Launcher(file, _print)
+        return _up_detached(file, args)
+    launcher = Launcher(file, _print, founds=args.found, replaces=args.replace)
     started_s = time.monotonic()
     with launcher.running():
         if launcher.wait_ready(timeout_s):
             _report_set_aside(file)
             _report_ready(
-                f"the cluster {file.name!r} is ready after {time.monotonic() - started_s:.1f} s: "
-                f"{url_of(file)}"
+                f"{_subject(file)} is ready after {time.monotonic() - started_s:.1f} s: {url_of(file)}"
             )
             launcher.watch()
-    _print(f"the cluster {file.name!r} has stopped")
-    return 0
+    _print(f"{_subject(file)} has stopped")
+    return launcher.exit_status
+
+
+def _subject(run: ClusterFile | RunRecord) -> str:
+    """Name what a launcher runs."""
+    return f"the host {run.host}" if run.host else f"the cluster {run.name!r}"
 
 
 def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> int:
@@ -256,35 +265,50 @@ def _report_ready(line: str) -> None:
     notify("READY=1")
 
 
-def _up_detached(file: ClusterFile, timeout_s: float) -> int:
-    """Start a launcher in the background, and return once the cluster is ready or the launcher has failed."""
-    from crescando.nodes.launch.launcher import launcher_command
-    from crescando.nodes.launch.run_directory import RUN_ROOT, find_running, make_folder
+def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
+    """Start a launcher in the background, and return once its nodes are ready or it has failed."""
+    from crescando.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, find_running, make_folder
 
     folder = make_folder(RUN_ROOT, file.name)
+    path = folder / LAUNCHER_LOG
     # Append mode, because the log may be truncated while the launcher writes to it.
-    with (folder / "launcher.log").open("a+b") as log:
+    with path.open("ab") as log, path.open(errors="replace") as output:
         log.truncate(0)
-        command = launcher_command(file, timeout_s)
         launcher = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            _foreground_command(args),
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
         )
         try:
             while launcher.poll() is None:
+                progress = output.read() if file.host else ""
                 running = find_running(file.name)
                 if running is not None and running.pid == launcher.pid and running.is_ready:
+                    sys.stderr.write(progress.partition(f"{_subject(file)} is ready")[0])
                     _report_set_aside(file)
-                    _print(f"the cluster {file.name!r} is ready: {url_of(file)}")
+                    _print(f"{_subject(file)} is ready: {url_of(file)}")
                     return 0
+                sys.stderr.write(progress)
                 time.sleep(POLL_S)
         except BaseException:
             # An interrupted start must not leave a cluster running.
             _stop_launcher(launcher, folder)
             raise
         # The failed launcher has removed its directory, but its log is still open here.
-        log.seek(0)
-        print(log.read().decode(errors="replace").strip(), file=sys.stderr)
+        sys.stderr.write(output.read())
     return max(launcher.returncode, 0) or 2
+
+
+def _foreground_command(args: argparse.Namespace) -> list[str]:
+    from crescando.runtime.children import python_command
+
+    options = [f"--file={args.file}", *(f"--without={node}" for node in args.without)]
+    options += [f"--{flag}" for flag in ("found", "replace") if getattr(args, flag)]
+    if args.timeout is not None:
+        options.append(f"--timeout={args.timeout}")
+    return python_command("crescando", "up", *options)
 
 
 def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:
@@ -313,9 +337,21 @@ def _down(args: argparse.Namespace) -> int:
         raise SpecError(
             "no cluster is running in this directory; change to the directory it was started from"
         )
-    stop_cluster(running)
-    _print(f"the cluster {running.name!r} has stopped")
+    if running.host:
+        _stop_host(running)
+    else:
+        stop_cluster(running)
+    _print(f"{_subject(running)} has stopped")
     return 0
+
+
+def _stop_host(running: RunRecord) -> None:
+    """Wait while a host's nodes drain, and show what a detached launcher logs before it deletes its log."""
+    from crescando.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, stop_cluster
+
+    with (RUN_ROOT / running.name / LAUNCHER_LOG).open("a+", errors="replace") as log:
+        stop_cluster(running, math.inf)
+        sys.stderr.write(log.read().removesuffix(f"{_subject(running)} has stopped\n"))
 
 
 @contextmanager
@@ -355,13 +391,19 @@ def demo_cluster(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
 
 
 @contextmanager
-def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]:
-    """Connect to a cluster as its administrator."""
+def connected(file: ClusterFile, folder: Path, **options: Any) -> Iterator[Store[RemoteCluster]]:
+    """Connect to a cluster as its administrator, through any node of the file that still exists."""
     from crescando.cluster.remote import connect
+    from crescando.nodes.credentials import certificate_path
 
-    with connect(
-        url_of(file), tls=folder / file.certificates, client=ADMIN, transport=file.spec.transport
-    ) as store:
+    certificates = folder / file.certificates
+    if file.host and not certificate_path(certificates, "client", ADMIN).exists():
+        raise SpecError(
+            f"the folder of {file.host} has no administrator's certificate; run this command on the "
+            "operator's machine"
+        )
+    url = f"crescando://{','.join(entry.address for entry in file.entries)}"
+    with connect(url, tls=certificates, client=ADMIN, transport=file.spec.transport, **options) as store:
         yield store
 
 
@@ -369,13 +411,12 @@ def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]
 
 
 def _status(args: argparse.Namespace) -> int:
-    from crescando.nodes.credentials import client_credentials
+    from crescando.nodes.credentials import observer_credentials
     from crescando.nodes.launch.rolling import wait_for
     from crescando.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
-    with chdir(folder):
-        credentials = client_credentials(file.certificates, ADMIN)
+    credentials = observer_credentials(folder / file.certificates)
     if args.wait is not None:
         health, reason = wait_for(lambda: fetch_health(file, credentials), args.wait)
         print(json.dumps(health.to_json()) if args.json else health)

@@ -7,10 +7,11 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, TextIO
 
-from crescando.cli.clusters import ADMIN, DEFAULT_FILE, WATCH_S, find_file
+from crescando.cli.clusters import DEFAULT_FILE, WATCH_S, find_file
 from crescando.dashboard import PORT
 
 HOST = "127.0.0.1"
@@ -43,17 +44,19 @@ def _dashboard(args: argparse.Namespace) -> int:
 def serving(path: Path | None, port: int, host: str = HOST) -> Iterator[str]:
     """Serve the dashboard of a cluster and yield its URL."""
     from crescando.dashboard.server import Dashboard
-    from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.credentials import client_credentials
+    from crescando.nodes.credentials import observer_credentials
     from crescando.nodes.monitor.health import Health, fetch_health
 
     file, folder = find_file(path)
     certificates = folder / file.certificates
-    client_credentials(certificates, ADMIN)  # Report a missing certificate before listening.
+    observer_credentials(certificates)  # Report a missing certificate before listening.
 
     def health() -> Health:
-        # Nodes may be added and certificates renewed while the dashboard runs.
-        return fetch_health(read_cluster_file(file.path), client_credentials(certificates, ADMIN))
+        nonlocal file
+        # Certificates may be renewed, and every node of the file replaced, while the dashboard runs.
+        found = fetch_health(file, observer_credentials(certificates))
+        file = replace(file, entries=tuple(node.entry for node in found.nodes))
+        return found
 
     dashboard = Dashboard(health, WATCH_S)
     try:

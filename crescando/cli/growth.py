@@ -30,12 +30,14 @@ def register(commands: Any) -> None:
         help="a replica adds read capacity, a partition adds room for rows, and a standby awaits a failure",
     )
     command.add_argument(
-        "--address", metavar="HOST:PORT", help="where it listens (default: the next port of [storages])"
+        "--address", metavar="HOST:PORT", help="where it listens (default, on one host: the next port)"
     )
     command.set_defaults(run=_add_node)
 
 
 def _add_node(args: argparse.Namespace) -> int:
+    from crescando.nodes.credentials import observer_credentials
+    from crescando.nodes.discovery import survey
     from crescando.nodes.launch.additions import add_storage
 
     file, folder = find_file(args.file)
@@ -44,29 +46,34 @@ def _add_node(args: argparse.Namespace) -> int:
         # A cluster that does not respond must not get a changed file.
         if (idle := cluster.status().standbys) and args.purpose != "standby":
             print(f"note: {idle[0].node} remains on standby; crescando expand would use it", file=sys.stderr)
-        file, entry = add_storage(file, args.address)
+        roster = survey(file, observer_credentials(file.certificates)).roster
+        file, entry = add_storage(file, args.address, roster)
         print(f"added {entry.node} at {entry.address} to {file.path}", file=sys.stderr, flush=True)
-        _await_member(cluster, entry, _have_started(file, entry, args.timeout))
-        if args.purpose == "standby":
-            print(f'{{"standby": "{entry.node}"}}' if args.json else f"{entry.node} is on standby")
-            return 0
-        before = cluster.plan("expand", entry.node).before
-        # An under-replicated ring gains a replica anyway, and must keep promising the missing ones.
-        is_more = args.purpose == "replica" and before.replication == before.promised
-        replication = before.promised + 1 if is_more else None
-        if refusal := cluster.plan("expand", entry.node, replication=replication).refusal:
-            raise SpecError(f"{entry.node} remains on standby: {refusal}")
-        await_move(cluster.expand(entry.node, replication=replication), args)
+        await_member(cluster, entry, _have_started(file, entry, args.timeout))
+        assign_rows(cluster, entry, args)
     return 0
+
+
+def assign_rows(cluster: RemoteCluster, entry: NodeEntry, args: argparse.Namespace) -> None:
+    """Give a new standby the purpose that ``--as`` names."""
+    if args.purpose == "standby":
+        print(f'{{"standby": "{entry.node}"}}' if args.json else f"{entry.node} is on standby")
+        return
+    before = cluster.plan("expand", entry.node).before
+    # An under-replicated ring gains a replica anyway, and must keep promising the missing ones.
+    is_more = args.purpose == "replica" and before.replication == before.promised
+    replication = before.promised + 1 if is_more else None
+    if refusal := cluster.plan("expand", entry.node, replication=replication).refusal:
+        raise SpecError(f"{entry.node} remains on standby: {refusal}")
+    await_move(cluster.expand(entry.node, replication=replication), args)
 
 
 def _have_started(file: ClusterFile, entry: NodeEntry, timeout_s: float) -> float:
     """Print how to start the node, unless the launcher does; return how long to wait for it."""
     from crescando.nodes.credentials import certificate_for
-    from crescando.nodes.launch.additions import is_local
     from crescando.nodes.launch.run_directory import find_running, request_start
 
-    if is_local(entry) and (running := find_running(file.name)) is not None:
+    if file.is_local(entry) and (running := find_running(file.name)) is not None:
         request_start(running, entry.node)
         return min(timeout_s, LAUNCH_S)
     print(
@@ -78,7 +85,8 @@ def _have_started(file: ClusterFile, entry: NodeEntry, timeout_s: float) -> floa
     return timeout_s
 
 
-def _await_member(cluster: RemoteCluster, entry: NodeEntry, timeout_s: float) -> None:
+def await_member(cluster: RemoteCluster, entry: NodeEntry, timeout_s: float) -> None:
+    """Wait until a storage node has joined, or raise `DeadlineError`."""
     deadline_s = time.monotonic() + timeout_s
     while all(each.node != entry.node for each in cluster.config().storages):
         if time.monotonic() > deadline_s:

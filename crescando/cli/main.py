@@ -22,6 +22,7 @@ from crescando.cli import (
     elastic,
     files,
     growth,
+    hosts,
     plugins,
     restart,
     sql,
@@ -105,6 +106,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     demo.set_defaults(run=_demo)
     starter.register(commands)
+    hosts.register(commands)
     certs.register(commands)
     clusters.register(commands)
     dashboard.register(commands)

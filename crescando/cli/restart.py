@@ -13,10 +13,11 @@ import shlex
 import signal
 import subprocess
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file, seconds
-from crescando.errors import CrescandoError, DeadlineError, SpecError
+from crescando.cli.clusters import add_cluster_options, connected, find_file, seconds
+from crescando.errors import CredentialsError, CrescandoError, DeadlineError, SpecError
 
 if TYPE_CHECKING:
     from crescando.nodes.clusterfile import ClusterFile, NodeEntry
@@ -32,12 +33,13 @@ def register(commands: Any) -> None:
         description="Restart each node and wait until the cluster is ready again. Refuses if the cluster "
         "is unhealthy, or if stopping a node would lose rows or the router majority.",
     )
-    restart.add_argument("nodes", nargs="*", metavar="NODE", help="nodes to restart (default: all)")
+    restart.add_argument("nodes", nargs="*", metavar="NODE", help="nodes or hosts to restart (default: all)")
     restart.add_argument("--rolling", action="store_true", required=True, help="restart one node at a time")
     restart.add_argument(
         "--exec",
         metavar="COMMAND",
         help="command that restarts a node, run without a shell after substituting {node} and {host}; "
+        "without {node}, it must restart all nodes of the host; "
         "required unless the cluster was started from this directory with 'crescando up'",
     )
     restart.add_argument(
@@ -52,14 +54,20 @@ def register(commands: Any) -> None:
 
 
 def _restart(args: argparse.Namespace) -> int:
-    from crescando.nodes.credentials import client_credentials
+    from crescando.nodes.credentials import observer_credentials
+    from crescando.nodes.discovery import survey
     from crescando.nodes.launch.rolling import RollingRestart
     from crescando.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
-    entries = [file.entry(node) for node in args.nodes]
+    with suppress(CredentialsError):  # It is reported after any error in the arguments.
+        file = survey(file, observer_credentials(folder / file.certificates)).file
+    # The launcher of a host can restart only its own nodes.
+    names = args.nodes or ([file.host] if file.host and args.exec is None else [])
+    entries = [entry for name in names for entry in _named(file, name)]
     restart = _by_launcher(file) if args.exec is None else _by_command(args.exec, args.timeout)
-    credentials = client_credentials(folder / file.certificates, ADMIN)
+    credentials = observer_credentials(folder / file.certificates)
+    by_host = args.exec is not None and "{node}" not in args.exec
 
     def replace(process: ProcessId) -> None:
         with connected(file, folder) as store:
@@ -69,10 +77,15 @@ def _restart(args: argparse.Namespace) -> int:
         record = {"node": process.node, "process": str(process)}
         print(json.dumps(record) if args.json else f"{process.node} restarted as {process}", flush=True)
 
-    RollingRestart(file, lambda: fetch_health(file, credentials), restart, replace, report, args.timeout).run(
-        entries
-    )
+    RollingRestart(
+        file, lambda: fetch_health(file, credentials), restart, replace, report, args.timeout, by_host
+    ).run(entries)
     return 0
+
+
+def _named(file: ClusterFile, name: str) -> list[NodeEntry]:
+    """Return the nodes of a host, or the node of that name."""
+    return [entry for entry in file.remaining if entry.host == name] or [file.entry(name)]
 
 
 def _by_launcher(file: ClusterFile) -> Callable[[NodeEntry], None]:
@@ -84,7 +97,7 @@ def _by_launcher(file: ClusterFile) -> Callable[[NodeEntry], None]:
     if running is None or running.file != str(file.path.resolve()):
         raise SpecError(
             f"the cluster of {file.path} was not started from this directory; specify how to restart a node, "
-            "such as --exec 'ssh {host} systemctl restart --no-block crescando@{node}'"
+            "such as --exec 'ssh {host} systemctl restart --no-block crescando'"
         )
     if not file.restart:
         raise SpecError(
@@ -106,8 +119,8 @@ def _by_command(template: str, timeout_s: float) -> Callable[[NodeEntry], None]:
         words = shlex.split(template)
     except ValueError as error:
         raise SpecError(f"--exec is not a valid command: {error}") from error
-    if "{node}" not in template:
-        raise SpecError("--exec must contain {node}, so that it restarts only that node")
+    if "{node}" not in template and "{host}" not in template:
+        raise SpecError("--exec must contain {node} or {host}, so that it restarts only that node or host")
 
     def restart(entry: NodeEntry) -> None:
         command = [word.replace("{node}", entry.node).replace("{host}", entry.host) for word in words]

@@ -12,7 +12,7 @@ from crescando.errors import SpecError
 
 STARTER = """\
 # Nine nodes on this host; any one of them can fail or restart while the cluster stays available.
-# Paths are relative to the working directory.
+# Paths are relative to the working directory. For several hosts, use: crescando hosts init
 
 [cluster]
 name = "crescando"      # must match the certificates
@@ -37,9 +37,6 @@ port = 7461
 
 [monitoring]            # /metrics, /healthz and /readyz at each node's port + 2000
 enabled = false
-
-[addresses]             # for several hosts, list every node
-# s1 = "10.0.0.1:7421"
 """
 
 

@@ -32,6 +32,9 @@ HOST = "127.0.0.1"
 PORTS = {"routers": 7401, "storages": 7421, "supers": 7461}
 """Default port of the first node of each role; the others count up from it."""
 
+EVERY_INTERFACE = "*"
+"""The value of ``cluster.listen`` that binds all IPv4 and IPv6 addresses."""
+
 MONITORING_OFFSET = 2000
 """Default distance between a node's own port and its monitoring port."""
 
@@ -64,6 +67,8 @@ _CLUSTER: dict[str, type] = {
     "meter": bool,
     "data_dir": str,
     "without": list,
+    "host": str,
+    "unused": list,
 }
 _GROUP: dict[str, type] = {"count": int, "standby": int, "host": str, "port": int}
 _MONITORING: dict[str, type] = {"enabled": bool, "host": str, "port_offset": int, "ports": dict}
@@ -99,16 +104,21 @@ class NodeEntry:
     @property
     def address(self) -> str:
         """Host and port."""
-        return f"{self.host}:{self.port}"
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     def bind_error(self, listen: str | None = None, port: int | None = None) -> OSError | None:
         """Return the error that keeps this host from listening at the address, or at another host or port."""
-        with socket.socket(socket.AF_INET6 if ":" in self.host else socket.AF_INET) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((listen or self.host, self.port if port is None else port))
-            except OSError as error:
-                return error
+        host = None if listen == EVERY_INTERFACE else listen or self.host
+        try:
+            found = socket.getaddrinfo(host, self.port if port is None else port, flags=socket.AI_PASSIVE)
+            family, *_, address = min(found, key=lambda each: each[0] != socket.AF_INET)
+            with socket.socket(family) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind(address)
+        except UnicodeError:
+            return socket.gaierror(socket.EAI_NONAME, "Invalid host name")
+        except OSError as error:
+            return error
         return None
 
 
@@ -132,7 +142,7 @@ class ClusterFile:
     restart : bool
         Whether the launcher restarts a node that exits unexpectedly.
     listen : str
-        Address to bind to, such as ``0.0.0.0`` in a container. If empty, the advertised address.
+        Address to bind to, or ``*`` for every interface. If empty, the advertised address.
     meter : bool
         Whether nodes measure CPU time per layer, at an overhead of one to two percent.
     data_dir : Path or None
@@ -143,6 +153,10 @@ class ClusterFile:
         Nodes that are gone for good: recovery does not wait for them, and the launcher does not start them.
     given_up : tuple of str
         Those of them that the command line has named.
+    host : str
+        The host whose nodes the launcher runs. If empty, it runs the whole cluster.
+    unused : tuple of str
+        Names that ``count`` and ``standby`` cover, but that have no entry.
     """
 
     path: Path
@@ -157,6 +171,22 @@ class ClusterFile:
     data_dir: Path | None = None
     without: tuple[str, ...] = ()
     given_up: tuple[str, ...] = ()
+    host: str = ""
+    unused: tuple[str, ...] = ()
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The distinct hosts of the nodes."""
+        return tuple(dict.fromkeys(entry.host for entry in self.entries))
+
+    @property
+    def launched(self) -> tuple[NodeEntry, ...]:
+        """The nodes that ``crescando up`` runs."""
+        return tuple(entry for entry in self.remaining if self.host in ("", entry.host))
+
+    def is_local(self, entry: NodeEntry) -> bool:
+        """Return whether a node belongs to this host."""
+        return entry.host == self.host if self.host else entry.bind_error(port=0) is None
 
     @property
     def remaining(self) -> tuple[NodeEntry, ...]:
@@ -227,6 +257,11 @@ def role_of(node: str) -> str:
     return next((_ROLES[kind] for kind in kinds), "")
 
 
+def node_name(role: str, number: int) -> str:
+    """Return a name such as ``s4``."""
+    return f"{_LETTERS[role + 's']}{number}"
+
+
 def read_cluster_file(path: Path | str) -> ClusterFile:
     """Read and validate a cluster file.
 
@@ -237,16 +272,26 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
     SpecError
         If the file cannot be read or contains an invalid setting.
     """
-    path = Path(path)
+    return parse_cluster_file(Path(path), read_source(Path(path)))
+
+
+def read_source(path: Path) -> str:
+    """Return the decoded content of a cluster file, or raise `SpecError`."""
     try:
         content = path.read_bytes()
         # Windows editors write a byte order mark, and PowerShell redirects to UTF-16.
         is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        tables = tomllib.loads(content.decode("utf-16" if is_utf16 else "utf-8-sig"))
+        return content.decode("utf-16" if is_utf16 else "utf-8-sig")
     except OSError as error:
         raise SpecError(f"{path} cannot be read: {error.strerror}; specify another file with -f") from error
     except UnicodeDecodeError as error:
         raise SpecError(f"{path} has an invalid byte at offset {error.start}; save it as UTF-8") from error
+
+
+def parse_cluster_file(path: Path, source: str) -> ClusterFile:
+    """Validate the content of a cluster file, or raise `SpecError`."""
+    try:
+        tables = tomllib.loads(source)
     except tomllib.TOMLDecodeError as error:
         raise SpecError(f"{path} is not valid TOML: {error}") from error
     try:
@@ -288,11 +333,12 @@ def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         )
     if not cluster.get("data_dir") and ("data_dir" in cluster or tables.get("durability")):
         raise SpecError('durability requires a directory; set cluster.data_dir, such as data_dir = "data"')
-    entries = _entries(groups, spec, tables.get("addresses", {}))
+    without, unused = _node_names(cluster, "without"), _node_names(cluster, "unused")
+    entries = _entries(groups, spec, tables.get("addresses", {}), unused)
     _checked("labels", spec.labels, {entry.node: dict for entry in entries if entry.role == "storage"})
-    without = cluster.get("without", [])
-    if not all(isinstance(node, str) for node in without):
-        raise SpecError(f'cluster.without must be an array of node names, such as ["s2"], not {without!r}')
+    host, hosts = cluster.get("host", "").strip("[]"), tuple(dict.fromkeys(x.host for x in entries))
+    if "host" in cluster and host not in hosts:
+        raise SpecError(f"cluster.host is {host!r}, which has no node; choose one of {', '.join(hosts)}")
     return ClusterFile(
         path=path,
         name=name,
@@ -304,7 +350,16 @@ def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         meter=cluster.get("meter", False),
         data_dir=Path(cluster["data_dir"]) if "data_dir" in cluster else None,
         network=_network(tables.get("network", {})),
+        host=host,
+        unused=unused,
     ).leaving_out(without)
+
+
+def _node_names(cluster: Mapping[str, Any], key: str) -> tuple[str, ...]:
+    nodes = cluster.get(key, [])
+    if not all(isinstance(node, str) for node in nodes):
+        raise SpecError(f'cluster.{key} must be an array of node names, such as ["s2"], not {nodes!r}')
+    return tuple(nodes)
 
 
 def _network(table: Mapping[str, Any]) -> SocketLimits:
@@ -373,7 +428,10 @@ def _types_of(part: Any) -> dict[str, type]:
 
 
 def _entries(
-    groups: Mapping[str, Mapping[str, Any]], spec: ClusterSpec, addresses: Mapping[str, Any]
+    groups: Mapping[str, Mapping[str, Any]],
+    spec: ClusterSpec,
+    addresses: Mapping[str, Any],
+    unused: tuple[str, ...],
 ) -> tuple[NodeEntry, ...]:
     names = InitialProcesses.of(spec)
     founding = {"routers": names.routers, "storages": names.storages, "supers": names.supers}
@@ -388,9 +446,14 @@ def _entries(
             at = addresses.get(node, f"{host}:{port + index}")
             entries.append(NodeEntry(role, node, *parse_address(at, node), index < len(founding[kind])))
     known = tuple(entry.node for entry in entries)
-    for node in addresses:
-        if node not in known:
-            raise SpecError(f"[addresses] refers to unknown process {node!r}{_suggestion(node, known)}")
+    for setting, named in (("[addresses]", tuple(addresses)), ("cluster.unused", unused)):
+        for node in named:
+            if node not in known:
+                raise SpecError(f"{setting} refers to unknown process {node!r}{_suggestion(node, known)}")
+    entries = [entry for entry in entries if entry.node not in unused]
+    for kind, role in _ROLES.items():
+        if all(entry.role != role for entry in entries):
+            raise SpecError(f"cluster.unused names every node of [{kind}]; keep at least one")
     taken: dict[str, NodeEntry] = {}
     for entry in entries:
         other = taken.setdefault(entry.address, entry)

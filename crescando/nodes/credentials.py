@@ -13,6 +13,8 @@ from crescando.transport.identity import ADMINISTRATOR
 if TYPE_CHECKING:
     from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 
+RENEWAL_HINT = "run 'crescando hosts renew' on the operator's machine, and copy this host's certs folder here"
+
 
 def certificate_path(folder: Path, role: str, node: str) -> Path:
     return folder / f"{role}-{node}.pem"
@@ -20,7 +22,13 @@ def certificate_path(folder: Path, role: str, node: str) -> Path:
 
 def certificate_for(file: ClusterFile, entry: NodeEntry) -> Path:
     """Return a node's certificate file; raise `CredentialsError` if it is missing and cannot be issued."""
-    return _find_or_issue(file.certificates, file.name, entry.role, entry.node, (f"{NODE}/{entry.node}",))
+    try:
+        return _find_or_issue(file.certificates, file.name, entry.role, entry.node, (f"{NODE}/{entry.node}",))
+    except CredentialsError:
+        path = certificate_path(file.certificates, entry.role, entry.node)
+        if file.host and not path.exists():
+            raise CredentialsError(str(path), f"certificate file not found; {RENEWAL_HINT}") from None
+        raise
 
 
 def client_credentials(location: Path | str, name: str = "app") -> FileCredentials:
@@ -34,6 +42,24 @@ def client_credentials(location: Path | str, name: str = "app") -> FileCredentia
         raise CredentialsError(str(path), "no such file or directory; run: crescando certs init")
     rights = (f"{ADMINISTRATOR}/{name}",) if name == ADMINISTRATOR else ()
     return FileCredentials(_find_or_issue(path, None, "client", name, rights) if path.is_dir() else path)
+
+
+def observer_credentials(folder: Path, client: str = ADMINISTRATOR) -> FileCredentials:
+    """Load credentials that can query the nodes' state: a client's, or else those of any local node."""
+    try:
+        return client_credentials(folder, client)
+    except CredentialsError as error:
+        failure = error
+    for role in ("router", "storage", "super"):
+        for path in sorted(folder.glob(f"{role}-*.pem")):
+            try:
+                credentials = FileCredentials(path)
+            except CredentialsError as error:
+                failure = error
+            else:
+                if any(each.role == NODE for each in credentials.certificate.identities):
+                    return credentials
+    raise failure
 
 
 def _find_or_issue(

@@ -101,6 +101,8 @@ def test_unusable_certificates_are_reported_with_the_command_that_fixes_them(tmp
     (file.certificates / "router-r1.pem").unlink()
     (file.certificates / "client-admin.pem").unlink()
     assert "router-r1.pem is missing" in texts(found(file, "certificates"))
+    assert found(file, "nodes") == []
+    (file.certificates / "storage-s1.pem").unlink()
     assert "cannot query the nodes" in texts(found(file, "nodes"))
 
 
@@ -181,7 +183,8 @@ def test_every_unhealthy_node_is_reported_with_a_fix(
     assert "majority of the routers" in faults["r1"]
 
 
-def test_what_lies_on_other_hosts_is_no_fault_of_this_one(tmp_path: Path) -> None:
+def test_what_lies_on_other_hosts_is_no_fault_of_this_one(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(discovery, "describe_all", lambda _, __, nodes: dict.fromkeys(nodes, "no response"))
     # Of TEST-NET-1: nobody's address.
     file = write_cluster(tmp_path, routers=1, storages=1, supers=1)
     file.path.write_text(file.path.read_text().replace(file.entry("s1").address, "192.0.2.7:7421"))
@@ -195,5 +198,6 @@ def test_what_lies_on_other_hosts_is_no_fault_of_this_one(tmp_path: Path) -> Non
     findings = run_checks(file, client="admin")
 
     assert [finding for finding in findings if finding.grade == "fault"] == []
+    assert "other hosts cannot reach r1" in texts(list(findings))
     assert "nodes on other hosts: s1" in texts(list(findings))
     assert "2 of 2 ports are free on this host" in texts(list(findings))

@@ -2,5 +2,5 @@
 
 Entry point: `launcher.Launcher`.
 
-Reading order: launcher, run_directory, logs, rolling, doctor.
+Reading order: launcher, run_directory, logs, host_names, additions, host_folders, rolling, doctor.
 """

@@ -7,6 +7,7 @@ that cannot be made is reported too. Files and ports of other hosts must be chec
 from __future__ import annotations
 
 import datetime
+import errno
 import importlib.util
 import os
 import re
@@ -16,7 +17,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
 
@@ -24,9 +25,11 @@ from crescando.composition.components import Components
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-from crescando.nodes.credentials import certificate_for, certificate_path, client_credentials
+from crescando.nodes.credentials import RENEWAL_HINT, certificate_for, certificate_path, observer_credentials
+from crescando.nodes.launch.host_names import is_loopback, resolves_to_loopback
+from crescando.nodes.launch.launcher import bind_hint
 from crescando.nodes.launch.ring_summary import RingSummary, local_sources, ring_summary
-from crescando.nodes.launch.run_directory import RUN_ROOT
+from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.nodes.monitor.endpoints import missing_package
 from crescando.nodes.monitor.health import Health, NodeHealth, fetch_health
 from crescando.nodes.monitor.inspection import VERSION
@@ -66,19 +69,21 @@ class CheckResult:
 
 
 def run_checks(file: ClusterFile, *, client: str) -> tuple[CheckResult, ...]:
-    """Run all checks, querying nodes as the named client."""
-    certificates = tuple(_check_certificates(file))  # Before the client's certificate is issued.
+    """Run all checks, querying nodes as the named client or, without its certificate, as a local node."""
     try:
-        credentials = client_credentials(file.certificates, client)
+        credentials = observer_credentials(file.certificates, client)
     except CrescandoError as error:
         health, unqueried = None, [CheckResult("nodes", "warning", f"cannot query the nodes: {error}")]
     else:
         health, unqueried = fetch_health(file, credentials), []
-    ring = ring_summary(file, None if health is None else health.config)
+    current = file if health is None else replace(file, entries=tuple(node.entry for node in health.nodes))
+    responding = [] if health is None else [node for node in health.nodes if node.described]
+    ring = ring_summary(current, None if health is None else health.config)
     return (
         *_check_host(),
-        *_check_topology(file, ring),
-        *certificates,
+        *_check_topology(current, ring, responding),
+        *_check_addresses(file, current),
+        *_check_certificates(current, {node.entry.node for node in responding}),
         *unqueried,
         *_check_nodes(file, health),
     )
@@ -140,37 +145,78 @@ def check_java() -> CheckResult:
     return CheckResult("Java", "good", f"{binary} is version {version}")
 
 
-def _check_topology(file: ClusterFile, ring: RingSummary) -> Iterator[CheckResult]:
-    spec = file.spec
+def _check_topology(
+    file: ClusterFile, ring: RingSummary, responding: list[NodeHealth]
+) -> Iterator[CheckResult]:
+    groups = (
+        x.described.routers for x in responding if x.described and x.host and x.host.lead == x.host.process
+    )
+    n_listed = sum(entry.role == "router" for entry in file.entries)
+    # A group that has lost a member regains its size when that node returns.
+    n_routers = max(len(next(groups, ())), min(file.spec.routers, n_listed))
+    n_supers = sum(entry.role == "super" for entry in file.entries)
     yield CheckResult(
         "cluster",
         "good",
-        f"{spec.routers} routers, {ring.n_members} storage processes, {spec.supers} supervisors, replication "
+        f"{n_routers} routers, {ring.n_members} storage processes, {n_supers} supervisors, replication "
         f"factor {ring.promised}",
     )
-    for what, n in (("routers", spec.routers), ("supers", spec.supers)):
+    has_hosts = len(file.hosts) > 1
+    for what, n in (("routers", n_routers), ("supers", n_supers)):
         if n < 3:
             yield CheckResult(
                 "cluster",
                 "warning",
                 f"{what}.count = {n} tolerates no failure",
-                f"set {what}.count to 3",
+                "run three; see: crescando hosts add, and: crescando routers add"
+                if has_hosts
+                else f"set {what}.count to 3",
             )
-        elif n % 2 == 0:
+        elif n % 2 == 0 and (what == "routers" or not has_hosts):  # Each host has a supervisor.
             yield CheckResult(
                 "cluster",
                 "warning",
                 f"{n} {what} tolerate no more failures than {n - 1}",
-                f"set {what}.count to {n - 1} or {n + 1}",
+                "add or remove one with: crescando routers"
+                if has_hosts
+                else f"set {what}.count to {n - 1} or {n + 1}",
             )
     yield from _check_replicas(file, ring)
     if any(entry.monitoring for entry in file.entries) and (missing := missing_package()):
         yield CheckResult("monitoring", "fault", missing, "install it, or set monitoring.enabled = false")
-    hosts = {entry.host for entry in file.entries}
-    if len(hosts) == 1:
+    if not has_hosts:
         yield CheckResult(
-            "cluster", "good", f"all nodes are on {next(iter(hosts))}, which is a single point of failure"
+            "cluster", "good", f"all nodes are on {file.hosts[0]}, which is a single point of failure"
         )
+
+
+def _check_addresses(file: ClusterFile, current: ClusterFile) -> Iterator[CheckResult]:
+    """Find local nodes that the roster has replaced, and nodes that other hosts cannot reach."""
+    addresses = {entry.node: entry.address for entry in current.entries}
+    for entry in file.launched if file.host else ():
+        if (address := addresses.get(entry.node)) != entry.address:
+            state = "was removed for good" if address is None else f"is registered at {address}"
+            hint = "if this host was replaced or removed, disable its service"
+            yield CheckResult("addresses", "warning", f"{entry.node} of this host {state}", hint)
+    if (
+        len(current.hosts) == 1
+        or all(map(is_loopback, current.hosts))
+        or not Components.of(file.spec).uses_tcp
+    ):
+        return
+    for entry in current.entries:
+        if is_loopback(entry.host):
+            problem = f"other hosts cannot reach {entry.node} at {entry.address}"
+            yield CheckResult(
+                "addresses", "warning", problem, "restart it with its host's name in [addresses]"
+            )
+        elif not file.listen and _has_certificate(file, entry) and resolves_to_loopback(entry.host):
+            problem = f"{entry.host} is a loopback address here, so other hosts cannot reach {entry.node}"
+            yield CheckResult("addresses", "fault", problem, f'set cluster.listen = "*" in {file.path}')
+
+
+def _has_certificate(file: ClusterFile, entry: NodeEntry) -> bool:
+    return certificate_path(file.certificates, entry.role, entry.node).exists()
 
 
 def _check_replicas(file: ClusterFile, ring: RingSummary) -> Iterator[CheckResult]:
@@ -205,13 +251,12 @@ def _check_replicas(file: ClusterFile, ring: RingSummary) -> Iterator[CheckResul
         )
 
 
-def _check_certificates(file: ClusterFile) -> Iterator[CheckResult]:
+def _check_certificates(file: ClusterFile, responding: set[str]) -> Iterator[CheckResult]:
     what = "certificates"
     folder = file.certificates
     if not folder.is_dir():
-        yield CheckResult(
-            what, "fault", f"directory {folder} does not exist", f"run: crescando certs init --dir {folder}"
-        )
+        hint = RENEWAL_HINT if file.host else f"run: crescando certs init --dir {folder}"
+        yield CheckResult(what, "fault", f"directory {folder} does not exist", hint)
         return
     from crescando.certificates import AUTHORITY_KEY_FILE, check
 
@@ -222,7 +267,8 @@ def _check_certificates(file: ClusterFile) -> Iterator[CheckResult]:
     for entry in file.entries:
         path = certificate_path(folder, entry.role, entry.node)
         if not path.exists():
-            if not _is_local(entry):
+            # A node that runs without this file was started from another folder.
+            if (entry.node in responding and not file.host) or not file.is_local(entry):
                 elsewhere.append(entry.node)
             elif not has_authority:
                 yield CheckResult(what, "fault", f"{path} is missing", _certificate_hint(file, entry.node))
@@ -231,7 +277,7 @@ def _check_certificates(file: ClusterFile) -> Iterator[CheckResult]:
         found = check(path)
         names = f"{entry.role}/{entry.node}", f"node/{entry.node}"
         if found.fault:
-            yield CheckResult(what, "fault", f"{path}: {found.fault}")
+            yield CheckResult(what, "fault", f"{path}: {found.fault}", RENEWAL_HINT if file.host else "")
         elif not set(names) <= set(found.names):
             together = f"crescando certs issue --dir {folder} --together {path} {' '.join(names)}"
             yield CheckResult(
@@ -242,7 +288,7 @@ def _check_certificates(file: ClusterFile) -> Iterator[CheckResult]:
                 what,
                 "warning",
                 f"{path} expires at {found.expires:%Y-%m-%d %H:%M} UTC",
-                f"run: crescando certs rotate --dir {folder}",
+                RENEWAL_HINT if file.host else f"run: crescando certs rotate --dir {folder}",
             )
         else:
             n_good += 1
@@ -271,7 +317,10 @@ def _check_nodes(file: ClusterFile, health: Health | None) -> Iterator[CheckResu
         refusing = [node for node in (health.nodes if health else ()) if REFUSED in node.fault]
         yield from (_node_fault(file, node) for node in refusing)
         if not refusing:
-            yield from _check_ports(file)
+            yield from _check_ports(file, is_queried=health is not None)
+        if health is not None and not refusing and len(file.hosts) > 1:
+            for host, node in {x.entry.host: x for x in health.nodes}.items():
+                yield CheckResult("nodes", "warning", f"{host} {node.fault}", _node_hint(file, node))
         return
     for problem in health.problems:
         grade: Grade = "warning" if problem.kind == "under_replicated" else "fault"
@@ -318,6 +367,8 @@ def _node_fault(file: ClusterFile, node: NodeHealth) -> CheckResult:
 def _node_hint(file: ClusterFile, node: NodeHealth) -> str:
     if REFUSED in node.fault:
         return "check that this host has the cluster file and the certificates of the running cluster"
+    if node.described is None and len(file.hosts) > 1:
+        return f"check that {node.entry.host} is reachable and runs 'crescando up', and read the log there"
     if node.described is None:
         own = RUN_ROOT / file.name / f"{node.entry.node}.log"
         log = f"check {own}" if own.exists() else "check its log"
@@ -326,7 +377,7 @@ def _node_hint(file: ClusterFile, node: NodeHealth) -> str:
             f"{node.entry.node}"
         )
     if node.host is None:
-        return "it needs the other founding nodes: start them, or check its log"
+        return "if it waits for other nodes, start them, or check its log"
     if not node.host.is_running:
         return "restart the node; it rejoins as a new incarnation"
     return "check that a majority of the routers is running and reachable from this node"
@@ -362,27 +413,26 @@ def _check_versions_and_clocks(health: Health) -> Iterator[CheckResult]:
         yield CheckResult("clocks", "good", f"all node clocks are within {SKEW_MAX_S:.0f} s of this host's")
 
 
-def _is_local(entry: NodeEntry) -> bool:
-    """Return whether a node's address belongs to this host."""
-    return entry.bind_error(port=0) is None
-
-
-def _check_ports(file: ClusterFile) -> Iterator[CheckResult]:
+def _check_ports(file: ClusterFile, *, is_queried: bool) -> Iterator[CheckResult]:
     """Check that the local nodes' ports are free; used when no node responds."""
     if not Components.of(file.spec).uses_tcp:
         return
     n_free = 0
-    local = [entry for entry in file.remaining if file.listen or _is_local(entry)]
+    running = find_running(file.name)
+    local = [x for x in file.remaining if file.is_local(x) or (file.listen and _has_certificate(file, x))]
     for entry in local:
-        if error := entry.bind_error(file.listen):
-            yield CheckResult(
-                "ports",
-                "fault",
-                f"{entry.node} cannot listen at {entry.address}: {error.strerror}",
-                f"stop the process using that port, or choose another address in {file.path}",
-            )
-        else:
+        if (error := entry.bind_error(file.listen)) is None:
             n_free += 1
+        elif error.errno == errno.EADDRINUSE and not is_queried:
+            yield CheckResult(
+                "ports", "warning", f"{entry.address} is in use, possibly by {entry.node} itself"
+            )
+        elif running is not None and entry.node in running.nodes:
+            problem = f"{entry.node} is running, but does not respond at {entry.address}"
+            yield CheckResult("nodes", "fault", problem, "check its log, and that this address leads here")
+        else:
+            problem = f"{entry.node} cannot listen at {entry.address}: {error.strerror}"
+            yield CheckResult("ports", "fault", problem, bind_hint(file, error))
     if n_free:
         yield CheckResult(
             "ports", "good", f"no node is running; {n_free} of {len(local)} ports are free on this host"

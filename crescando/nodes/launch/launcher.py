@@ -1,4 +1,7 @@
-"""The launcher behind ``crescando up``: run and restart every node of a cluster file on this host.
+"""The launcher behind ``crescando up``: run and restart the nodes of a cluster file on this host.
+
+With ``cluster.host``, the cluster exists before and after the launcher. It then restarts nodes during startup
+too, stops them in order, and lets them log to its own standard error.
 
 Invariants:
 
@@ -10,13 +13,14 @@ Invariants:
 
 from __future__ import annotations
 
+import errno
 import os
 import selectors
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
@@ -38,18 +42,22 @@ from crescando.nodes.launch.run_directory import (
     take_requests,
     write_record,
 )
-from crescando.nodes.server.lifecycle import EXIT_OK, READY_S, STOP_TIMEOUT_S
+from crescando.nodes.server.lifecycle import EXIT_DATA_LOST, EXIT_OK, EXIT_REFUSED, READY_S, STOP_TIMEOUT_S
+from crescando.nodes.server.systemd import notify
 from crescando.roles.membership import LEFT
 from crescando.runtime.children import python_command
 from crescando.warming import compiling
 
 RESTART_S = 1.0
-"""Delay before a restart; it doubles whenever a node fails within `STABLE_S` of starting."""
+"""Delay before a restart; it doubles whenever a node fails within `STABLE_S`, before it was ready."""
 
 RESTART_S_MAX = 60.0
 STABLE_S = 30.0
 
 LOG_CHECK_S = 10.0
+
+DRAIN_S = 60.0
+"""How long a node of a host may take to stop, unless it may be handing over rows that are only in memory."""
 
 _LOG_LINES = 12
 
@@ -65,6 +73,7 @@ class _Child:
     started_s: float
     is_ready: bool = False
     fault: str = ""  # The failure that the node reported, if any.
+    waiting: str = ""  # Why it is not ready.
     unread: bytes = b""  # Output after the last complete line.
 
 
@@ -89,6 +98,14 @@ class Launcher:
         The parent of the run directory.
     module : str
         The module that runs a node with ``python -m``; a wrapper can instrument the node or prepare its host.
+    founds, replaces : bool
+        The options ``--found``, which a whole cluster implies, and ``--replace``. Like ``--without``, they
+        apply only to the first start of each node.
+
+    Attributes
+    ----------
+    exit_status : int
+        `EXIT_REFUSED` if the cluster has no place for any node, and `EXIT_DATA_LOST` if stopping lost rows.
     """
 
     def __init__(
@@ -98,8 +115,13 @@ class Launcher:
         *,
         folder: Path = RUN_ROOT,
         module: str = "crescando.nodes",
+        founds: bool = False,
+        replaces: bool = False,
     ) -> None:
         self.file = file
+        self.exit_status = EXIT_OK
+        self._founds, self._replaces = founds or not file.host, replaces
+        self._dismissed: set[str] = set()  # The nodes that the cluster has removed or refused.
         self.folder = folder / file.name
         self._module = module
         self._reporter = report
@@ -108,7 +130,7 @@ class Launcher:
         self._compiler: subprocess.Popen[bytes] | None = None
         self._selector = selectors.DefaultSelector()
         self._is_ready = False
-        self._is_signalled = False
+        self._n_signals = 0
         self._next_log_check_s = 0.0
 
     @contextmanager
@@ -124,26 +146,31 @@ class Launcher:
                 self._start()
                 yield
             finally:
-                # A second Ctrl-C must not interrupt the cleanup.
-                for number in handlers:
-                    signal.signal(number, signal.SIG_IGN)
+                if self.file.host:
+                    self._drain()
                 self._shut_down()
                 for number, handler in handlers.items():
                     signal.signal(number, handler)
 
     def _on_signal(self, *_: object) -> None:
-        self._is_signalled = True
+        self._n_signals += 1
+
+    @property
+    def _is_over(self) -> bool:
+        return self._n_signals > 0 or self.exit_status != EXIT_OK
 
     # Startup.
 
     def _start(self) -> None:
+        if not self.file.launched:
+            raise SpecError(f"--without names every node of {self.file.host}; run it on another host")
         try:
             # Written first, so that `crescando down` can find a launcher that is still starting.
             self._write_record()
             _check_ports(self.file)
-            certificates = {entry.node: certificate_for(self.file, entry) for entry in self.file.remaining}
+            certificates = {entry.node: certificate_for(self.file, entry) for entry in self.file.launched}
             self._compile_kernels()
-            for entry in self.file.remaining:
+            for entry in self.file.launched:
                 self._spawn(entry, certificates[entry.node], is_first=True)
             self._write_record()
         except OSError as error:
@@ -165,11 +192,13 @@ class Launcher:
     def _spawn(self, entry: NodeEntry, certificate: Path, *, is_first: bool = False) -> None:
         command = python_command(self._module, str(self.file.path.resolve()), entry.node)
         command += ["--certificate", str(certificate.resolve())]
-        if is_first and entry.is_founding:
+        if is_first and self._founds and entry.is_founding:
             command.append("--found")
+        if is_first and self._replaces:
+            command.append("--replace")
         if is_first and self.file.given_up:
             command += ["--without", *self.file.given_up]
-        with (self.folder / f"{entry.node}.log").open("ab") as log:
+        with nullcontext() if self.file.host else (self.folder / f"{entry.node}.log").open("ab") as log:
             process = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
             )
@@ -179,40 +208,45 @@ class Launcher:
         self._children[entry.node] = _Child(entry, process, time.monotonic())
 
     def wait_ready(self, timeout_s: float = READY_S) -> bool:
-        """Wait until every node is ready; return False if a stop signal arrives first.
+        """Wait until every accepted node is ready; return False after a stop signal, or if there is none.
 
-        Raises `CrescandoError` if a node fails, and `DeadlineError` on timeout.
+        Raises `CrescandoError` if a node fails and is not restarted, and `DeadlineError` on timeout.
         """
         deadline_s = time.monotonic() + timeout_s
-        while not self._is_signalled:
-            self._read_output(POLL_S)
-            for child in self._children.values():
-                if child.fault or child.process.poll() is not None:
-                    raise CrescandoError(f"{child.entry.node} failed to start: {self._exit_reason(child)}")
-            missing = [child.entry.node for child in self._children.values() if not child.is_ready]
+        while not self._is_over:
+            ready = {node for node, child in self._children.items() if child.is_ready}
+            missing = [x.node for x in self.file.launched if x.node not in ready | self._dismissed]
             if not missing:
                 self._is_ready = True
                 self._write_record()
                 return True
             if time.monotonic() > deadline_s:
-                raise DeadlineError(f"not ready after {timeout_s:.0f} s: {', '.join(missing)}")
+                reasons = dict.fromkeys(child.waiting for child in self._children.values() if child.waiting)
+                problem = f"not ready after {timeout_s:.0f} s: {', '.join(missing)}"
+                raise DeadlineError("; ".join((problem, *reasons)))
+            self._supervise()
         return False
 
     # Monitoring.
 
     def watch(self, until: Callable[[], bool] = lambda: False) -> None:
         """Start added nodes and restart those that exit, until a stop signal or until `until` is true."""
-        while not self._is_signalled and not until():
-            self._read_output(POLL_S)
-            self._schedule_additions()
-            if self._reap() | self._restart_due():
-                try:
-                    self._write_record()
-                except SpecError as error:
-                    self._report(f"could not update the run state file: {error}")
-            if time.monotonic() > self._next_log_check_s:
-                self._next_log_check_s = time.monotonic() + LOG_CHECK_S
-                truncate_logs(self.folder)
+        while not self._is_over and not until():
+            self._supervise()
+
+    def _supervise(self) -> None:
+        self._read_output(POLL_S)
+        self._schedule_additions()
+        if self._reap() | self._restart_due():
+            try:
+                self._write_record()
+            except SpecError as error:
+                self._report(f"could not update the run state file: {error}")
+        if all(entry.node in self._dismissed for entry in self.file.launched):
+            self.exit_status = EXIT_REFUSED
+        if time.monotonic() > self._next_log_check_s:
+            self._next_log_check_s = time.monotonic() + LOG_CHECK_S
+            truncate_logs(self.folder)
 
     def _schedule_additions(self) -> None:
         """Have `_restart_due` start the nodes that ``add-node`` has requested."""
@@ -260,7 +294,13 @@ class Launcher:
         if "ready" in status:
             child.is_ready = True
             self._report(f"{status['ready']} takes part, at {child.entry.address}")
-        child.fault = status.get("failed", "")
+        waiting = status.get("waiting", "")
+        # The nodes of a host log their reasons to the same output.
+        if waiting not in ("", child.waiting) and not self.file.host:
+            self._report(f"{child.entry.node} is not ready: {waiting}")
+        child.fault, child.waiting = status.get("failed", ""), waiting
+        reasons = (f"{node}: {x.waiting}" for node, x in self._children.items() if x.waiting)
+        notify("STATUS=" + next(reasons, "").replace("\n", " "))
 
     def _reap(self) -> bool:
         """Clean up exited nodes and schedule their restarts; return whether there were any."""
@@ -270,12 +310,19 @@ class Launcher:
             self._read_output(0.0)
             self._clean_up(child)
             del self._children[node]
+            if child.process.returncode == EXIT_REFUSED or child.fault.startswith(LEFT):
+                self._dismissed.add(node)
+            elif not self._is_ready and not (self.file.host and self.file.restart):
+                raise CrescandoError(f"{node} failed to start: {self._exit_reason(child)}")
             self._report(f"{node} exited: {self._exit_reason(child)}")
-            # A node that an administrator removed is not restarted.
-            if self.file.restart and not child.fault.startswith(LEFT):
+            if self.file.restart and node not in self._dismissed:
                 restart = self._restarts.setdefault(node, _Restart(0.0))
                 now_s = time.monotonic()
-                if now_s - child.started_s > STABLE_S or child.process.returncode == EXIT_OK:
+                if (
+                    child.is_ready
+                    or now_s - child.started_s > STABLE_S
+                    or child.process.returncode == EXIT_OK
+                ):
                     restart.delay_s = RESTART_S
                 restart.at_s, restart.delay_s = (
                     now_s + restart.delay_s,
@@ -322,10 +369,36 @@ class Launcher:
             pid=os.getpid(),
             nodes={node: child.process.pid for node, child in self._children.items()},
             is_ready=self._is_ready,
+            host=self.file.host,
         )
         write_record(self.folder, record)
 
     # Shutdown.
+
+    def _drain(self) -> None:
+        """Stop one role after another, since a storage node needs supervisors and routers to leave."""
+        notify("STOPPING=1")
+        for role in ("storage", "super", "router"):
+            children = [child for child in self._children.values() if child.entry.role == role]
+            may_hand_over = role == "storage" and self.file.data_dir is None
+            self._terminate(children, inf if may_hand_over else DRAIN_S, lambda: self._n_signals > 1)
+            # A second signal makes a node stop at once.
+            self._terminate(children, STOP_TIMEOUT_S, lambda: False)
+            for child in children:
+                if child.fault:
+                    self._report(f"{child.entry.node} exited: {child.fault}")
+                if child.process.returncode == EXIT_DATA_LOST:
+                    self.exit_status = EXIT_DATA_LOST
+
+    def _terminate(self, children: list[_Child], timeout_s: float, is_cancelled: Callable[[], bool]) -> None:
+        deadline_s = time.monotonic() + timeout_s
+        for child in children:
+            child.process.terminate()
+        while any(child.process.poll() is None for child in children):
+            self._read_output(POLL_S)
+            if is_cancelled() or time.monotonic() > deadline_s:
+                break
+        self._read_output(0.0)
 
     def _shut_down(self) -> None:
         # Supervisors go first, so that they do not report the others as failed.
@@ -357,12 +430,6 @@ class Launcher:
                     stream.close()
 
 
-def launcher_command(file: ClusterFile, timeout_s: float) -> list[str]:
-    """Return the command that runs a cluster's launcher in the foreground."""
-    without = [f"--without={node}" for node in file.given_up]
-    return python_command("crescando", "up", "-f", str(file.path), "--timeout", str(timeout_s), *without)
-
-
 def _stop_signals() -> tuple[int, ...]:
     """Return the signals that stop the cluster; SIGHUP is omitted under nohup."""
     is_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
@@ -380,9 +447,19 @@ def _check_ports(file: ClusterFile) -> None:
     """Raise `SpecError` if a node's port is in use."""
     if not Components.of(file.spec).uses_tcp:
         return
-    for entry in file.remaining:
+    for entry in file.launched:
         if error := entry.bind_error(file.listen):
             raise SpecError(
-                f"{entry.node} cannot listen at {entry.address}: {error.strerror}; stop the process "
-                f"using that port, or choose another address in {file.path}"
+                f"{entry.node} cannot listen at {entry.address}: {error.strerror}; {bind_hint(file, error)}"
             ) from error
+
+
+def bind_hint(file: ClusterFile, error: OSError) -> str:
+    """Return the fix for an address at which a node cannot listen."""
+    if error.errno == errno.EADDRINUSE:
+        return f"stop the process using that port, or choose another address in {file.path}"
+    if file.host:
+        return f'use this folder on {file.host}, or set cluster.listen = "*" if that address is translated'
+    if len(file.hosts) > 1:
+        return "on several hosts, run 'crescando up' in each host's folder, or use --node"
+    return f"choose another address in {file.path}"

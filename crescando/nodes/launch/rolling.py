@@ -1,4 +1,4 @@
-"""Restart the nodes of a cluster one at a time, each only while the cluster can tolerate its loss.
+"""Restart the nodes or hosts of a cluster one at a time, each only while the cluster can tolerate its loss.
 
 Storage nodes go first, then supervisors and routers, the leader last. After each restart the cluster must
 become healthy again, or the run stops. `cli.restart` supplies the means of restarting a node.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from crescando.administration.status import changes_of
 from crescando.errors import DeadlineError, PluginError, SpecError
@@ -72,6 +73,8 @@ class RollingRestart:
         Receives the new process of each node once the cluster is ready again.
     timeout_s : float
         Limit for each wait.
+    by_host : bool
+        Whether `restart` restarts all nodes on the host of its argument.
     """
 
     file: ClusterFile
@@ -80,6 +83,7 @@ class RollingRestart:
     replace: Callable[[ProcessId], object]
     report: Callable[[ProcessId], object]
     timeout_s: float
+    by_host: bool = False
 
     def run(self, entries: Sequence[NodeEntry] = ()) -> None:
         """Restart the given nodes, or all running ones.
@@ -96,32 +100,39 @@ class RollingRestart:
             raise SpecError(f"refusing to restart: {reason}; retry when 'crescando status --wait' succeeds")
         # The leader goes last, so that there is only one election.
         lead = health.lead.node if health.lead else ""
-        remaining = sorted(
-            dict.fromkeys(entries or _processes(health)),
-            key=lambda entry: (_ORDER.index(entry.role), entry.node == lead),
-        )
+        selected = sorted(entries or _processes(health), key=lambda entry: _ORDER.index(entry.role))
+        groups = dict.fromkeys(self._group_of(entry, health) for entry in selected)
+        remaining = sorted(groups, key=lambda group: any(entry.node == lead for entry in group))
         while remaining:
-            for entry in remaining:
-                self._check(entry, health)
-            entry = remaining.pop(0)
+            for group in remaining:
+                for entry in group:
+                    self._check(entry, health)
+                if self.by_host:
+                    _check_host(group, health)
+            group = remaining.pop(0)
             try:
-                health = self._restart(entry, health)
+                health = self._restart(group, health)
             except DeadlineError as error:
-                rest = " ".join(each.node for each in remaining) or "none"
+                rest = " ".join(each.node for later in remaining for each in later) or "none"
+                name = group[0].host if self.by_host else group[0].node
                 raise DeadlineError(
-                    f"the rolling restart stopped at {entry.node}: {error}; nodes remaining: {rest}"
+                    f"the rolling restart stopped at {name}: {error}; nodes remaining: {rest}"
                 ) from error
-            self.report(_processes(health)[entry])
+            for entry in group:
+                self.report(_processes(health)[entry])
+
+    def _group_of(self, entry: NodeEntry, health: Health) -> tuple[NodeEntry, ...]:
+        """Return the nodes that restart together with one."""
+        running = _processes(health)
+        if self.by_host and entry in running:
+            return tuple(each for each in running if each.host == entry.host)
+        return (entry,)
 
     def _check(self, entry: NodeEntry, health: Health) -> None:
         """Refuse a restart that would lose the router majority or the only replica of a range."""
         process, config = _processes(health).get(entry), health.config
         assert config is not None
-        routers = [
-            n.host.process
-            for n in health.nodes
-            if n.entry.role == "router" and n.host and not n.host.is_standby
-        ]
+        routers = _member_routers(health)
         if process is None:
             raise SpecError(f"{entry.node} is not running; start it with: crescando up --node {entry.node}")
         for node in health.nodes:
@@ -140,28 +151,29 @@ class RollingRestart:
         instead = "stop and start the whole cluster" if self.file.data_dir else "use backup and restore"
         raise SpecError(f"refusing to restart {entry.node}: {problem}, or {instead}")
 
-    def _restart(self, entry: NodeEntry, health: Health) -> Health:
-        """Move unreplicated rows away, restart, replace the old process unless healing does, and wait."""
-        old, config = _processes(health)[entry], health.config
+    def _restart(self, group: Sequence[NodeEntry], health: Health) -> Health:
+        """Move unreplicated rows away, restart, replace the old processes unless healing does, and wait."""
+        before, config = _processes(health), health.config
         assert config is not None
-        is_on_ring = bool(config.owned_arcs(old))
+        on_ring = [before[entry] for entry in group if config.owned_arcs(before[entry])]
 
         def not_restarted(now: Health) -> str:
-            return "it has not started again" if _processes(now).get(entry, old) == old else ""
+            is_old = any(_processes(now).get(entry) in (None, before[entry]) for entry in group)
+            return "it has not started again" if is_old else ""
 
-        def not_replaceable(now: Health) -> str:
+        def not_replaceable(old: ProcessId, now: Health) -> str:
             is_vacant = now.config is not None and old in now.config.failed and now.config.standbys
             return not_restarted(now) or ("" if is_vacant else f"{old} cannot be replaced yet")
 
-        if is_on_ring and isinstance(config, Rubberband) and config.ring.replication == 1:
+        while on_ring and isinstance(config, Rubberband) and config.ring.replication == 1:
             # Unlike a handover on SIGTERM, a move that fails here leaves the node running.
-            self.replace(old)
+            self.replace(on_ring.pop())
             self._wait(cluster_readiness)
-            is_on_ring = False
-        self.restart(entry)
-        if is_on_ring and self.file.spec.healing.action == "wait":
-            self._wait(not_replaceable)
-            self.replace(old)
+        self.restart(group[0])
+        if self.file.spec.healing.action == "wait":
+            for old in on_ring:
+                self._wait(partial(not_replaceable, old))
+                self.replace(old)
         return self._wait(lambda now: not_restarted(now) or cluster_readiness(now))
 
     def _wait(self, obstacle: Callable[[Health], str]) -> Health:
@@ -169,6 +181,28 @@ class RollingRestart:
         if reason:
             raise DeadlineError(f"{reason} after {self.timeout_s:g} s")
         return health
+
+
+def _check_host(group: Sequence[NodeEntry], health: Health) -> None:
+    """Refuse to restart nodes together that the cluster can spare only one at a time."""
+    config, routers = health.config, _member_routers(health)
+    assert config is not None
+    stopping = {_processes(health)[entry] for entry in group}
+    if 2 * len(stopping.intersection(routers)) >= len(routers):
+        problem = "the routers would lose their majority"
+    elif len(stopping & config.storages) > 1 and any(
+        stopping.issuperset(x.owners) for x in config.replica_sets()
+    ):
+        problem = "it holds every replica of some rows"
+    else:
+        return
+    raise SpecError(f"refusing to restart {group[0].host}: {problem}; restart its nodes one at a time")
+
+
+def _member_routers(health: Health) -> list[ProcessId]:
+    return [
+        n.host.process for n in health.nodes if n.entry.role == "router" and n.host and not n.host.is_standby
+    ]
 
 
 def _processes(health: Health) -> dict[NodeEntry, ProcessId]:

@@ -26,6 +26,9 @@ from crescando.nodes.server.lifecycle import STOP_TIMEOUT_S
 RUN_ROOT = Path(".crescando")
 """The parent of all run directories, relative to the directory in which a cluster was started."""
 
+LAUNCHER_LOG = "launcher.log"
+"""The output of a launcher that runs in the background."""
+
 _REQUEST = ".start"
 
 POLL_S = 0.05
@@ -51,6 +54,8 @@ class RunRecord(msgspec.Struct, frozen=True):
         The PID of each running node.
     is_ready : bool
         Whether startup is complete.
+    host : str
+        Set if the launcher runs only one host of the cluster.
     """
 
     name: str
@@ -59,6 +64,7 @@ class RunRecord(msgspec.Struct, frozen=True):
     pid: int
     nodes: dict[str, int]
     is_ready: bool = False
+    host: str = ""
 
 
 # For the launcher.

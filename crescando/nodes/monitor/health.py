@@ -182,9 +182,12 @@ def fetch_health(file: ClusterFile, credentials: FileCredentials) -> Health:
     retired = set(() if config is None else config.retired)
     inactive = [each.node for each in found.roster.nodes if each.standing != "member"] if found.roster else []
     retired.update(node for node in inactive if isinstance(results.get(node), str))
-    nodes = tuple(
-        _health_of(entry, results[entry.node], is_retired=entry.node in retired) for entry in file.entries
-    )
+    entries = list(file.entries)
+    if file.host and found.roster is not None:
+        # A host's file is not updated, so it may list another host that never joined.
+        known = {each.node for each in (*found.roster.nodes, *file.launched)}
+        entries = [x for x in entries if x.node in known or isinstance(results[x.node], NodeReply)]
+    nodes = tuple(_health_of(x, results[x.node], is_retired=x.node in retired) for x in entries)
     return _assess(file.name, nodes, config, is_durable=file.data_dir is not None)
 
 
@@ -249,7 +252,7 @@ def _health_of(entry: NodeEntry, reply: NodeReply | str, *, is_retired: bool) ->
     described = reply.described
     host = described.hosts[-1] if described.hosts else None
     if host is None:
-        fault = "is waiting for other nodes"
+        fault = "is waiting for other nodes" + (f": {described.readiness}" if described.readiness else "")
     elif not host.is_running:
         fault = f"has stopped: {host.reason}"
     else:

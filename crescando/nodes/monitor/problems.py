@@ -29,6 +29,7 @@ Kind = Literal[
 ]
 
 _FROM_DISK = "restart every node to recover from data_dir"
+_WAITING = "the cluster recovers from data_dir once its nodes run; each waiting node reports what it needs"
 _FROM_STORAGES = "keep the storage nodes running and run: crescando recover --from-storages"
 _FROM_BACKUP = "restart the cluster, which empties it, then restore a backup or reload the data"
 
@@ -139,7 +140,8 @@ class Diagnosis:
         if 2 * n_running > len(members):
             return
         if self._is_durable:
-            hint = _FROM_DISK
+            is_starting = any(not reply.hosts and reply.readiness for reply in self._replies.values())
+            hint = _WAITING if is_starting else _FROM_DISK
         elif all(self._is_empty(entry.node) for entry in self._entries if entry.role == "storage"):
             hint = f"no storage node holds rows; {_FROM_BACKUP}"
         else:

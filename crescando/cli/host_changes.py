@@ -1,0 +1,212 @@
+"""The commands of ``crescando hosts``.
+
+Each takes the nodes from the roster, and writes the operator's cluster file last, so that it can be repeated
+after a failure. None of them changes a file on another machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import datetime
+import json
+import sys
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from crescando.certificates import AUTHORITY_KEY_FILE, Authority
+from crescando.cli.certs import checked_days
+from crescando.cli.clusters import ADMIN, connected
+from crescando.cli.elastic import await_move
+from crescando.cli.growth import assign_rows, await_member
+from crescando.cluster.remote import RemoteCluster
+from crescando.errors import SpecError
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry, parse_cluster_file, read_cluster_file
+from crescando.nodes.credentials import client_credentials
+from crescando.nodes.discovery import NodeReply, Survey, survey
+from crescando.nodes.launch.additions import listing, next_number, rewrite
+from crescando.nodes.launch.host_folders import HOSTS_ROOT, founding_source, nodes_of, revoke, write_folder
+from crescando.nodes.launch.host_names import check_reachable, checked_host
+from crescando.nodes.monitor.readiness import ROUTERS_MIN
+from crescando.types import FULL_RING
+
+
+def _init(args: argparse.Namespace) -> None:
+    hosts = [checked_host(host) for host in args.hosts]
+    for host in hosts:
+        if hosts.count(host) > 1:
+            raise SpecError(f"{host} is named twice; name each host once")
+    check_reachable(hosts)
+    checked_days(args.days)
+    for path in (args.file, HOSTS_ROOT):
+        if path.exists():
+            raise SpecError(f"{path} already exists; use another directory, or: crescando hosts add")
+    replication = min(3, len(hosts)) if args.replication is None else args.replication
+    source = founding_source(
+        hosts, name=args.name, replication=replication, port=args.port, is_durable=not args.in_memory
+    )
+    file = parse_cluster_file(args.file, source)
+    if not (file.certificates / AUTHORITY_KEY_FILE).exists():
+        Authority.create(file.certificates, cluster=file.name)
+    client_credentials(_authority(file).folder, ADMIN)
+    file.path.write_text(source, encoding="utf-8")
+    _write(file, file.entries, hosts, args)
+    if len(hosts) < ROUTERS_MIN:
+        _note(f"warning: with fewer than {ROUTERS_MIN} hosts, the loss of one can stop the cluster")
+    _note(
+        f"keep {file.certificates} on this machine: it holds the keys of the authority and the administrator"
+    )
+    _note(f"copy each folder to its host, and run in it: crescando up{' --found' if args.in_memory else ''}")
+
+
+def _add(args: argparse.Namespace) -> None:
+    host = checked_host(args.host)
+    file, found = _survey(args.file, needs_roster=True)
+    current, entries = found.file, _nodes_on(found.file, host)
+    if any(found.roster and found.roster.get(entry.node) for entry in entries):
+        raise SpecError(f"{host} is already a host of the cluster; 'crescando hosts renew' writes its folder")
+    check_reachable([host, *current.hosts])
+    entries = entries or nodes_of(host, next_number(file, found.roster), current.entries[0].port)
+    file = _write(file, [*current.entries, *entries], [entries[0].host], args)
+    _note(f"copy the folder to {host}, and run in it: crescando up")
+    for entry in entries:
+        if entry.role == "storage" and args.purpose is not None:
+            with connected(file, Path()) as store:
+                await_member(store.cluster, entry, args.timeout)
+                assign_rows(store.cluster, entry, args)
+
+
+def _replace(args: argparse.Namespace) -> None:
+    old, new = checked_host(args.old), checked_host(args.new)
+    file, found = _survey(args.file, needs_roster=False)
+    moving = _required_nodes(found.file, old)
+    if new != old and _nodes_on(found.file, new):
+        raise SpecError(
+            f"{new} is already a host of the cluster; to do without {old}: crescando hosts remove"
+        )
+    entries = [replace(entry, host=new) if entry in moving else entry for entry in found.file.entries]
+    check_reachable([entry.host for entry in entries])
+    _write(file, entries, [new], args)
+    records = [found.roster.get(entry.node) for entry in moving] if found.roster else []
+    is_return = any(host == new for record in records if record for host, _ in record.former)
+    command = "crescando up --replace" if is_return else "crescando up"
+    _note(f"stop {old} if it still runs; then copy the folder to {new}, and run in it: {command}")
+
+
+def _remove(args: argparse.Namespace) -> None:
+    host = checked_host(args.host)
+    file, found = _survey(args.file, needs_roster=True)
+    leaving = _required_nodes(found.file, host)
+    staying = [entry for entry in found.file.entries if entry not in leaving]
+    running = [entry for entry in staying if isinstance(found.results[entry.node], NodeReply)]
+    for entry in leaving:
+        if all(other.role != entry.role for other in running):
+            raise SpecError(f"no other host runs a node of [{entry.role}s]; add or start one first")
+    joined = [entry for entry in leaving if found.roster and found.roster.get(entry.node)]
+    with connected(found.file, Path()) as store:
+        # Storage nodes go first, so that a refused move leaves the router and the supervisor in place.
+        for entry in sorted(joined, key=lambda entry: ("storage", "super", "router").index(entry.role)):
+            successors = [other.node for other in running if other.role == entry.role]
+            if entry.role == "storage":
+                _vacate_ring(store.cluster, entry.node, successors, args)
+            elif entry.role == "router":
+                _promote_standby(store.cluster, entry.node, successors)
+            store.cluster.remove_node(entry.node)
+    rewrite(file, listing(file, staying))
+    nodes = [entry.node for entry in leaving]
+    print(
+        json.dumps({"host": host, "removed": nodes}) if args.json else f"removed {host}: {', '.join(nodes)}"
+    )
+
+
+def _vacate_ring(cluster: RemoteCluster, node: str, successors: list[str], args: argparse.Namespace) -> None:
+    """Give a node's ring position to a standby, or else contract the ring."""
+    for move in cluster.moves():
+        await_move(move, args)
+    config = cluster.config()
+    for process in {*config.holders((FULL_RING,)), *config.failed}:
+        if process.node != node:
+            continue
+        if standbys := [each for each in cluster.config().standbys if each.node in successors]:
+            await_move(cluster.replace(process, by=standbys[0]), args)
+        elif refusal := cluster.plan("contract", process).refusal:
+            raise SpecError(
+                f"{node} cannot leave the ring ({refusal}); first add a host, or keep fewer replicas with: "
+                "crescando replicate"
+            )
+        else:
+            await_move(cluster.contract(process), args)
+
+
+def _promote_standby(cluster: RemoteCluster, node: str, successors: list[str]) -> None:
+    """Keep the size of the router group when a member leaves, if a standby exists."""
+    members = {member.node for member in cluster.members()}
+    if node in members and (standbys := [each for each in successors if each not in members]):
+        cluster.add_router(standbys[0])
+
+
+def _renew(args: argparse.Namespace) -> None:
+    checked_days(args.days)
+    file, found = _survey(args.file, needs_roster=False)
+    check_reachable(found.file.hosts)
+    if args.revoke:
+        revoke(_authority(file), [checked_host(host) for host in args.revoke])
+    _write(file, found.file.entries, found.file.hosts, args)
+    _note("copy the certs folder of each to its host; running nodes reload it")
+
+
+ACTIONS = {"init": _init, "add": _add, "replace": _replace, "remove": _remove, "renew": _renew}
+
+
+def _survey(path: Path, *, needs_roster: bool) -> tuple[ClusterFile, Survey]:
+    """Return the operator's file, and the cluster as its nodes report it."""
+    file = read_cluster_file(path)
+    if file.host:
+        raise SpecError(f"{path} belongs to the host {file.host}; run this command on the operator's machine")
+    found = survey(file, client_credentials(file.certificates, ADMIN))
+    if found.roster is None:
+        if needs_roster:
+            raise SpecError(f"no node of {path} reports the cluster's roster; see: crescando status")
+        _note(f"warning: no node reports the cluster's roster, so the hosts are taken from {path}")
+    return file, found
+
+
+def _nodes_on(file: ClusterFile, host: str) -> list[NodeEntry]:
+    return [entry for entry in file.entries if checked_host(entry.host) == host]
+
+
+def _required_nodes(file: ClusterFile, host: str) -> list[NodeEntry]:
+    if not (entries := _nodes_on(file, host)):
+        raise SpecError(f"the cluster has no host {host}; it has {', '.join(file.hosts)}")
+    return entries
+
+
+def _authority(file: ClusterFile) -> Authority:
+    if not (file.certificates / AUTHORITY_KEY_FILE).exists():
+        raise SpecError(f"{file.certificates} lacks the authority's key; run this command where that is kept")
+    authority = Authority(file.certificates)
+    if authority.cluster != file.name:
+        raise SpecError(
+            f"the authority in {file.certificates} belongs to the cluster {authority.cluster!r}, not "
+            f"{file.name!r}; use that name, or another directory"
+        )
+    return authority
+
+
+def _write(
+    file: ClusterFile, entries: Iterable[NodeEntry], hosts: Sequence[str], args: argparse.Namespace
+) -> ClusterFile:
+    """Write the folders of some hosts and the operator's file, for a cluster with these nodes."""
+    source, lifetime = listing(file, entries), datetime.timedelta(days=checked_days(args.days))
+    changed, authority = parse_cluster_file(file.path, source), _authority(file)
+    for host in hosts:
+        folder = write_folder(changed, source, host, authority, lifetime)
+        nodes = [entry.node for entry in changed.entries if entry.host == host]
+        record = {"host": host, "folder": str(folder), "nodes": nodes}
+        print(json.dumps(record) if args.json else f"{folder}: {', '.join(nodes)}", flush=True)
+    _note(f"the certificates expire in {args.days:g} days; before then, run: crescando hosts renew")
+    return rewrite(file, source)
+
+
+def _note(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
