@@ -108,9 +108,15 @@ clean: ## Remove the environment, build output and caches
 
 ##@ Long tests
 
+torture: torture-processes torture-hosts ## Run the next two targets
+
 LOOPS ?= 25
-torture: $(READY) ## Kill, pause and partition real processes during ring changes (LOOPS=25)
+torture-processes: $(READY) ## Kill, pause and partition real processes during ring changes (LOOPS=25)
 	$(BIN)/python -m tests.nodes.torture --loops $(LOOPS)
+
+MINUTES ?= 30
+torture-hosts: $(READY) ## Cut, throttle, kill and replace hosts in network namespaces; needs root (MINUTES=30)
+	$(BIN)/python -m tests.nodes.torture.hosts --minutes $(MINUTES)
 
 torture-disk: $(READY) ## Kill durable stores and clusters, back up during DDL, and mount volumes late
 	$(BIN)/python -m tests.durability.torture

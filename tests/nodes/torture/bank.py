@@ -85,12 +85,12 @@ class Bank:
             assert n_last < 100, "no transaction commits on the healthy cluster"
             if rng.random() < 0.2:
                 with suppress(OperationError):
-                    books.audits.append(self._session.run_transaction(_audit))
+                    books.audits.append(self._session.run_transaction(audit))
                 continue
             receipt = next(self._receipts)
             row = (receipt, *rng.sample(range(ACCOUNTS), 2), rng.randint(1, OPENING))
             try:
-                is_paid = self._session.run_transaction(partial(_transfer, row))
+                is_paid = self._session.run_transaction(partial(transfer, row))
                 books.transfers[receipt] = "yes" if is_paid else "no"
             except OperationError as error:
                 books.transfers[receipt] = error.applied
@@ -120,7 +120,7 @@ def _has_reached(position: int, rows: Rows, answer: Answer) -> bool:
     return position >= answer.position or rows == sorted(answer.rows())
 
 
-def _transfer(receipt: tuple[int, ...], tx: SerializableTransaction) -> bool:
+def transfer(receipt: tuple[int, ...], tx: SerializableTransaction) -> bool:
     _, payer, payee, amount = receipt
     bank = tx.table(BANK)
     balances = dict(bank.select(where=col("id").isin([payer, payee])).rows())
@@ -133,7 +133,7 @@ def _transfer(receipt: tuple[int, ...], tx: SerializableTransaction) -> bool:
     return True
 
 
-def _audit(tx: SerializableTransaction) -> Rows:
+def audit(tx: SerializableTransaction) -> Rows:
     """Read the accounts in two statements, which only certification makes consistent."""
     low = col("id") < ACCOUNTS // 2
     return [row for where in (low, ~low) for row in tx.table(BANK).select(where=where).rows()]
