@@ -71,17 +71,20 @@ def assign_rows(cluster: RemoteCluster, entry: NodeEntry, args: argparse.Namespa
 def _have_started(file: ClusterFile, entry: NodeEntry, timeout_s: float) -> float:
     """Print how to start the node, unless the launcher does; return how long to wait for it."""
     from crescando.nodes.credentials import certificate_for
+    from crescando.nodes.launch.host_folders import folder_of
     from crescando.nodes.launch.run_directory import find_running, request_start
 
     if file.is_local(entry) and (running := find_running(file.name)) is not None:
         request_start(running, entry.node)
         return min(timeout_s, LAUNCH_S)
-    print(
-        f"copy {file.path} and {certificate_for(file, entry)} to {entry.host}, and run there: "
-        f"crescando up -f {file.path.name} --node {entry.node}",
-        file=sys.stderr,
-        flush=True,
-    )
+    if folder_of(entry.host).exists():
+        steps = f"run 'crescando hosts renew', copy {folder_of(entry.host)} to its host, and restart it"
+    else:
+        steps = (
+            f"copy {file.path} and {certificate_for(file, entry)} to {entry.host}, and run there: "
+            f"crescando up -f {file.path.name} --node {entry.node}"
+        )
+    print(steps, file=sys.stderr, flush=True)
     return timeout_s
 
 

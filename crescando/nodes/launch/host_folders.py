@@ -98,12 +98,16 @@ def founding_source(hosts: Sequence[str], *, name: str, replication: int, port: 
     return _HEADER + tomlkit.dumps(tables)
 
 
+def folder_of(host: str) -> Path:
+    """Return a host's folder. Its name has no colon, which scp and rsync take for a remote path."""
+    return HOSTS_ROOT / checked_host(host).replace(":", "_")
+
+
 def write_folder(
     file: ClusterFile, source: str, host: str, authority: Authority, lifetime: datetime.timedelta
 ) -> Path:
     """Write or refresh a host's folder, with new keys, and return it. `source` is the content of `file`."""
-    name = checked_host(host)
-    folder = HOSTS_ROOT / name.replace(":", "_")  # scp and rsync take a colon for a remote path.
+    folder = folder_of(host)
     certificates = folder / "certs"
     certificates.mkdir(mode=0o700, parents=True, exist_ok=True)
     with (authority.folder / ISSUED_FILE).open("a", encoding="utf-8") as issued:
@@ -113,7 +117,7 @@ def write_folder(
                 authority.issue(
                     f"{entry.role}/{entry.node}", f"{NODE}/{entry.node}", path=path, lifetime=lifetime
                 )
-                print(check(path).serial, name, file=issued)
+                print(check(path).serial, checked_host(host), file=issued)
     for each in (DENIED_FILE, REVOKED_FILE):
         if (authority.folder / each).exists():
             write_private(certificates / each, (authority.folder / each).read_bytes())

@@ -23,7 +23,10 @@ def lead_of(core: ProcessCore | None) -> ProcessId | None:
     if isinstance(core, Router):
         lead: ProcessId | None = core.broadcast.leader
         return lead
-    return getattr(getattr(core, "multicast", None), "lead", None)
+    multicast = getattr(core, "multicast", None)
+    lead, ballot = getattr(multicast, "lead", None), getattr(multicast, "ballot", None)
+    # A process that cannot reach the leader is served through a follower.
+    return lead if lead is None or ballot is None else ballot.node
 
 
 def position_of(core: ProcessCore | None) -> int:

@@ -128,7 +128,7 @@ def work(store, name, seed):
 
     def run_session(label):
         rng = random.Random(f"{seed}/{label}")
-        with store.session() as session, Path(HISTORY).open("ab", buffering=0) as history:
+        with store.session(label) as session, Path(HISTORY).open("ab", buffering=0) as history:
             worker = Worker(session, rng, numbers)
             while not stopped.wait(rng.expovariate(1 / PAUSE_S)):
                 history.write(json.dumps(worker.step() | {"session": label}).encode() + b"\n")
