@@ -86,6 +86,10 @@ class NodeClient:
         self._asker.disconnect(node)
         self._pump.schedule_turn()
 
+    def progressed_s(self, node: ProcessId) -> float | None:
+        """Return when a long message to or from a node last made progress. Any thread may call this."""
+        return self._asker.progressed_s.get(node)
+
     def failure_of(self, node: ProcessId) -> str:
         """Return why a node has not replied."""
         error = self._transport.error_of(node)
@@ -106,7 +110,7 @@ class NodeClient:
     async def request(
         self, node: ProcessId, message: DiscoveryRequest, timeout_s: float = REPLY_S
     ) -> DiscoveryReply | None:
-        """Send a request to a node; None if it does not reply."""
+        """Send a request to a node; None after a period of `timeout_s` without a reply or progress."""
         future: asyncio.Future[DiscoveryReply | None] = self._loop.loop.create_future()
 
         def on_reply(reply: DiscoveryReply | None) -> None:
@@ -115,11 +119,13 @@ class NodeClient:
 
         self._asker.ask(node, on_reply, message)
         self._pump.schedule_turn()
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await future
-        except TimeoutError:
-            return None
+        while True:
+            before_s = self.progressed_s(node)
+            await asyncio.wait([future], timeout=timeout_s)
+            if future.done():
+                return future.result()
+            if self.progressed_s(node) == before_s:
+                return None
 
 
 def survey(file: ClusterFile, credentials: FileCredentials) -> Survey:

@@ -282,6 +282,8 @@ class DiscoveryClient:
 
     def __init__(self, me: ProcessId) -> None:
         self.me = me
+        self.progressed_s: dict[ProcessId, float] = {}
+        """When a long message last made progress on each open connection."""
         self._waiting: dict[ProcessId, deque[tuple[DiscoveryRequest, OnReply]]] = {}
         self._connected: set[ProcessId] = set()
         self._out = Output()
@@ -308,7 +310,11 @@ class DiscoveryClient:
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         self._connected.discard(peer)
+        self.progressed_s.pop(peer, None)
         self._fail_pending(peer)
+
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        self.progressed_s[peer] = now_s
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         self._fail_pending(peer)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import suppress
 
 from crescando.durability.disk import Disk, MemoryDisk
@@ -53,16 +54,24 @@ class RemoteSource:
     async def _reply_to(self, request: ReadFile) -> DiscoveryReply | None:
         """Repeat a read whose connection was lost, which does not mean that the node has left."""
         for _ in range(TRIES):
-            if (reply := await self._rpc.request(node_of(self._node), request)) is not None:
+            if (reply := await self._rpc.request(node_of(self._node), request, math.inf)) is not None:
                 return reply
             await asyncio.sleep(PAUSE_S)
         return None
 
+    def _wait_for(self, request: ReadFile) -> DiscoveryReply | None:
+        """Wait while the reply makes progress. This thread keeps the time, because the loop may stop."""
+        pending = asyncio.run_coroutine_threadsafe(self._reply_to(request), self._loop)
+        while True:
+            before_s = self._rpc.progressed_s(node_of(self._node))
+            with suppress(TimeoutError):
+                return pending.result(REPLY_S)
+            if self._rpc.progressed_s(node_of(self._node)) == before_s:
+                pending.cancel()
+                return None
+
     def _request(self, path: str, offset: int) -> FileContent:
-        pending = asyncio.wait_for(self._reply_to(ReadFile(self._view, path, offset)), REPLY_S)
-        reply = None
-        with suppress(TimeoutError):
-            reply = asyncio.run_coroutine_threadsafe(pending, self._loop).result(REPLY_S + 1)
+        reply = self._wait_for(ReadFile(self._view, path, offset))
         if not isinstance(reply, FileContent) or reply.is_refused:
             raise PeerLostError(f"{self._node} left the recovery")
         if reply.problem:
