@@ -44,6 +44,11 @@ class ResultOutbox:
         """Whether another long result would have to wait."""
         return self._n_in_flight >= PAGES_IN_FLIGHT_MAX
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the client has acknowledged all pages."""
+        return not (self._waiting or self._n_in_flight)
+
     def offer(self, results: Results, room: int) -> tuple[list[Results], list[int]]:
         """Send, queue or refuse results; `room` is the queue space left for all clients together.
 

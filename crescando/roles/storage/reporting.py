@@ -137,6 +137,11 @@ class Reporter:
         """The size of the pages queued for all clients."""
         return sum(outbox.n_bytes for outbox in self._clients.values())
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether all clients have acknowledged their pages."""
+        return all(outbox.is_idle for outbox in self._clients.values())
+
     def _report(self, results: Results) -> None:
         cache = self.outcome_cache(results.to)
         limit = self._limits.records

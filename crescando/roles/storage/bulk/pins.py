@@ -93,6 +93,7 @@ class _Pin:
     is_transactional: bool
     holding: PinHolding | None = None
     waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
+    routing_state: bytes = b""
 
 
 class PinManager:
@@ -162,6 +163,8 @@ class PinManager:
         absent = tuple(table for table in tables if not config.stores(self.me, table))
         avoided = config.avoided(self.me, tables) if isinstance(config, TableConfig) else ()
         self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent, avoided, body.is_transactional)
+        if isinstance(config, TableConfig) and not body.is_transactional:
+            self._pins[pin].routing_state = config.saved_state()
         self._n_transactional += body.is_transactional
         self._expire_at_s = min(self._expire_at_s, now_s + body.lease_s)
         owned = config.owned_arcs(self.me)
@@ -367,7 +370,9 @@ class PinManager:
         if isinstance(taken, PinFault):
             self._end(pin, taken.text)
             return
-        state.holding = msgspec.structs.replace(taken, absent=state.absent, avoided=state.avoided)
+        state.holding = msgspec.structs.replace(
+            taken, absent=state.absent, avoided=state.avoided, routing_state=state.routing_state
+        )
         waiting, state.waiting = state.waiting, []
         for peer, request, body in waiting:
             self.on_message(peer, PinRequest(request, body), now_s)
