@@ -36,6 +36,7 @@ from crescando.roles.client.tracking.records import Completion, ExecutedBatch, S
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.transport.base import Transport
+from crescando.types import ProcessId
 
 Callback = Callable[[Completion], None]
 """Receives the end of a control request, that is, any request other than a data operation."""
@@ -145,6 +146,18 @@ class ClientDriver:
     def in_flight(self) -> int:
         """The number of data operations that have no result."""
         return len(self._operations)
+
+    def idle_timeout(self, seconds: float) -> float:
+        """Return the timeout unchanged, since an embedded store has no network."""
+        return seconds
+
+    def is_silent(self, process: ProcessId) -> bool:
+        """Return whether a storage process has not responded for so long that another should be asked."""
+        return self.core.detours.is_silent(process, self._loop.scheduler.now_s())
+
+    def outage(self) -> Exception | None:
+        """Return the error to report if the cluster is known to be unavailable."""
+        return self.core.outage
 
     # Data operations.
 

@@ -22,6 +22,7 @@ from crescando.backend.driver import Callback
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
+from crescando.client.futures.waiting import IdleTimeout
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -124,6 +125,10 @@ class ReconnectingBackend(LoopBackend):
     def _reaches_replicas(self) -> bool:
         core = self.core
         return core.is_joined and bool(core.reachable) and not (core.is_closed or core.is_disowned)
+
+    def idle_timeout(self, seconds: float) -> float:
+        """See `Backend.idle_timeout`."""
+        return IdleTimeout.of(seconds, lambda: self.core.suspicions.transfer_s)
 
     # Holding and sending.
 
@@ -306,7 +311,9 @@ class ReconnectingBackend(LoopBackend):
         # An expelled client can still collect the outcomes of what it got into the log.
         self._draining[core] = self._pump
         self._absences, self._is_successor = 0, True
-        self.core = self._make_core()
+        successor = self._make_core()
+        successor.suspicions.transfer_s = core.suspicions.transfer_s
+        self.core = successor
         self._pump = self._pump_for(self.core)
         self._pump.start()
         self._after_turn(core)

@@ -6,9 +6,11 @@ still follows everything that happened before each call.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise
@@ -21,6 +23,9 @@ from crescando.types import ProcessId
 
 RETRY_S = 0.05
 """Pause before asking again for the holders of ranges that none has confirmed."""
+
+EARLY_S = 0.025
+"""Interval at which a pin that is not stable looks for holders, if the client has a suspect."""
 
 ROUTED_S = 2.0
 """How long a complete pin waits for the holders to which a routing plug-in sends reads."""
@@ -54,17 +59,21 @@ class SnapshotRequests(OutOfBandRequests):
     def _begin(self, waiters: list[_Waiter], lease_s: float) -> None:
         done: Future[PinReplicas | None] = Future()
         done.add_done_callback(partial(self._finish, waiters, lease_s))
-        ids: list[PinId] = []
+        attempts: list[_Confirmation] = []
+
+        def on_numbered(number: int) -> None:
+            pin = PinReplicas(PinId(self.core.me, number), lease_s, is_transactional=True)
+            attempts.append(_Confirmation(self, pin, done))
 
         def on_stable(reply: Completion) -> None:
             if reply.error is None:
-                _Confirmation(self, PinReplicas(ids[-1], lease_s, is_transactional=True), done).ask()
+                attempts[-1].on_stable()
             elif not done.done():
                 done.set_exception(reply.error)
 
         def start() -> None:
             message = Pin((), lease_s, is_transactional=True)
-            self._configure(message, on_stable, lambda number: ids.append(PinId(self.core.me, number)))
+            self._configure(message, on_stable, on_numbered)
 
         if self._lacks_snapshots:
             done.set_result(None)
@@ -104,27 +113,49 @@ class SnapshotRequests(OutOfBandRequests):
 class _Confirmation:
     """Asks the storage processes what they hold of a pin, and completes `done` once every range is held.
 
-    Later replies add further replicas.
+    Later replies add further replicas. A pin does not become stable while a process hangs, so if the client
+    has a suspect, it asks the others before then: a process that holds the pin proves that it is in the log.
     """
 
     def __init__(self, backend: SnapshotRequests, pin: PinReplicas, done: Future[PinReplicas | None]) -> None:
         self._backend, self._pin, self._done = backend, pin, done
         self._agenda = backend._loop.scheduler
         self._pin.renewed_s = self._agenda.now_s()
-        self._deadline_s = self._agenda.now_s() + backend.core.limits.give_up_s
-        self._is_refused = False
+        self._deadline_s = inf
+        self._is_refused = self._is_stable = False
         self._may_wait = True
+        self._timer = self._agenda.call_at(self._agenda.now_s() + EARLY_S, self._ask_early)
+
+    def on_stable(self) -> None:
+        """Ask for the holders, all of which have now received the pin."""
+        self._timer.cancel()
+        self._is_stable = True
+        self._deadline_s = self._agenda.now_s() + self._backend.core.limits.give_up_s
+        if not self._done.done():
+            self.ask()
+        elif self._pin.n_references > 0:
+            self._send(self._backend.core.reachable)
+
+    def _ask_early(self) -> None:
+        core = self._backend.core
+        if self._done.done() or core.me != self._pin.id.client:
+            return
+        if suspects := core.suspicions.suspects:
+            self._send(core.reachable.keys() - suspects.keys() - self._pin.unconfirmed)
+        self._timer = self._agenda.call_at(self._agenda.now_s() + EARLY_S, self._ask_early)
 
     def ask(self) -> None:
         """Ask the connected processes that have not replied."""
+        if not self._done.done():
+            self._send(self._backend.core.reachable)
+            self._conclude()
+
+    def _send(self, processes: Iterable[ProcessId]) -> None:
         pin = self._pin
-        if self._done.done():
-            return
-        pin.unconfirmed = {each for each in self._backend.core.reachable if each not in pin.holdings}
         request = partial(PinRequest, question=HoldingRequest(pin.id))
-        for process in sorted(pin.unconfirmed):
+        for process in sorted(each for each in processes if each not in pin.holdings):
+            pin.unconfirmed.add(process)
             self._backend._send_to(process, request, partial(self._on_reply, process))
-        self._conclude()
 
     def _on_reply(self, process: ProcessId, reply: Completion) -> None:
         pin, answer = self._pin, reply.error or reply.outcome.answer
@@ -141,6 +172,8 @@ class _Confirmation:
     def _conclude(self) -> None:
         pin = self._pin
         if self._done.done():
+            return
+        if not (self._is_stable or pin.is_routed):
             return
         if pin.is_routed or (pin.is_complete and not (pin.unconfirmed and self._may_wait)):
             self._done.set_result(pin)

@@ -159,8 +159,8 @@ class PreparedStatement(Generic[H]):
         self._build = build
         try:
             self._plan = self._prepare(dispatcher.backend.catalog(), dispatcher.schema(table))
-        except SCHEMA_ERRORS:
-            dispatcher.recheck_catalog()
+        except SCHEMA_ERRORS as error:
+            dispatcher.recheck_catalog(error)
             raise
 
     def __call__(self, params: Params = ()) -> H:
@@ -237,9 +237,8 @@ class PreparedStatement(Generic[H]):
         plan = self._plan
         catalog = self._dispatcher.backend.catalog()
         if catalog is not plan.catalog:
-            if self._table not in catalog:
-                self._dispatcher.recheck_catalog()
-            schema = self._dispatcher.schema(self._table)
+            with self._dispatcher.on_cached_catalog():
+                schema = self._dispatcher.schema(self._table)
             if schema is plan.origin.schema or schema == plan.origin.schema:
                 plan = msgspec.structs.replace(plan, catalog=catalog)
             else:
@@ -307,8 +306,8 @@ def submit_once(
                 dispatcher.home, builder(build, where, assignments, *options), dispatcher.schema(table)
             )
             request, handle = _request(origin, params), origin.handle_maker()
-        except SCHEMA_ERRORS:
-            dispatcher.recheck_catalog()
+        except SCHEMA_ERRORS as error:
+            dispatcher.recheck_catalog(error)
             raise
     return dispatcher.track(handle(dispatcher.send_one(request, origin, params)))
 

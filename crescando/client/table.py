@@ -6,7 +6,6 @@ After a schema error, most refresh the catalog and retry once; ``_nowait`` reads
 
 from __future__ import annotations
 
-import time
 from asyncio import _get_running_loop
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from concurrent.futures import Future
@@ -27,8 +26,10 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.inserts import submit_rows
 from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
+from crescando.client.execution.outages import MISSING_OBJECT, confirming
 from crescando.client.execution.params import detached
 from crescando.client.feeds.feed import Feed
+from crescando.client.futures.waiting import Deadline, checked_timeout
 from crescando.client.prepared import (
     SCHEMA_ERRORS,
     Build,
@@ -39,7 +40,7 @@ from crescando.client.prepared import (
     submit_once,
 )
 from crescando.engine.statement.shape import Kind
-from crescando.errors import CrescandoError, RefusedError, SpecError, StatementError
+from crescando.errors import ClosedError, RefusedError, SpecError, StatementError
 from crescando.expressions.binder.arguments import (
     Columns,
     OrderBy,
@@ -68,7 +69,7 @@ from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedE
 from crescando.schema import ColumnDef, DataType, TableSchema, check_column_name
 
 RECHECK_S = 1.0
-"""How long an invalid statement waits for the catalog, so that an outage barely delays its error."""
+"""How long an invalid statement waits for the catalog, unless its error is that of a missing object."""
 
 PreparedRead = PreparedStatement[ReadHandle[Answer]]
 PreparedWrite = PreparedStatement[WriteHandle]
@@ -307,8 +308,8 @@ class Table:
             handle: WriteHandle = submit_once(
                 self._dispatcher, self.name, params, _update, where, set, returning
             )
-        except SCHEMA_ERRORS:
-            if not self._may_retry(params, returning):
+        except SCHEMA_ERRORS as error:
+            if not self._may_retry(error, params, returning):
                 raise
             handle = submit_once(self._dispatcher, self.name, params, _update, where, set, returning)
         return handle
@@ -334,8 +335,8 @@ class Table:
             handle: WriteHandle = submit_once(
                 self._dispatcher, self.name, params, _delete, where, None, returning
             )
-        except SCHEMA_ERRORS:
-            if not self._may_retry(params, returning):
+        except SCHEMA_ERRORS as error:
+            if not self._may_retry(error, params, returning):
                 raise
             handle = submit_once(self._dispatcher, self.name, params, _delete, where, None, returning)
         return handle
@@ -639,28 +640,30 @@ class Table:
     ) -> WriteHandle:
         try:
             return submit_rows(self._dispatcher, kind, self.name, rows, nan_is_null, returning)
-        except SCHEMA_ERRORS:
-            if not self._may_retry(rows, returning):
+        except SCHEMA_ERRORS as error:
+            if not self._may_retry(error, rows, returning):
                 raise
         return submit_rows(self._dispatcher, kind, self.name, rows, nan_is_null, returning)
 
     def _prepare(self, build: Build) -> PreparedStatement[Any]:
         try:
             return PreparedStatement(self._dispatcher, self.name, build)
-        except SCHEMA_ERRORS:
-            if not self._may_retry():
+        except SCHEMA_ERRORS as error:
+            if not self._may_retry(
+                error,
+            ):
                 raise
         return PreparedStatement(self._dispatcher, self.name, build)
 
-    def _may_retry(self, *inputs: object) -> bool:
+    def _may_retry(self, error: StatementError, *inputs: object) -> bool:
         """Refresh the catalog after a schema error; return whether the call can be repeated with `inputs`.
 
         An event loop must not block, so there the refresh is only started.
         """
         if _get_running_loop() is not None:
-            self._dispatcher.recheck_catalog()
+            self._dispatcher.recheck_catalog(error)
             return False
-        self._refresh(None)
+        self._refresh(error, None)
         return all(map(_is_reusable, inputs))
 
     def _run_read(
@@ -676,26 +679,24 @@ class Table:
         known = self._dispatcher.backend.catalog().get(self.name)
         try:
             handle = read()
-        except SCHEMA_ERRORS:
-            self._refresh(timeout_s)
+        except SCHEMA_ERRORS as error:
+            self._refresh(error, timeout_s)
             if self._dispatcher.backend.catalog().get(self.name) == known:
                 raise
             handle = read()
-        began_s = time.monotonic()
+        deadline = Deadline(checked_timeout(timeout_s, self._dispatcher.timeout_s))
         try:
             return handle.only_result(timeout_s)
         except ReadInterruptedError:
-            left_s = (self._dispatcher.timeout_s if timeout_s is None else timeout_s) - (
-                time.monotonic() - began_s
-            )
-            return read().only_result(max(0.0, left_s))
+            return read().only_result(deadline.left_s())
 
-    def _refresh(self, timeout_s: float | None) -> None:
+    def _refresh(self, error: StatementError, timeout_s: float | None) -> None:
         dispatcher = self._dispatcher
-        with suppress(CrescandoError):  # The statement's own error is the more useful one.
+        seconds = dispatcher.timeout_s if timeout_s is None else timeout_s
+        with suppress(ClosedError), confirming(error):
             dispatcher.check_entry()
             refresh = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), dict, "the catalog")
-            refresh.result(min(RECHECK_S, dispatcher.timeout_s if timeout_s is None else timeout_s))
+            refresh.result(seconds if error.sqlstate in MISSING_OBJECT else min(RECHECK_S, seconds))
 
 
 def _is_reusable(argument: object) -> bool:

@@ -25,6 +25,7 @@ from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
+from crescando.client.execution.outages import confirming
 from crescando.client.execution.params import detached
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
@@ -34,7 +35,6 @@ from crescando.errors import (
     ClosedError,
     DeadlineError,
     NotSupportedError,
-    OperationError,
     PredicateError,
     QueryMemoryError,
     StatementError,
@@ -612,10 +612,11 @@ class Executor:
             return Description((), ())
         parsed, catalog = parsed_from(text), self.catalog()
         keys = parameter_keys(parsed)
-        if parsed.tree.key in ("insert", "update", "delete"):
-            self._plan(parsed_from(text), catalog, False)  # Planning may change the tree.
-        types = infer(parsed, catalog, given_types(keys, given))
-        return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
+        with self._dispatcher.on_cached_catalog():
+            if parsed.tree.key in ("insert", "update", "delete"):
+                self._plan(parsed_from(text), catalog, False)  # Planning may change the tree.
+            types = infer(parsed, catalog, given_types(keys, given))
+            return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
 
     def wait_for_queue(self, timeout_s: float | None) -> None:
         """Wait until the queued statements have completed or been sent."""
@@ -730,7 +731,7 @@ class Executor:
                 is_repeatable = isinstance(error, TableChangedError) and attempt < RESENDS_MAX
                 if not (is_repeatable or (_may_be_stale(error) and not attempt)):
                     raise
-                with suppress(OperationError):  # The statement's own error is the more useful one.
+                with confirming(error):
                     run.catalog()
                 if run.dispatcher.catalog() == catalog:
                     raise

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from time import monotonic
 from typing import Any, TypeVar
 
 from crescando.catalog import sequences
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
 from crescando.client.execution.sequences import current_sequence, next_values, set_value, state_of
-from crescando.client.futures.waiting import Steps, timeout_error
+from crescando.client.futures.waiting import Deadline, Steps, timeout_error
 from crescando.errors import ReadOnlyError, StatementError
 from crescando.query.statement_snapshot import StatementSnapshot
 from crescando.schema import DataType
@@ -69,7 +68,7 @@ class SequenceFunctions:
     def __init__(self, dispatcher: Dispatcher, timeout_s: float, check: Callable[[], None]) -> None:
         if isinstance(dispatcher, StatementSnapshot):
             dispatcher = dispatcher.outer
-        self._dispatcher, self._end_s, self.check = dispatcher, monotonic() + timeout_s, check
+        self._dispatcher, self._deadline, self.check = dispatcher, Deadline(timeout_s), check
         self._backend, self._current = dispatcher.backend, dispatcher.home.current_values
         self._timeout_s, self._path = timeout_s, CLOCK.get().path
         self._states: dict[str, tuple[int, bool]] = {}
@@ -81,7 +80,7 @@ class SequenceFunctions:
 
     def _check_waiting(self) -> None:
         self.check()
-        if monotonic() > self._end_s:
+        if not self._deadline.left_s():
             raise timeout_error("the use of a sequence", self._timeout_s)
 
     def require_writable(self, what: str) -> None:

@@ -44,7 +44,7 @@ from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, 
 from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
 from crescando.client.execution.temporary import drop_temporary
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
@@ -129,6 +129,9 @@ class Session:
         dialect: str = NATIVE,
     ) -> None:
         backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+        # Compared by identity, since an explicit timeout of the same length must keep running.
+        if backend.timeout_s is TIMEOUT_S_DEFAULT or isinstance(timeout_s, IdleTimeout):
+            backend.timeout_s = backend.idle_timeout(TIMEOUT_S_DEFAULT)
         dispatcher = Dispatcher(backend, backend.timeout_s)
         dispatcher.view_planner = ViewPlanner(following_views, is_readable)
         self._open(dispatcher, name, atomic_statements, dialect)

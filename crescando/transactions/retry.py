@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import time
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -16,7 +15,7 @@ from typing import TypeVar
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import PAUSE_S_MAX
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
+from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     ClosedError,
@@ -47,7 +46,7 @@ class RetryPolicy:
     def __init__(self, home: Dispatcher, timeout_s: float, mode: Mode, replans: bool) -> None:
         self._home, self._timeout_s, self._replans = home, timeout_s, replans
         self._mode = self._next_mode = mode
-        self._end_s = time.monotonic() + timeout_s
+        self._deadline = Deadline(timeout_s)
         self._n_conflicts = 0
         self._advice = _ADVICE
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
@@ -66,7 +65,7 @@ class RetryPolicy:
 
         Timers cannot be cancelled, so one set for the deadline would remain long after a short attempt.
         """
-        dispatcher, left_s = attempt(), self._end_s - time.monotonic()
+        dispatcher, left_s = attempt(), self._deadline.left_s()
         if dispatcher is None or dispatcher.is_ended:
             return
         if left_s <= 0:
@@ -77,7 +76,7 @@ class RetryPolicy:
 
     def left_s(self) -> float:
         """Return the time until the deadline, or raise `DeadlineError`."""
-        left_s = self._end_s - time.monotonic()
+        left_s = self._deadline.left_s()
         if left_s > 0:
             return left_s
         raise self._deadline_error()

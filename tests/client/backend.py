@@ -172,6 +172,12 @@ class EngineBackend:
     def catalog(self) -> Mapping[str, TableSchema]:
         return self.heard
 
+    def idle_timeout(self, seconds: float) -> float:
+        return seconds
+
+    def outage(self) -> None:
+        return None
+
     def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
         future: Future[Mapping[str, TableSchema]] = Future()
 

@@ -25,7 +25,7 @@ from crescando.client.execution.locks import (
     try_lock_steps,
 )
 from crescando.client.futures.promise import resolve
-from crescando.client.futures.waiting import Steps, checked_timeout, timeout_error, wait
+from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, timeout_error, wait
 from crescando.engine.statement.shape import Column
 from crescando.errors import (
     LOCKED,
@@ -57,14 +57,14 @@ class SchemaChange:
         self.backend, self._what = self.dispatcher.backend, what
         self._before_ddl, self._turns = dispatcher.before_ddl, LockTurns.of(dispatcher)
         self._timeout_s = checked_timeout(timeout_s, dispatcher.timeout_s)
-        self._end_s = time.monotonic() + self._timeout_s
+        self._deadline = Deadline(self._timeout_s)
         self._is_submitted = False
         self._held: Locked = {}
 
     @property
     def left_s(self) -> float:
         """The time until the deadline; raises `DeadlineError` if there is none."""
-        left_s = self._end_s - time.monotonic()
+        left_s = self._deadline.left_s()
         if left_s <= 0:
             raise timeout_error(self._what, self._timeout_s)
         return left_s
@@ -91,7 +91,7 @@ class SchemaChange:
                 self.result(next(waits))
         except (DeadlineError, SnapshotExpiredError) as error:
             # A pin reports a read that runs out of time as a replica that does not respond.
-            if isinstance(error, SnapshotExpiredError) and time.monotonic() < self._end_s:
+            if isinstance(error, SnapshotExpiredError) and self._deadline.left_s():
                 raise
             if self._is_submitted:
                 raise timeout_error(self._what, self._timeout_s) from None

@@ -37,7 +37,7 @@ from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import Steps, checked_timeout, wait
+from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
 from crescando.engine.statement.load_steps import ATTEMPT_MAX, LoadCount
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Column, Kind, Shape
@@ -80,6 +80,9 @@ Winners = tuple[tuple[int, int, int, int], ...]
 
 _Commit = Callable[[int], Steps[LoadOutcome]]
 """Commits a load, given the version of its table if that is locked, or else 0."""
+
+KEEP_ALIVE_S = 1.0
+"""Interval at which a wait for a chunk checks whether the lease is due."""
 
 
 @former_arguments(desk="dispatcher", lock="locked_version")
@@ -665,7 +668,7 @@ class StagedPart:
             )
 
     def _keep_alive(self) -> None:
-        """Renew the load's lease if it is due. Called whenever the part makes progress."""
+        """Renew the load's lease if it is due. Called whenever the part makes progress or waits for it."""
         if self._dispatcher.renewals.is_due(self.ticket.load, self.ticket.lease_s):
             # The result is ignored: if the load has ended, the next chunk reports it.
             self._dispatcher.backend.renew_load(self.ticket.load)
@@ -738,15 +741,15 @@ class StagedPart:
         """Wait until the oldest chunk in flight is staged."""
         n_bytes, _, pending = self._in_flight[0]
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-
-        def steps() -> Steps[WriteOutcome]:
-            yield pending.outcome
-            self._is_refused = isinstance(pending.exception(), MemoryFullError)
-            with _translate_gone():
-                outcome: WriteOutcome = pending.result()
-            return outcome
-
-        outcome = wait(steps(), seconds, what=f"a chunk of {self!r}")
+        deadline = Deadline(seconds)
+        # On a slow link, one chunk can take longer than the lease.
+        while deadline.left_s() > KEEP_ALIVE_S and not block_all((pending.outcome,), KEEP_ALIVE_S):
+            self._keep_alive()
+        if not block_all((pending.outcome,), deadline.left_s()):
+            raise timeout_error(f"a chunk of {self!r}", seconds)
+        self._is_refused = isinstance(pending.exception(), MemoryFullError)
+        with _translate_gone():
+            outcome: WriteOutcome = pending.result()
         rejected = [count for count in outcome.counts if count.rejection is not None]
         if rejected:
             first = min((count.rejection for count in rejected if count.rejection), key=rank_of)

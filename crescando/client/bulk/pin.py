@@ -23,7 +23,7 @@ from crescando._signals import ends_work
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.futures.waiting import Steps, checked_timeout, wait
+from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, wait
 from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.aggregate import column_bytes
@@ -75,7 +75,7 @@ EXTRA_REPLICAS_S = 1.0
 """Once every range has a confirmed replica, how long to wait for the remaining replicas."""
 
 REPLICA_TIMEOUT_S = 10.0
-"""How long to wait for one replica before trying another."""
+"""How long to wait for one replica before trying another, not counting transfers."""
 
 CLOSE_TIMEOUT_S = 1.0
 """How long `close` waits for confirmations. The lease ends the pin on processes that miss the release."""
@@ -308,7 +308,9 @@ def _gather_holdings(
         )
         if covered_s is None and holdings and is_covered:
             covered_s = now_s
-        if covered_s is not None and (not in_flight or now_s > covered_s + EXTRA_REPLICAS_S):
+        if covered_s is not None and (
+            all(map(backend.is_silent, in_flight)) or now_s > covered_s + EXTRA_REPLICAS_S
+        ):
             return holdings
         if not deadline.left_s():
             reasons = "; ".join(faults.values()) or "no storage process responded"
@@ -452,14 +454,14 @@ class _PartReader:
         strip, offset = 0, 0
         buffered: list[Answer] = []
         n_buffered, n_yielded, is_streaming = 0, 0, False
-        progress_s = time.monotonic()
+        deadline = Deadline(self._timeout_s)
         fetch = self._fetch(strip, offset)
         while strip < self._part.n_strips:
             if buffered:  # Many pages may be fetched before the caller gets control.
                 guard.check()
-            answer = self._wait(fetch, progress_s, is_streaming=is_streaming)
+            answer = self._wait(fetch, deadline, is_streaming=is_streaming)
             if not isinstance(answer, PinnedRows):
-                if is_streaming and self._is_busy and time.monotonic() < progress_s + self._timeout_s:
+                if is_streaming and self._is_busy and deadline.left_s():
                     # No other replica can resume in the middle of a sub-range.
                     time.sleep(RETRY_S)
                     fetch = self._fetch(strip, offset)
@@ -470,11 +472,11 @@ class _PartReader:
                         f"{BUFFER_BYTES >> 20} MiB ({self._faults[self._owners[0]]}); "
                         "discard the rows and read the part again"
                     )
-                self._fail_over(progress_s)
+                self._fail_over(deadline)
                 offset, buffered, n_buffered = 0, [], 0
                 fetch = self._fetch(strip, offset)
                 continue
-            progress_s = time.monotonic()
+            deadline = Deadline(self._timeout_s)
             if (answer.strip, answer.offset) <= (strip, offset):
                 raise InvariantError(
                     f"{self._owners[0]} returned rows from before the point at which the read resumed"
@@ -493,19 +495,17 @@ class _PartReader:
                         yield page
                 buffered, n_buffered = [], 0
                 # Time spent in the caller does not count towards the timeout.
-                progress_s = time.monotonic()
+                deadline = Deadline(self._timeout_s)
         if not n_yielded:
             yield _empty_answer(self._ticket, self._shape)
 
     def _wait(
-        self, fetch: Future[PinResponse], progress_s: float, *, is_streaming: bool
+        self, fetch: Future[PinResponse], deadline: Deadline, *, is_streaming: bool
     ) -> PinnedRows | None:
         """Return the fetched rows, or record the replica's fault and return None."""
         owner = self._owners[0]
         self._is_busy = False
-        left_s = max(0.0, progress_s + self._timeout_s - time.monotonic())
-        wait_s = min(left_s, REPLICA_TIMEOUT_S) if len(self._owners) > 1 and not is_streaming else left_s
-        if not _wait_for(fetch, wait_s):
+        if not self._await_page(fetch, deadline, is_streaming=is_streaming):
             self._faults[owner] = f"{owner} is not responding"
             return None
         answer = _response_of(fetch)
@@ -526,6 +526,18 @@ class _PartReader:
         self._faults[owner] = answer.text
         return None
 
+    def _await_page(self, fetch: Future[PinResponse], deadline: Deadline, *, is_streaming: bool) -> bool:
+        """Wait for a page; return False at the deadline, or once another replica is the better choice."""
+        backend = self._dispatcher.backend
+        others = [] if is_streaming else [each for each in self._owners[1:] if each not in self._gone]
+        patience = Deadline(backend.idle_timeout(REPLICA_TIMEOUT_S))
+        while not _wait_for(fetch, min(deadline.left_s(), RETRY_S)):
+            is_stranded = backend.is_silent(self._owners[0]) and not all(map(backend.is_silent, others))
+            if is_stranded or not deadline.left_s() or (others and not patience.left_s()):
+                return False
+            self._keep_alive()
+        return True
+
     def _has_departed(self, owner: ProcessId) -> bool:
         """Return whether a process is known to have left. This never waits, since pins need no leader."""
         asked = self._members
@@ -536,13 +548,13 @@ class _PartReader:
         self._members = self._dispatcher.backend.holders()
         return False
 
-    def _fail_over(self, progress_s: float) -> None:
+    def _fail_over(self, deadline: Deadline) -> None:
         """Switch to the next replica, or raise `SnapshotExpiredError` if none is left or time has run out."""
         if not self._is_busy and self._has_departed(self._owners[0]):
             self._gone.add(self._owners[0])
         left = [owner for owner in self._owners if owner not in self._gone]
         tried = all(owner in self._faults for owner in left)
-        if not left or (tried and time.monotonic() >= progress_s + self._timeout_s):
+        if not left or (tried and not deadline.left_s()):
             raise SnapshotExpiredError("; ".join(self._faults.values()))
         self._owners.append(self._owners.pop(0))
         while self._owners[0] in self._gone:
@@ -558,16 +570,12 @@ def _empty_answer(ticket: PinTicket, shape: Shape) -> Answer:
     return Answer.of(ticket.position, tuple(each.name for each in outputs), columns)
 
 
-class _Deadline:
+class _Deadline(Deadline):
     """The deadline shared by all waits of one call."""
 
     def __init__(self, dispatcher: Dispatcher, timeout_s: float | None, what: str) -> None:
-        self._seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
-        self._end_s = time.monotonic() + self._seconds
+        super().__init__(checked_timeout(timeout_s, dispatcher.timeout_s))
         self._what = what
-
-    def left_s(self) -> float:
-        return max(0.0, self._end_s - time.monotonic())
 
     def wait(self, future: Future[T]) -> T:
         return wait(_result_of(future), self.left_s(), what=self._what)

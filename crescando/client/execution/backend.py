@@ -310,6 +310,18 @@ class Backend(Protocol):
         """Fetch the list of storage processes from the leader."""
         ...
 
+    def idle_timeout(self, seconds: float) -> float:
+        """Return a timeout that does not run while the session transfers long messages over a network."""
+        ...
+
+    def is_silent(self, process: ProcessId) -> bool:
+        """Return whether a storage process has not responded for so long that another should be asked."""
+        ...
+
+    def outage(self) -> Exception | None:
+        """Return the error to report if the cluster is known to be unavailable."""
+        ...
+
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
         ...

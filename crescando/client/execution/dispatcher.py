@@ -19,9 +19,9 @@ import threading
 import time
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import repeat
@@ -37,6 +37,7 @@ from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
+from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
 from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
@@ -342,11 +343,26 @@ class Dispatcher:
             raise UnknownTableError(table, tuple(catalog))
         return schema
 
-    def recheck_catalog(self) -> None:
-        """Start a catalog refresh after a schema error, since the table may have been recreated."""
+    def recheck_catalog(self, error: StatementError) -> None:
+        """Start a catalog refresh after a schema error, since the table may have been recreated.
+
+        During a known outage, raise that in place of the report of a missing object.
+        """
         if not self.home.is_closed and not self.is_forked:
+            if error.sqlstate in MISSING_OBJECT and (outage := self.backend.outage()):
+                raise outage from None
             with suppress(ClosedError):
                 self.backend.refresh_catalog()
+
+    @contextmanager
+    def on_cached_catalog(self) -> Iterator[None]:
+        """Enclose a lookup that cannot wait for the cluster; see `recheck_catalog`."""
+        try:
+            yield
+        except StatementError as error:
+            if error.sqlstate in MISSING_OBJECT:
+                self.recheck_catalog(error)
+            raise
 
     def cache(self, key: Hashable, entry: object) -> None:
         """Add an entry to the statement cache, evicting the oldest if it is full."""

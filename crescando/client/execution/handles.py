@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import time
 from collections.abc import Callable, Generator, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
@@ -26,8 +25,8 @@ from crescando.client.futures.eventloop import current_waits
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import (
     Awaited,
+    Deadline,
     Steps,
-    block,
     checked_timeout,
     timeout_error,
     wait,
@@ -95,11 +94,11 @@ class _Handle(Generic[T]):
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         if operation.done():
             return seconds
-        end_s = time.monotonic() + seconds
+        deadline = Deadline(seconds)
         self._dispatcher.backend.flush(operation.number)
-        if not block(operation, seconds) and not operation.done():
+        if not deadline.block(operation):
             raise timeout_error(self._name(), seconds)
-        return max(0.0, end_s - time.monotonic())
+        return deadline.left_s()
 
     async def wait(self, timeout_s: float | None = None) -> T:
         """Like `result`, but awaitable."""
@@ -121,7 +120,7 @@ class _Handle(Generic[T]):
         promise, timeout_s = self._first_attempt(), dispatcher.timeout_s
         left_s = timeout_s
         if promise is not None and not promise._is_done:
-            waits, began_s = current_waits(), time.monotonic()
+            waits, deadline = current_waits(), Deadline(timeout_s)
             waiter = waits.begin(promise, timeout_s)
             try:
                 is_done = yield from waiter
@@ -130,10 +129,10 @@ class _Handle(Generic[T]):
                 raise
             finally:
                 waits.end(waiter, timeout_s)
-            if not is_done and not promise._is_done:
+            if not is_done and not promise._is_done and not deadline.extension_s():
                 raise timeout_error(self._name(), timeout_s)
-            if promise._error is not None:
-                left_s = max(0.0, timeout_s - (time.monotonic() - began_s))
+            if not is_done or promise._error is not None:
+                left_s = deadline.left_s()
         if (result := self._peek()) is not PENDING:
             return result  # type: ignore[no-any-return]
         try:

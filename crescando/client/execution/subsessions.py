@@ -8,6 +8,7 @@ from typing import Any, NoReturn, cast
 
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
+from crescando.client.futures.waiting import IdleTimeout
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ReadOnlyError, SpecError
 from crescando.protocol.requests import Request
@@ -39,10 +40,11 @@ class SubsessionDispatcher(Dispatcher):
         super().__init__(root.unordered.backend, timeout_s)
         self.execution = execution
         self._root, self.lock, self.unread, self.renewals = root, root.lock, root.unread, root.renewals
-        if timeout_s == root.timeout_s and execution == root.execution:
+        settings = timeout_s, isinstance(timeout_s, IdleTimeout), execution
+        if settings == (root.timeout_s, isinstance(root.timeout_s, IdleTimeout), root.execution):
             self.statements = root.statements
         else:
-            self.statements = root.shared.setdefault(("statements", timeout_s, execution), OrderedDict())
+            self.statements = root.shared.setdefault(("statements", *settings), OrderedDict())
 
     @property
     def root(self) -> Dispatcher:

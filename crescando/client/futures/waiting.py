@@ -27,6 +27,57 @@ TIMEOUT_S_DEFAULT = 30.0
 TIMEOUT_S_MAX = 86_400.0
 """The longest timeout, one day. No call waits indefinitely."""
 
+EXTENSION_S_MIN = 0.001
+"""Less time than this after a wait is the timer's rounding, not an extension."""
+
+
+class IdleTimeout(float):
+    """A timeout that does not run during transfers, whose total duration `transfer_s` returns.
+
+    It is the default of a remote session. A timeout that the user passes is a plain number, and always runs.
+    """
+
+    transfer_s: Callable[[], float]
+
+    @staticmethod
+    def of(seconds: float, transfer_s: Callable[[], float]) -> IdleTimeout:
+        """Return a timeout of that many seconds."""
+        timeout = IdleTimeout(seconds)
+        timeout.transfer_s = transfer_s
+        return timeout
+
+
+class Deadline:
+    """The end of a timeout that starts now."""
+
+    __slots__ = ("_end_s", "_transfer_s")
+
+    def __init__(self, timeout_s: float) -> None:
+        self._end_s = time.monotonic() + timeout_s
+        self._transfer_s = timeout_s.transfer_s if type(timeout_s) is IdleTimeout else None
+        if self._transfer_s is not None:
+            self._end_s -= self._transfer_s()
+
+    def left_s(self) -> float:
+        """Return the rest of the timeout, which is of the same kind, or 0."""
+        left_s = self._end_s - time.monotonic()
+        if self._transfer_s is None:
+            return left_s if left_s > 0.0 else 0.0
+        return IdleTimeout.of(max(0.0, left_s + self._transfer_s()), self._transfer_s)
+
+    def extension_s(self) -> float:
+        """After a wait for all the time that was left, return what transfers have added meanwhile."""
+        left_s = 0.0 if self._transfer_s is None else self.left_s()
+        return left_s if left_s > EXTENSION_S_MIN else 0.0
+
+    def block(self, promise: Waitable) -> bool:
+        """Block until a promise is done; return False if the deadline passes first."""
+        left_s = self.left_s()
+        while not (block(promise, left_s) or promise.done()):
+            if not (left_s := self.extension_s()):
+                return False
+        return True
+
 
 def checked_timeout(timeout_s: float | None, default_s: float) -> float:
     """Return the timeout, or `default_s` for None; raise `StatementError` if it is out of range."""
@@ -46,7 +97,7 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], No
     `flush` is called before each wait. It sends what the steps have submitted, which would otherwise be
     deferred to the end of the event loop iteration that this call is blocking.
     """
-    end: float | None = None
+    deadline: Deadline | None = None
     try:
         while True:
             promise = next(steps)
@@ -54,9 +105,8 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], No
                 continue
             if flush is not None:
                 flush()
-            now = time.monotonic()
-            end = now + timeout_s if end is None else end
-            if not block(promise, max(0.0, end - now)) and not promise.done():
+            deadline = deadline or Deadline(timeout_s)
+            if not deadline.block(promise):
                 raise timeout_error(what, timeout_s)
     except StopIteration as stop:
         result: T = stop.value
@@ -76,32 +126,35 @@ def block(promise: Waitable, timeout_s: float) -> bool:
 
 def block_all(promises: Iterable[Waitable], timeout_s: float | None) -> bool:
     """Like `block` for several promises, with one timeout for all of them, or none."""
-    end_s = time.monotonic() + (TIMEOUT_MAX / 2 if timeout_s is None else timeout_s)
-    return all(x.done() or block(x, max(0.0, end_s - time.monotonic())) for x in promises)
+    deadline = Deadline(TIMEOUT_MAX / 2 if timeout_s is None else timeout_s)
+    return all(x.done() or deadline.block(x) for x in promises)
 
 
 def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) -> Generator[Any, None, T]:
     """Like `wait`, for use with ``yield from`` in an ``__await__``. `what` is called only on timeout."""
-    end: float | None = None
+    deadline: Deadline | None = None
     try:
         while True:
             promise = next(steps)
             if promise.done():
                 continue
             waits = current_waits()
-            if end is None:
+            if deadline is None:
                 # The first wait, usually the only one, uses the exact timeout: equal timeouts share a timer.
-                end = time.monotonic() + timeout_s
+                deadline = Deadline(timeout_s)
                 left_s = timeout_s
             else:
-                left_s = max(0.0, end - time.monotonic())
-            waiter = waits.begin(promise, left_s)
-            try:
-                is_done = yield from waiter
-            finally:
-                waits.end(waiter, left_s)
-            if not is_done and not promise.done():
-                raise timeout_error(what(), timeout_s)
+                left_s = deadline.left_s()
+            while True:
+                waiter = waits.begin(promise, left_s)
+                try:
+                    is_done = yield from waiter
+                finally:
+                    waits.end(waiter, left_s)
+                if is_done or promise.done():
+                    break
+                if not (left_s := deadline.extension_s()):
+                    raise timeout_error(what(), timeout_s)
     except StopIteration as stop:
         result: T = stop.value
         return result

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import Any
@@ -12,7 +11,7 @@ from crescando._signals import ends_work
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise, Waitable
-from crescando.client.futures.waiting import Steps
+from crescando.client.futures.waiting import Deadline, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.schema import TableSchema
@@ -45,7 +44,7 @@ class StatementRun:
     """One execution of a statement. Any thread may call `cancel`."""
 
     __slots__ = (
-        "_end_s",
+        "_deadline",
         "_is_abandoned",
         "_is_cancelled",
         "_step",
@@ -63,7 +62,7 @@ class StatementRun:
         self, dispatcher: Dispatcher, timeout_s: float, planned_for: PlannedFor | None = None
     ) -> None:
         self.dispatcher, self.timeout_s, self.planned_for = dispatcher, timeout_s, planned_for
-        self._end_s = time.monotonic() + timeout_s
+        self._deadline = Deadline(timeout_s)
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self.is_atomic = dispatcher.atomic_statements
         self.duckdb_workers: WorkerPool | None = None
@@ -75,20 +74,20 @@ class StatementRun:
     @property
     def left_s(self) -> float:
         """The time until the deadline."""
-        return max(0.0, self._end_s - time.monotonic())
+        return self._deadline.left_s()
 
     def check(self, *, is_change: bool = True) -> None:
         """Raise if the statement was cancelled or, before a change, if its deadline has passed."""
         if self._is_cancelled:
             raise ReadCancelledError(_CANCELLED)
-        if is_change and time.monotonic() >= self._end_s:
+        if is_change and not self._deadline.left_s():
             raise self.expired()
         self.may_change |= is_change
 
     def check_query(self) -> None:
         """Raise if a query was cancelled or its deadline has passed."""
         self.check(is_change=False)
-        if time.monotonic() >= self._end_s:
+        if not self._deadline.left_s():
             raise self.expired()
 
     def expired(self) -> DeadlineError:

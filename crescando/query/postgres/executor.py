@@ -18,9 +18,9 @@ from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle, _Handle
+from crescando.client.execution.outages import confirming
 from crescando.client.futures.waiting import Steps
 from crescando.errors import (
-    OperationError,
     PostgresError,
     PredicateError,
     StatementError,
@@ -207,7 +207,9 @@ class PostgresExecutor:
         known = given_types(range(n_given), given)
         n_known = max(map(int, known), default=-1) + 1
         declared = [oid_of(known[n]) if n in known else 0 for n in range(n_known)]
-        translated = self._clock(text).run(self._dialect.translate, text, declared, self._executor.catalog())
+        with self._executor.dispatcher.on_cached_catalog():
+            catalog = self._executor.catalog()
+            translated = self._clock(text).run(self._dialect.translate, text, declared, catalog)
         types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
         try:
             stored = self._executor.describe(translated.source, types)
@@ -242,7 +244,7 @@ class PostgresExecutor:
             except UnbatchableError:
                 raise
             except StatementError as error:
-                with suppress(OperationError):  # The statement's own error is the more useful one.
+                with confirming(error):
                     run.catalog()
                 if run.dispatcher.catalog() != catalog and next(attempts) < RESENDS_MAX:
                     continue

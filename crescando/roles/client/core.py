@@ -11,8 +11,10 @@ Invariants:
 - Results come directly from the storage processes. An operation is complete when their scopes cover its key
   ranges; a result that covers nothing new is a duplicate.
 - If a stable operation lacks a result, the client asks all replicas (`outcomes`). They report the outcome of
-  a write. A read that none holds is resubmitted whole, unless its session has written since
-  (`session_writes`).
+  a write. A read that none holds is resubmitted whole, unless a later write of its session could change its
+  answer (`session_writes`).
+- Reads avoid a replica that does not respond (`suspicion`). Those that wait for it are resubmitted under the
+  same condition, whether or not they are stable, and otherwise keep waiting.
 - Operations that stay unstable while a storage process is not responding time out (`liveness`).
 - Without a router quorum, only basic reads and reads of pins are accepted, and unstable operations fail.
 """
@@ -32,6 +34,7 @@ from crescando.errors import (
     CountUnknownError,
     CrescandoError,
     LostError,
+    NoQuorumError,
     OperationError,
     PluginError,
     ReadCancelledError,
@@ -62,9 +65,12 @@ from crescando.roles.client.config_requests import PendingConfigs
 from crescando.roles.client.liveness import QuorumWatch, Reconnector, StorageWatch
 from crescando.roles.client.outcomes import Acknowledger, Inquiries, LostOutcome
 from crescando.roles.client.queue import RequestQueue
+from crescando.roles.client.reads.config_cache import ConfigCache
+from crescando.roles.client.reads.detours import REPEATS_MAX, Detours
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.reads.replica import DIRECT_REPLIES, not_connected
 from crescando.roles.client.session_writes import SessionWrites
+from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, InFlightTable
 from crescando.roles.client.tracking.payload import ReplicaOffsets
@@ -145,17 +151,19 @@ class Client:
         self._verdict_by_s: float | None = None
         """After an expulsion, when the operations that are still unstable fail."""
         self._storage_watch = StorageWatch(storages, self.limits.give_up_s, self.limits.alone_s)
-        self._inquiries = Inquiries(self.limits)
+        self.suspicions = Suspicions(self._storages, self.reachable)
+        self.config_cache = ConfigCache(me, config_type)
+        self.detours = Detours(self.suspicions, self.config_cache)
+        self._inquiries = Inquiries(self.limits, self.suspicions)
         self._pages = PageAssembler()
-        self._direct = DirectReads(me, self.limits, config_type)
+        self._direct = DirectReads(me, self.limits, self.detours)
         self._replicas = self._direct.replicas
         self._requests = RequestQueue(self._direct)
-        self.config_cache = self._direct.basics.config_cache
         self._uploader = ChunkUploader(me, self.limits, self.config_cache, self._direct.numbers, self._events)
         self._quorum = QuorumWatch(self.limits.unreachable_s, self.limits.silence_s)
         self._seen = -1
         """The highest log position that the session has seen."""
-        self._submitted_s = 0.0
+        self._submitted_s = self._now_s = 0.0
         self._acks = Acknowledger()
         self._closed = ""
         """Why the client is closed; empty while it is open."""
@@ -180,6 +188,13 @@ class Client:
         return len(self._requests) + len(self._operations) + len(self._direct) + len(self._uploader)
 
     @property
+    def outage(self) -> NoQuorumError | None:
+        """The error to report if the routers are known to be unavailable. Any thread may read it."""
+        if self._quorum.is_connected and not self._quorum.is_lost:
+            return None
+        return NoQuorumError("the session cannot reach a leader to look up the catalog", "no")
+
+    @property
     def _refusal(self) -> CrescandoError | None:
         """The error with which new requests are refused, if any."""
         return ClosedError(self._closed) if self._closed else self._quorum.quorum_error
@@ -191,6 +206,7 @@ class Client:
     def request_batch(self, batch: TokenBatch) -> None:
         """Queue data operations behind all earlier ones; `flush` sends them."""
         refusal = self._refusal if self._closed or self._quorum.is_lost else None
+        self.suspicions.on_request()
         if self._routes_tables and type(batch.requests) is not RequestBatch:
             batch = TokenBatch(batch.tokens, list(map(routed_by_write, batch.requests)))
         for route, part in batch.split_by_route():
@@ -213,6 +229,9 @@ class Client:
         self._submit_waiting(None)
         number = self.multicast.next_number
         self._configs.add(number, token)
+        self.suspicions.on_request()
+        tables = getattr(self.config_cache.config, "tables", ())
+        self.writes.record_config(payload, tables, number, self._operations.lowest(number))
         self._submit([Message(self.me, number, MessageKind.CONFIG, -1, (), 0, payload)], b"")
         return number
 
@@ -234,6 +253,7 @@ class Client:
     def send_request(self, token: int, process: ProcessId, make_request: Callable[[int], Any]) -> None:
         """Send ``make_request(number)`` out of band to a storage process or supervisor."""
         self._has_side_work = True
+        self.suspicions.on_request()
         if process not in self.reachable and process not in self.supers:
             self._events.append(not_connected(token, process))
         else:
@@ -263,6 +283,7 @@ class Client:
         self._reconnector.cancel(peer)
         if peer.role == "storage":
             self._storage_watch.on_connected(peer, now_s)
+            self.suspicions.on_connection_changed(peer, now_s)
             self.reachable[peer] = None
             self._out.send += [(peer, Attach()), (peer, OutcomesAck(self._acks.acknowledged))]
             # Results sent while there was no connection are lost.
@@ -276,6 +297,7 @@ class Client:
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         self._has_side_work = True
+        self.suspicions.on_connection_changed(peer, now_s)
         self._direct.on_disconnected(peer, now_s)
         self._reconnector.schedule(peer, now_s + self.limits.inquire_s)
         self._events += self._replicas.fail_all(peer, "disconnected before responding")
@@ -299,6 +321,13 @@ class Client:
     def on_executed(self, result: Any, now_s: float) -> None:
         """Do nothing, since clients execute no operations."""
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Treat the progress of a long message as a sign of life, since replies may be queued behind it."""
+        self.suspicions.on_progress(peer, now_s)
+        self._uploader.on_progress(peer, now_s)
+        self._storage_watch.on_message(peer, now_s)
+        self._quorum.on_message(peer)
+
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message from a router, storage process or supervisor."""
         self.is_quiet = False
@@ -307,6 +336,7 @@ class Client:
             self.multicast.on_message(peer, message, now_s)
             return
         self._storage_watch.on_message(peer, now_s)
+        self.suspicions.on_message(peer, now_s)
         if type(message) is Results:
             if (message.rows or message.partials) and is_long(message):
                 self._out.send.append((peer, PageCredit(1)))
@@ -333,13 +363,16 @@ class Client:
             case Changed():
                 self.changed.append(message.table)
             case Pong():
-                """Its arrival, recorded above, is all that matters."""
+                self.suspicions.on_pong(peer, now_s - message.sent_s)
             case ChunkAck() | FetchChunk() | StagingReply():
                 self._uploader.on_message(peer, message)
             case QuorumStatus():
                 self._quorum.on_quorum(peer, is_there=message.has_leader)
             case ConfigState():
                 self.config_cache.on_reply(message.position, message.config)
+                if message.config:
+                    self.detours.on_config()
+                    self._divert_reads(now_s)
                 self._events += self._configs.on_reply(message)
                 self._inquiries.confirm(message.storages)
                 self._out.connect += self._reconnector.add_storages(
@@ -355,6 +388,7 @@ class Client:
         """Process stability events and timeouts, submit queued operations, and return the output."""
         multicast, operations, requests, out = self.multicast, self._operations, self._requests, self._out
         inquiries, acks = self._inquiries, self._acks
+        self._now_s = now_s
         for event in multicast.take_events():
             if type(event) is StableEvent:
                 self._on_stable(event, now_s)
@@ -367,6 +401,8 @@ class Client:
         if self._quorum.poll(now_s, has_pending=has_pending, is_member=not self._closed):
             self._fail_without_quorum()
         poll_at_s = self._check_storages(now_s)
+        if len(self._storages) > 1 and (has_pending or self._replicas.oldest):
+            poll_at_s = earliest(poll_at_s, self._check_suspects(now_s))
         if self._has_side_work:
             self._begin_side_work(now_s)
         if requests.n:
@@ -440,11 +476,15 @@ class Client:
             self._submitted_s = now_s if now_s is not None else self._submitted_s
             first, limits = self.multicast.next_number, self.limits
             packing, run = self._requests.pack(first, limits.batch_operations, limits.batch_bytes)
+            sent = packing.submission(self.me, first, self.multicast.acknowledged, self._offsets)
+            if READ in run.states:
+                self.writes.last_read = run.last
+                sent = self.detours.diverted(sent)
+                run.keep_route(sent, self._now_s)
             # A write matters only to the reads before it.
             if (self._operations.n or READ in run.states) and WRITE in run.states:
                 self.writes.record(run, self._operations.lowest(first))
             self._operations.add(run)
-            sent = packing.submission(self.me, first, self.multicast.acknowledged, self._offsets)
             self.multicast.submit(sent)
 
     def _send_direct(self, now_s: float) -> None:
@@ -680,8 +720,8 @@ class Client:
         """Queue a lost read for a new log position, unless it would then see a later write of the session."""
         attempt = self._resubmissions.get(operation.token, 0) + 1
         obstacle = self._closed
-        if self.writes.has_later(operation.token, operation.number):
-            obstacle = "the session has since submitted a write"
+        if self.writes.may_change(operation.token, operation.number, operation.request):
+            obstacle = "the session has since submitted a write that could change its result"
         elif attempt > self.limits.resubmissions:
             obstacle = f"{attempt - 1} further attempts also failed"
         if obstacle:
@@ -690,11 +730,56 @@ class Client:
                 ReadLostError(f"the replica serving the read failed, and {obstacle}; retry the read"),
             )
             return
-        self._resubmissions[operation.token] = attempt
+        self._requeue(operation)
+
+    def _requeue(self, operation: InFlight) -> None:
+        self._resubmissions[operation.token] = self._resubmissions.get(operation.token, 0) + 1
         del self._operations[operation.number]
         self._pages.discard(operation.number)
         self.resubmitted += 1
         self._requests.prepend(TokenBatch.of_one(operation.token, operation.request))
+
+    # Replicas that do not respond.
+
+    def _check_suspects(self, now_s: float) -> float:
+        """Probe the replicas while a request is late, and bypass the suspects; return when to check next."""
+        suspicions, multicast, send = self.suspicions, self.multicast, self._out.send
+        if now_s >= suspicions.poll_at_s:
+            send += [(peer, Ping(now_s)) for peer in suspicions.poll(now_s, self._oldest_requests())]
+            has_choice = suspicions.suspects and self.reachable
+            if has_choice and multicast.lead is not None and self.detours.needs_config(now_s):
+                send.append((multicast.lead, ConfigRequest()))
+            self._divert_reads(now_s)
+        if suspicions.suspects and not suspicions.is_transferring(now_s):
+            request = self._inquiries.request_counts(self._operations, multicast.acknowledged)
+            if request is not None:
+                send += [(peer, request) for peer in self.reachable if peer not in suspicions.suspects]
+        return suspicions.poll_at_s
+
+    def _oldest_requests(self) -> set[int]:
+        """Return the result number of the oldest pending request of each kind."""
+        numbers = {self._operations.lowest(0), -self._replicas.oldest}
+        numbers.update(-reader.oldest for reader in self._direct.readers)
+        if self._configs:
+            numbers.add(self.multicast.acknowledged + 1)
+        return numbers - {0}
+
+    def _divert_reads(self, now_s: float) -> None:
+        """Repeat the reads that wait for a suspect. One that cannot be repeated keeps waiting."""
+        if not self.suspicions.suspects or self._closed:
+            return
+        abandoned = [number for reader in self._direct.readers for number in reader.divert(now_s)]
+        repeats_max = min(REPEATS_MAX, self.limits.resubmissions)
+        for read in reversed(self.detours.stranded(self._operations, now_s)):
+            has_attempts = self._resubmissions.get(read.token, 0) < repeats_max
+            if has_attempts and not self.writes.may_change(read.token, read.number, read.request):
+                abandoned.append(read.number)
+                self._requeue(read)
+                # The writes that fill the send window are waiting for the same suspect.
+                self._submitted_s = now_s - 2 * self.limits.stall_s
+        for number in abandoned:
+            self._pages.discard(number)
+            self._acks.abandon(number)
 
     # Inquiries about missing outcomes.
 

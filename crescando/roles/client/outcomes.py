@@ -14,6 +14,7 @@ from crescando.process import earliest
 from crescando.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
 from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
+from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
 from crescando.roles.limits import ClientLimits
@@ -44,6 +45,10 @@ class Acknowledger:
     def cancel(self, tokens: Iterable[int]) -> None:
         """Mark tokens for cancellation at the next flush."""
         self._tokens.update(tokens)
+
+    def abandon(self, number: int) -> None:
+        """Report that an attempt at a read has been replaced by another."""
+        self._numbers.append(number)
 
     @property
     def has_cancelled(self) -> bool:
@@ -133,15 +138,18 @@ class Inquiries:
 
     Invariants:
 
-    - An operation that a replica promises to report is not given up.
+    - An operation that a replica promises to report is not given up. Nor is any while a replica that has not
+      replied is alive, since its reply may be queued behind the result.
     - A read that no responding replica holds is given up at once, since it can be resubmitted.
     - A write is given up only if every replica denies knowing it, or after `give_up_s`, since an unreachable
       replica may know it. While none responds, the client is probably partitioned and waits for `alone_s`.
     - Each inquiry counts as at most `answer_s` of waiting, so a pause of this process hardly counts.
     """
 
-    def __init__(self, limits: ClientLimits) -> None:
+    def __init__(self, limits: ClientLimits, suspicions: Suspicions) -> None:
         self.limits = limits
+        self._suspicions = suspicions
+        self._counts_requested = 0
         self.wake_at_s: float | None = None
         self.open: dict[int, _Inquiry] = {}
         self.is_active = False
@@ -160,6 +168,18 @@ class Inquiries:
         self.is_active, due_s = True, now_s + self.limits.inquire_s
         if self.wake_at_s is None or due_s < self.wake_at_s:
             self.wake_at_s = due_s
+
+    def request_counts(self, operations: InFlightTable, stable: int) -> Inquire | None:
+        """Return a request for the counts that the newly stable writes lack, whose reporter may be a suspect.
+
+        It is not tracked, so nothing is given up because of it.
+        """
+        if self._is_urgent:
+            return None  # `poll` is about to ask.
+        numbers = range(max(self._counts_requested + 1, operations.lowest(stable + 1)), stable + 1)
+        self._counts_requested = stable
+        writes = [each.number for each in map(operations.get, numbers) if each and not each.is_read]
+        return Inquire(0, tuple(writes)) if writes else None
 
     def confirm(self, replicas: Collection[ProcessId]) -> None:
         """Record the leader's list of replicas, which shows whether an inquiry reached them all."""
@@ -206,6 +226,8 @@ class Inquiries:
             if operation.is_stable and operation.missing and operation.inquiry not in self.open
         ]
         due = [o for o in waiting if self._is_urgent or now_s >= o.stable_s + self.limits.inquire_s]
+        if self._suspicions.is_transferring(now_s) and not (self._is_urgent or self._suspicions.suspects):
+            due = self._postpone_returning(due, now_s)
         message = self._start(due, connected, now_s, len({*connected, *known})) if due else None
         self._is_urgent = self._is_urgent and not due
         later = (o.stable_s + self.limits.inquire_s for o in waiting if o.inquiry not in self.open)
@@ -220,6 +242,17 @@ class Inquiries:
             None if others_s is None else others_s + self.limits.inquire_s,
         )
         return message
+
+    def _postpone_returning(self, due: list[InFlight], now_s: float) -> list[InFlight]:
+        """Leave out the writes whose returned rows may be arriving, since every replica would resend them."""
+        others = []
+        for operation in due:
+            request = operation.request
+            if request.shape.returning or any(step.shape.returning for step in request.steps):
+                operation.stable_s = now_s
+            else:
+                others.append(operation)
+        return others
 
     def _start(
         self, due: list[InFlight], connected: Collection[ProcessId], now_s: float, n_replicas: int
@@ -248,6 +281,8 @@ class Inquiries:
             inquiry = self.open.pop(key)
             # Make `poll` schedule the next inquiry.
             self.wake_at_s = now_s
+            if any(self._suspicions.heard_s(each) > inquiry.sent_s for each in inquiry.unanswered):
+                continue
             for number in sorted(inquiry.waited_s, reverse=True):
                 operation = operations.get(number)
                 if operation is not None and operation.missing:

@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 import crescando
+from crescando.client.futures.waiting import Deadline
 from crescando.errors import CrescandoError, DeadlineError, ReadCancelledError
 from crescando.query.cut.remainder import Remainder
 from crescando.query.execute.analytic.database import Database
@@ -211,7 +212,10 @@ def test_errors_are_reported(store, query, sqlstate):
 
 @pytest.mark.parametrize(
     ("stop", "error"),
-    [(StatementRun.cancel, ReadCancelledError), (lambda run: setattr(run, "_end_s", 0), DeadlineError)],
+    [
+        (StatementRun.cancel, ReadCancelledError),
+        (lambda run: setattr(run, "_deadline", Deadline(0)), DeadlineError),
+    ],
 )
 def test_cancellation_and_deadlines(store, monkeypatch, stop, error):
     def stopped(self, run, *args):

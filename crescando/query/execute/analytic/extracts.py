@@ -6,7 +6,6 @@ tables are read first, and the join keys of a small one filter the tables after 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -135,7 +134,7 @@ class ExtractFetch:
     """The extracts of one query. `Dispatcher.fetch_tables` chooses how they are read."""
 
     extracts: Sequence[TableExtract]
-    end_s: float
+    deadline: Deadline
     cancellation: Cancellation
 
     def at_one_position(self, dispatcher: Dispatcher) -> list[Pages]:
@@ -186,4 +185,4 @@ class ExtractFetch:
     def left_s(self) -> float:
         """Return the time until the deadline, or raise if the query has been cancelled."""
         self.cancellation.check()
-        return max(0.0, self.end_s - time.monotonic())
+        return self.deadline.left_s()

@@ -5,7 +5,6 @@ The work runs in its own thread while the caller waits, so that a timeout or can
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -17,7 +16,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import block, checked_timeout
+from crescando.client.futures.waiting import Deadline, checked_timeout
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.errors import (
@@ -78,20 +77,20 @@ def run_interruptibly(
     workers: WorkerPool | None = None,
 ) -> Answer:
     """Call `compute` in a thread. A timeout, `cancellation` or `KeyboardInterrupt` cancels its argument."""
-    end_s, worker, woken = time.monotonic() + seconds, Cancellation(), Promise[None]()
+    deadline, worker, woken = Deadline(seconds), Cancellation(), Promise[None]()
     late = f"the query did not complete within {seconds:g} s and was cancelled"
     # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
     try:
         outcome = THREADS.start(partial(compute, worker), worker, workers)
         outcome.add_done_callback(lambda _: woken.set_result(None))
         with cancellation.calling(partial(woken.set_result, None)):
-            if not block(woken, seconds):
+            if not deadline.block(woken):
                 raise DeadlineError(late)
         cancellation.check()
         return outcome.result()
     except SnapshotExpiredError:
         # An extract gives up on its storage processes at the same deadline.
-        if time.monotonic() >= end_s:
+        if not deadline.left_s():
             raise DeadlineError(late) from None
         raise
     finally:
@@ -141,10 +140,10 @@ class AnalyticQuery:
         dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
 
-        def execute(worker: Cancellation, end_s: float, program: CompiledQuery) -> Answer:
+        def execute(worker: Cancellation, deadline: Deadline, program: CompiledQuery) -> Answer:
             duck = database()
             stored = [each for each in program.extracts if not is_system_table(each.schema)]
-            fetch, fetched = ExtractFetch(stored, end_s, worker), []
+            fetch, fetched = ExtractFetch(stored, deadline, worker), []
             if stored and dispatcher.home is dispatcher:
                 fetched = SharedExtracts.of(dispatcher).fetch(dispatcher, fetch)
             elif stored:
@@ -177,7 +176,7 @@ class AnalyticQuery:
             return replace(answer, warnings=tuple(warnings))
 
         def compute(worker: Cancellation) -> Answer:
-            use = partial(execute, worker, time.monotonic() + seconds)
+            use = partial(execute, worker, Deadline(seconds))
             return self._compiled(dispatcher, params, worker, seconds, use, planned_for)
 
         return run_interruptibly(compute, seconds, cancellation or Cancellation(), workers)

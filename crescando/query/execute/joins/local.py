@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 
 import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
+from crescando.client.futures.waiting import Deadline
 from crescando.engine.base import Engine, Results
 from crescando.engine.parallel import SERIAL
 from crescando.engine.plugin import create_engine
@@ -34,8 +34,8 @@ def run_locally(run: StatementRun, template: JoinTemplate, values: ParamValues) 
     for table, schema in template.schemas.items():
         names = [each.name for each in schema.columns if each.id in stored[table]] or schema.column_names[:1]
         extracts.append(TableExtract(schema, tuple(names), None))
-    cancellation, end_s = run.track(Cancellation()), time.monotonic() + run.left_s
-    fetched = run.dispatcher.fetch_tables(ExtractFetch(extracts, end_s, cancellation))
+    cancellation, deadline = run.track(Cancellation()), Deadline(run.left_s)
+    fetched = run.dispatcher.fetch_tables(ExtractFetch(extracts, deadline, cancellation))
     engine = create_engine(select("engine", "scan"), SERIAL, "client")
     engine.set_ranges((FULL_RING,))
     sizes = {x.schema.id: _load(engine, x, pages) for x, pages in zip(extracts, fetched, strict=True)}
@@ -43,7 +43,7 @@ def run_locally(run: StatementRun, template: JoinTemplate, values: ParamValues) 
 
     def check_running() -> tuple[()]:
         cancellation.check()
-        if time.monotonic() > end_s:
+        if not deadline.left_s():
             raise run.expired()
         return ()
 

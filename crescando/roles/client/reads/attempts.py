@@ -8,6 +8,7 @@ Invariants:
 - Each attempt at a read has a new number, so results of different attempts never mix and late ones are
   dropped. Requests carry that number. Results, and therefore `InFlight` records, carry its negation.
 - An attempt fails as a whole, even if some of its key ranges have answered.
+- An attempt does not time out while a long message is in transit, which may be its result or delay that.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import msgspec
 from crescando.engine.base import Partials, Rows
 from crescando.process import earliest
 from crescando.protocol.pins import PinReplicas
+from crescando.roles.client.reads.detours import REPEATS_MAX, Detours
 from crescando.roles.client.reads.latency import AdaptiveTimeout
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
@@ -104,11 +106,12 @@ class RetryingReader(ABC):
     `numbers` yields consecutive positive numbers and is shared by all of the client's out-of-band requests.
     """
 
-    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits) -> None:
+    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, detours: Detours) -> None:
         self.me = me
         self.limits = limits
         self.wake_at_s: float | None = None
         self._numbers = numbers
+        self._detours = detours
         self._n_reads = 0
         self._timeout = AdaptiveTimeout(TIMEOUT_S, TIMEOUT_S_MAX)
         self._waiting: deque[ReadGroup] = deque()
@@ -183,7 +186,28 @@ class RetryingReader(ABC):
         self._delayed.clear()
         return tokens
 
+    @property
+    def oldest(self) -> int:
+        """The number of the first read in flight, or 0."""
+        return self._in_flight.lowest(0)
+
+    def divert(self, now_s: float) -> list[int]:
+        """Retry the reads that wait for a suspect; return the result numbers of the abandoned attempts."""
+        stranded = {abs(each.number) for each in self._detours.stranded(self._in_flight, now_s)}
+        if not stranded:
+            return []
+        for attempts in self._attempts.values():
+            for attempt in attempts:
+                numbers = [each for each in attempt.numbers if each in stranded]
+                if numbers and attempt.group.n_failures < REPEATS_MAX:
+                    self._retry(attempt, numbers, now_s)
+        return [-each for each in sorted(stranded) if not self._in_flight.is_open(each)]
+
     # For the routing strategies.
+
+    @abstractmethod
+    def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
+        """Abandon the numbered reads of an attempt, and queue them again."""
 
     @abstractmethod
     def _on_timeout(self, process: ProcessId, attempt: ReadAttempt, now_s: float) -> None:
@@ -219,6 +243,8 @@ class RetryingReader(ABC):
 
     def _requeue(self, now_s: float) -> None:
         """Time out overdue attempts, and move groups whose backoff has ended to the front of the queue."""
+        if self._is_overdue(now_s) and self._detours.suspicions.is_transferring(now_s):
+            self._due_s = now_s + TIMEOUT_S
         if self._is_overdue(now_s):
             for process, attempts in list(self._attempts.items()):
                 self._attempts[process] = [attempt for attempt in attempts if now_s < attempt.due_s]

@@ -12,7 +12,6 @@ Invariants:
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
@@ -34,8 +33,8 @@ from crescando.roles.client.reads.attempts import (
     RetryingReader,
     backoff_s,
 )
-from crescando.roles.client.reads.config_cache import ConfigCache
-from crescando.roles.client.reads.latency import DISCONNECTED, ReplicaRanks
+from crescando.roles.client.reads.detours import Detours
+from crescando.roles.client.reads.latency import AVOIDED, DISCONNECTED, ReplicaRanks
 from crescando.roles.client.tracking.payload import Encodings, ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
@@ -52,8 +51,8 @@ _REFUSALS = {DISCONNECTED: _UNREACHABLE}
 class ReplicaReader(RetryingReader):
     """Reads that the client sends directly to the replicas of its choice."""
 
-    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits) -> None:
-        super().__init__(me, numbers, limits)
+    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, detours: Detours) -> None:
+        super().__init__(me, numbers, limits, detours)
         self._offsets = ReplicaOffsets(me.incarnation + 1)
         self._ranks = ReplicaRanks()
         self._encodings: Encodings = {}
@@ -83,19 +82,18 @@ class ReplicaReader(RetryingReader):
                     numbers.append(number)
         return numbers
 
-    @abstractmethod
-    def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
-        """Abandon the numbered reads of an attempt, and queue them again."""
+    def _rank(self, process: ProcessId, reachable: Collection[ProcessId], now_s: float) -> int:
+        if process not in reachable:
+            return DISCONNECTED
+        return AVOIDED if process in self._detours.suspicions.suspects else self._ranks.rank(process, now_s)
 
 
 class BasicReader(ReplicaReader):
     """One client's basic reads. A batch is sent as one message to each replica concerned."""
 
-    def __init__(
-        self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, config_type: type[Config]
-    ) -> None:
-        super().__init__(me, numbers, limits)
-        self.config_cache = ConfigCache(me, config_type)
+    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, detours: Detours) -> None:
+        super().__init__(me, numbers, limits, detours)
+        self.config_cache = detours.config_cache
         self._unknown_write_at_reply: int | None = None
         """`config_cache.n_replies` when a write last ended without a known position.
 
@@ -206,16 +204,17 @@ class BasicReader(ReplicaReader):
         for _ in builder.tokens:
             group.reads.popleft()
         first = self._take_numbers(len(builder))
-        self._in_flight.add(builder.sent_batch(first))
-        reads = builder.submission(self.me, first, 0, self._offsets)
+        self._in_flight.add(sent := builder.sent_batch(first))
+        reads = self._detours.diverted(builder.submission(self.me, first, 0, self._offsets))
         ranks: dict[ProcessId, int] = {}
 
         def rank(process: ProcessId) -> int:
             if process not in ranks:
-                ranks[process] = self._ranks.rank(process, now_s) if process in reachable else DISCONNECTED
+                ranks[process] = self._rank(process, reachable, now_s)
             return ranks[process]
 
         routes = best_routes(config, reads, rank, _REFUSALS)
+        sent.keep_route(reads, now_s, routes)
         for index, route in enumerate(routes.routes):
             if isinstance(route, Refusal) and index in routes.group:
                 refused = (first + np.flatnonzero(routes.group == index)).tolist()

@@ -15,6 +15,7 @@ from crescando.process import earliest
 from crescando.protocol.messages import PINNED_NUMBERS, BasicRefused
 from crescando.roles.client.reads.attempts import FlushResult, RetryingReader
 from crescando.roles.client.reads.basic import BasicReader
+from crescando.roles.client.reads.detours import Detours
 from crescando.roles.client.reads.pinned import PinnedReader
 from crescando.roles.client.reads.replica import ProcessRequests
 from crescando.roles.client.reads.snapshot import SnapshotReader
@@ -22,7 +23,6 @@ from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.reassembly import ReadReply
 from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch, TokenRequest, WriteBarrier
 from crescando.roles.limits import ClientLimits
-from crescando.routing.base import Config
 from crescando.routing.ecast.messages import ReadRefused
 from crescando.types import ProcessId
 
@@ -38,13 +38,14 @@ class DirectReads:
         False if there are no unfinished reads, so that the core can skip `flush`.
     """
 
-    def __init__(self, me: ProcessId, limits: ClientLimits, config_type: type[Config]) -> None:
+    def __init__(self, me: ProcessId, limits: ClientLimits, detours: Detours) -> None:
         numbers = self.numbers = itertools.count(1)
         self.is_active = False
         self.replicas = ProcessRequests(numbers)
-        self.snapshots = SnapshotReader(me, numbers, limits)
-        self.basics = BasicReader(me, numbers, limits, config_type)
-        self.pinned = PinnedReader(me, limits)
+        self.snapshots = SnapshotReader(me, numbers, limits, detours)
+        self.basics = BasicReader(me, numbers, limits, detours)
+        self.pinned = PinnedReader(me, limits, detours)
+        self.readers = self.snapshots, self.basics, self.pinned
 
     def __len__(self) -> int:
         """Return the number of unfinished reads."""
@@ -93,13 +94,14 @@ class DirectReads:
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Retry the reads whose requests or results the connection may have carried."""
-        self.snapshots.on_connection_lost()
+        if peer.role != "super":
+            self.snapshots.on_connection_lost()
         self.basics.on_disconnected(peer, now_s)
         self.pinned.on_disconnected(peer, now_s)
 
     def cancel(self, tokens: Container[int]) -> tuple[list[int], list[InFlight]]:
         """Drop queued reads and return their tokens, with the reads in flight that the caller must fail."""
-        found = [reader.cancel(tokens) for reader in (self.snapshots, self.basics, self.pinned)]
+        found = [reader.cancel(tokens) for reader in self.readers]
         return [x for unsent, _ in found for x in unsent], [x for _, sent in found for x in sent]
 
     def take_all(self) -> list[int]:

@@ -23,6 +23,7 @@ from crescando.protocol.messages import PINNED_NUMBERS, PinReply, PinRequest, Re
 from crescando.protocol.pins import PinFault, PinReplicas, RenewPin
 from crescando.roles.client.reads.attempts import FlushResult, ReadAttempt, ReadGroup, backoff_s
 from crescando.roles.client.reads.basic import ReplicaReader
+from crescando.roles.client.reads.detours import Detours
 from crescando.roles.client.reads.latency import DISCONNECTED
 from crescando.roles.client.tracking.payload import SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
@@ -47,9 +48,9 @@ _NO_WRITE = WriteBarrier(0)
 class PinnedReader(ReplicaReader):
     """One client's reads of pins. All reads of a group have the same pin."""
 
-    def __init__(self, me: ProcessId, limits: ClientLimits) -> None:
+    def __init__(self, me: ProcessId, limits: ClientLimits, detours: Detours) -> None:
         numbers: Iterator[int] = count(PINNED_NUMBERS)
-        super().__init__(me, numbers, limits)
+        super().__init__(me, numbers, limits, detours)
         self._renewals: dict[int, tuple[ProcessId, PinReplicas]] = {}
         """The unanswered renewals, by request number."""
         self._heard_s: dict[ProcessId, float] = {}
@@ -179,10 +180,10 @@ class PinnedReader(ReplicaReader):
         for _ in builder.tokens:
             group.reads.popleft()
         first = self._take_numbers(len(builder))
-        self._in_flight.add(builder.sent_batch(first))
+        self._in_flight.add(sent := builder.sent_batch(first))
 
         def rank(process: ProcessId) -> int:
-            return self._ranks.rank(process, now_s) if process in reachable else DISCONNECTED
+            return self._rank(process, reachable, now_s)
 
         targets: dict[object, tuple[int, Route]] = {}
         choice = []
@@ -203,7 +204,9 @@ class PinnedReader(ReplicaReader):
                     self._retry_group(refused, now_s)
         due_s = self._start_timer(group, now_s)
         attempts, n_bytes = [], 0
-        for process, part in split_reads(builder.submission(self.me, first, 0, self._offsets), routes):
+        reads = builder.submission(self.me, first, 0, self._offsets)
+        sent.keep_route(reads, now_s, routes)
+        for process, part in split_reads(reads, routes):
             scopes = [part.scopes[index] for index in part.scope.tolist()]
             attempt = ReadAttempt(group.with_reads(()), part.number.tolist(), now_s, due_s, scopes)
             self._attempts.setdefault(process, []).append(attempt)

@@ -33,6 +33,11 @@ class ProcessRequests:
     def __len__(self) -> int:
         return len(self._pending)
 
+    @property
+    def oldest(self) -> int:
+        """The number of the first pending request to a storage process, or 0."""
+        return next((number for number, (_, to) in self._pending.items() if to.role == "storage"), 0)
+
     def register(self, token: int, process: ProcessId) -> int:
         """Register a request and return its number."""
         request = next(self._numbers)

@@ -3,8 +3,8 @@
 Invariants:
 
 - A read waits for its session's earlier writes only. A later write might never become stable.
-- An attempt fails if a router or replica refuses it, the leader changes, it times out, or any connection is
-  lost, since the client does not know which replicas the leader chose.
+- An attempt fails if a router or replica refuses it, the leader changes, it times out, or the connection to
+  a router or replica is lost, since the client does not know which replicas the leader chose.
 - An overloaded leader pauses all reads of the client. They queue here, which applies backpressure.
 - A read is not retried after its deadline, because its caller may have stopped waiting long ago.
 """
@@ -29,6 +29,7 @@ from crescando.roles.client.reads.attempts import (
     RetryingReader,
     backoff_s,
 )
+from crescando.roles.client.reads.detours import Detours
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import READ, SentBatch
 from crescando.roles.client.tracking.reassembly import ReadReply
@@ -51,8 +52,8 @@ _Batch = list[tuple[ReadGroup, int, Request, bytes]]
 class SnapshotReader(RetryingReader):
     """One client's snapshot reads."""
 
-    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits) -> None:
-        super().__init__(me, numbers, limits)
+    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, detours: Detours) -> None:
+        super().__init__(me, numbers, limits, detours)
         self.open_bytes = 0
         self._sizes: dict[int, int] = {}
         """The bytes of each read in flight, by token; their sum is `open_bytes`."""
@@ -128,7 +129,7 @@ class SnapshotReader(RetryingReader):
                 if now_s >= attempt.due_s:
                     self._on_timeout(lead, attempt, now_s)
                 else:
-                    self._retry_now(attempt, now_s)
+                    self._retry(attempt, attempt.numbers, now_s)
             self._router, self._connection_lost, self._due_s = lead, False, None
         elif self._is_overdue(now_s):
             # Answered attempts must not set the next timer.
@@ -147,10 +148,10 @@ class SnapshotReader(RetryingReader):
             waited_s = attempt.due_s - attempt.sent_s
             self._timeout.back_off(waited_s)
             attempt.group.timeout_s = min(2 * waited_s, TIMEOUT_S_MAX)
-            self._retry_now(attempt, now_s)
+            self._retry(attempt, attempt.numbers, now_s)
 
-    def _retry_now(self, attempt: ReadAttempt, now_s: float) -> None:
-        if group := self._take_for_retry(attempt, attempt.numbers, now_s):
+    def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
+        if group := self._take_for_retry(attempt, numbers, now_s):
             self._delayed.append((now_s, group))
 
     def _attempt_of(self, number: int) -> ReadAttempt | None:
@@ -224,10 +225,8 @@ class SnapshotReader(RetryingReader):
             self._attempts.setdefault(lead, []).append(attempt)
         _, tokens, requests, _ = zip(*batch, strict=True)
         states = bytearray((READ,)) * len(batch)
-        self._in_flight.add(
-            SentBatch(first, list(tokens), requests, states, [each.ranges for each in requests])
-        )
-        shared = encode_shapes(tuple(shapes))
-        return SnapshotReadRequest(
-            submission(messages, shared=shared), seen, batch[0][0].after_write.written or 0
-        )
+        sent = SentBatch(first, list(tokens), requests, states, [each.ranges for each in requests])
+        diverted = self._detours.diverted(submission(messages, shared=encode_shapes(tuple(shapes))))
+        sent.keep_route(diverted, now_s)
+        self._in_flight.add(sent)
+        return SnapshotReadRequest(diverted, seen, batch[0][0].after_write.written or 0)

@@ -17,6 +17,8 @@ from crescando.protocol.requests import Request, WriteOutcome
 from crescando.roles.client.tracking.in_flight import InFlight, coverage
 from crescando.roles.client.tracking.reassembly import ReadReply, contents_of
 from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch, TokenRequest
+from crescando.routing.base import Routes
+from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, Scope
 
 CLOSED, READ, WRITE, COUNTED, HAS_RECORD = range(5)
@@ -38,15 +40,20 @@ class SentBatch:
     """
 
     __slots__ = (
+        "checked_config",
         "first",
         "last",
         "n_open",
         "outcomes",
         "ranges",
+        "recheck_s",
         "requests",
+        "routes",
+        "sent_s",
         "stable_s",
         "stable_upto",
         "states",
+        "submission",
         "tokens",
     )
 
@@ -68,6 +75,12 @@ class SentBatch:
         self.stable_s = 0.0
         self.outcomes: dict[int, WriteOutcome] = {}
         """The outcomes of the `COUNTED` writes, by index."""
+        self.submission: Submission | None = None
+
+    def keep_route(self, submission: Submission, sent_s: float, routes: Routes | None = None) -> None:
+        """Record for `Detours` how its reads were sent; `routes` is known if the client chose them."""
+        self.submission, self.sent_s, self.routes = submission, sent_s, routes
+        self.checked_config, self.recheck_s = 0, 0.0
 
 
 class InFlightTable:
@@ -87,6 +100,11 @@ class InFlightTable:
             for slot, state in enumerate(batch.states):
                 if state != CLOSED:
                     yield batch.first + slot
+
+    @property
+    def batches(self) -> Sequence[SentBatch]:
+        """The batches that have an operation in flight, in order."""
+        return self._batches
 
     def add(self, batch: SentBatch) -> None:
         """Add a batch whose numbers follow all earlier ones."""

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 import crescando
+from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.errors import CrescandoError
 from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.resolver import NoTemporarySchemaError
@@ -170,8 +171,10 @@ class Planner:
             return False
         try:
             schemas = await self.refresh()
-        except CrescandoError:  # The statement's own error is the more useful one.
-            return False
+        except CrescandoError:
+            if error.sqlstate in MISSING_OBJECT:
+                raise  # Only the cluster can confirm an absence.
+            return False  # The statement's own error is the more useful one.
         if error.sqlstate == "42501":  # A grant can be in any entry.
             return schemas != plan.schemas
         used = plan.translated.used

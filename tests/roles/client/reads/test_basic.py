@@ -24,8 +24,10 @@ from crescando.protocol.messages import BasicRefused, CancelReads, Inquire, Inqu
 from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.roles.client.reads.attempts import DEADLINE_S, TIMEOUT_S
 from crescando.roles.client.reads.basic import BasicReader
-from crescando.roles.client.reads.config_cache import REQUEST_INTERVAL_S
+from crescando.roles.client.reads.config_cache import REQUEST_INTERVAL_S, ConfigCache
+from crescando.roles.client.reads.detours import Detours
 from crescando.roles.client.reads.latency import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, ReplicaRanks
+from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.records import TokenBatch, WriteBarrier
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
@@ -446,7 +448,9 @@ def test_a_read_does_not_inherit_the_deadline_of_those_queued_before_it() -> Non
 
 
 def test_a_read_does_not_inherit_the_refusal_of_a_read_that_waits_for_its_retry() -> None:
-    reader = BasicReader(ME, itertools.count(1), ClientLimits(), Rubberband)
+    reader = BasicReader(
+        ME, itertools.count(1), ClientLimits(), Detours(Suspicions((), ()), ConfigCache(ME, Rubberband))
+    )
     barrier, without_table = WriteBarrier(0), layout(has_table=False).encode()
 
     def flush(now_s: float) -> list[int]:

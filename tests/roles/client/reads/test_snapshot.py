@@ -260,7 +260,9 @@ def test_a_read_that_nobody_can_answer_is_not_asked_again_for_ever(how: str) -> 
 def test_the_core_wakes_for_what_is_due_and_not_for_what_nobody_can_take() -> None:
     desk = Desk()
     output = ask(desk, 100)
-    assert output.wake_at_s == pytest.approx(desk.now_s + TIMEOUT_S)
+    while not asked(output := desk.pass_time(output.wake_at_s - desk.now_s)):
+        assert output.wake_at_s > desk.now_s
+    assert desk.now_s == pytest.approx(TIMEOUT_S)
 
     desk.multicast.lead = None
     desk.now_s += 2 * TIMEOUT_S
