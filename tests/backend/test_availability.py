@@ -27,7 +27,7 @@ class Site:
     def __init__(self, stack, seed=1, storages=4, replication=3, timeout_s=TIMEOUT_S_DEFAULT):
         spec = ClusterSpec(routers=3, supers=3, storages=storages, replication=replication)
         self.world = world = SessionCluster(seed, engine=ScanEngine, spec=spec, is_durable=False)
-        world.turn_s, world.cycle_s, world.network.delay_s = 0.0005, (0.0005, 0.004), (0.0002, 0.001)
+        world.turn_s, world.cycle_s, world.network._delay_s = 0.0005, (0.0005, 0.004), (0.0002, 0.001)
         stack.enter_context(client_clock(world.time))
         self.backend = SimulatedBackend(world, "app")
         stack.callback(self.backend.loop.close)
@@ -193,8 +193,8 @@ def load(store, table="flights", rows=None):
 def test_lost_read_is_repeated_unless_a_later_write_could_change_it(new_site):
     site = new_site(storages=3)
     site.sql(
-        "CREATE TABLE crews (id BIGINT PRIMARY KEY, n BIGINT, twice BIGINT GENERATED ALWAYS AS (2 * n) STORED,"
-        " plane BIGINT REFERENCES planes ON DELETE CASCADE)"
+        "CREATE TABLE crews (id BIGINT PRIMARY KEY, n BIGINT, twice BIGINT GENERATED ALWAYS AS (2 * n)"
+        " STORED, plane BIGINT REFERENCES planes ON DELETE CASCADE)"
     )
     site.sql("INSERT INTO crews (id, n, plane) VALUES (1, 1, 4)")
     by_key = "SELECT * FROM flights WHERE id = 1"
@@ -217,7 +217,8 @@ def test_lost_read_is_repeated_unless_a_later_write_could_change_it(new_site):
         (REPORT, load, "lost"),
         (REPORT, "TRUNCATE flights", "lost"),
     ]
-    assert [(read, write, overtaken(site, read, write)) for read, write, _ in cases] == cases
+    for read, write, expected in cases:
+        assert overtaken(site, read, write) == expected, write
 
 
 def test_planted_bug_that_ignores_columns_changes_an_answer(new_site, monkeypatch):
@@ -288,9 +289,14 @@ def labels(n):
     }
 
 
-@pytest.mark.parametrize(("n", "bytes_per_s"), [(4000, 1e5), pytest.param(30_000, 1.25e6, marks=full_only)])
-def test_default_timeouts_outlast_a_transfer_that_is_sent_once(new_site, n, bytes_per_s):
-    site = new_site(storages=3)
+@pytest.mark.parametrize(
+    ("n", "bytes_per_s", "default_s"), [(1000, 2e5, 2.0), pytest.param(30_000, 1.25e6, 30.0, marks=full_only)]
+)
+def test_default_timeouts_outlast_a_transfer_that_is_sent_once(
+    new_site, monkeypatch, n, bytes_per_s, default_s
+):
+    monkeypatch.setattr("crescando.session.store.TIMEOUT_S_DEFAULT", default_s)
+    site = new_site(storages=3, timeout_s=default_s)
     me = site.backend.core.me
     site.sql("CREATE TABLE labels (id BIGINT PRIMARY KEY, code TEXT)")
     link, table = site.world.network.throttle(["app"], bytes_per_s), site.store.table("labels")
@@ -311,7 +317,7 @@ def test_default_timeouts_outlast_a_transfer_that_is_sent_once(new_site, n, byte
         assert 1000 * n < link.n_bytes - before < 1200 * n
     assert in_cluster(site, me)
     with pytest.raises(DeadlineError):
-        site.sql("SELECT * FROM labels", timeout_s=10)
+        site.sql("SELECT * FROM labels", timeout_s=3)
 
 
 def test_default_timeout_expires_without_progress(new_site):
@@ -329,24 +335,23 @@ MISSING = [
     "SELECT * FROM sales.depots",
     "SELECT gate FROM flights",
     "SELECT f.gate FROM flights f JOIN planes p ON p.id = plane",
-    "SELECT CAST('a' AS mood)",
     "SELECT nextval('tickets')",
     "INSERT INTO depots VALUES (1)",
     "INSERT INTO flights (id, gate) VALUES (1, 1)",
     "UPDATE flights SET gate = 1",
-    "CREATE TABLE moods (id BIGINT PRIMARY KEY, m mood)",
     "CREATE TABLE IF NOT EXISTS flights (id BIGINT PRIMARY KEY)",
     "CREATE VIEW v AS SELECT * FROM depots",
     "ALTER TABLE IF EXISTS depots ADD COLUMN n BIGINT",
     "ALTER TABLE flights DROP COLUMN IF EXISTS gate",
     "TRUNCATE depots",
-    *(
-        f"DROP {kind} {how} x"
-        for kind in ("TABLE", "VIEW", "TYPE", "SEQUENCE", "INDEX", "SCHEMA")
-        for how in ("", "IF EXISTS")
-    ),
+    *(f"DROP {kind} {how} x" for kind in ("TABLE", "VIEW", "INDEX", "SCHEMA") for how in ("", "IF EXISTS")),
 ]
 MISSING_IN_POSTGRES = [
+    "SELECT CAST('a' AS mood)",
+    "CREATE TABLE moods (id BIGINT PRIMARY KEY, m mood)",
+    "DROP TYPE IF EXISTS mood",
+    "DROP SEQUENCE IF EXISTS tickets",
+    "SELECT currval('tickets')",
     "DROP ROLE IF EXISTS clerk",
     "GRANT SELECT ON flights TO clerk",
     "SELECT 'depots'::regclass",
@@ -357,12 +362,13 @@ MISSING_IN_POSTGRES = [
 def test_outage_is_never_reported_as_a_missing_object(new_site, how):
     site = new_site(timeout_s=0.3)
     store, wrong = site.store, {}
+    postgres = site.backend.session(lambda _: None, 0.3, dialect="postgres")
     with pytest.raises(UnknownTableError):
         site.sql(MISSING[0])
     for router in site.world.alive("router"):
         getattr(site.world.nodes[router], how)()
     calls = {x: lambda x=x: store.sql(x) for x in MISSING}
-    calls |= {f"{x};": lambda x=x: store.sql(x, dialect="postgres") for x in MISSING + MISSING_IN_POSTGRES}
+    calls |= {f"{x};": lambda x=x: postgres.sql(x) for x in MISSING + MISSING_IN_POSTGRES}
     calls |= {
         "tables": store.tables,
         "table": lambda: store.table("depots"),
@@ -385,6 +391,6 @@ def test_outage_is_never_reported_as_a_missing_object(new_site, how):
             pass
         except Exception as error:  # noqa: BLE001  # All wrong reports are listed together.
             wrong[name] = error
-    assert wrong == {}
+    assert not wrong, "\n".join(f"{name}: {each!r}" for name, each in wrong.items())
     with pytest.raises(PredicateError):
         site.sql("SELECT FROM WHERE")

@@ -174,10 +174,10 @@ class Inquiries:
 
         It is not tracked, so nothing is given up because of it.
         """
-        if self._is_urgent:
-            return None  # `poll` is about to ask.
         numbers = range(max(self._counts_requested + 1, operations.lowest(stable + 1)), stable + 1)
         self._counts_requested = stable
+        if self._is_urgent:
+            return None  # `poll` is about to ask.
         writes = [each.number for each in map(operations.get, numbers) if each and not each.is_read]
         return Inquire(0, tuple(writes)) if writes else None
 

@@ -17,6 +17,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
+from crescando.client.futures.waiting import Deadline
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
