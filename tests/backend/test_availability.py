@@ -106,7 +106,6 @@ def test_reads_hardly_notice_the_loss_of_a_replica(new_site, how, seed):
     site = new_site(seed=seed)
     site.world.later(0.5, getattr(site.world.nodes[site.victim], how))
     latencies = read_latencies(site, 4.5)
-    print("LAT", how, latencies[-2:], site.backend.core.resubmitted)
     assert latencies[-1] < 0.15
 
 
@@ -352,9 +351,6 @@ MISSING_IN_POSTGRES = [
     "DROP TYPE IF EXISTS mood",
     "DROP SEQUENCE IF EXISTS tickets",
     "SELECT currval('tickets')",
-    "DROP ROLE IF EXISTS clerk",
-    "GRANT SELECT ON flights TO clerk",
-    "SELECT 'depots'::regclass",
 ]
 
 

@@ -1,9 +1,15 @@
-"""A read whose replica fails is retried unless its own session has written since."""
+"""A read whose replica fails is retried unless its own session may have changed its result."""
 
 import pytest
 
 import crescando
 from crescando.errors import ReadLostError
+from crescando.roles.client.reads.detours import Detours
+
+
+@pytest.fixture(autouse=True)
+def _reads_go_to_the_failed_replica(monkeypatch):
+    monkeypatch.setattr(Detours, "diverted", lambda _, sent: sent)
 
 
 def outcome(read):

@@ -325,6 +325,8 @@ class Client:
         """Treat the progress of a long message as a sign of life, since replies may be queued behind it."""
         self.suspicions.on_progress(peer, now_s)
         self._uploader.on_progress(peer, now_s)
+        if hasattr(self.multicast, "on_progress"):  # It is optional for a plug-in.
+            self.multicast.on_progress(peer, now_s)
         self._storage_watch.on_message(peer, now_s)
         self._quorum.on_message(peer)
 
@@ -681,7 +683,8 @@ class Client:
             return None
         if watch.wake_at_s is None or now_s >= watch.wake_at_s:
             self._out.send += [(peer, Ping(now_s)) for peer in watch.poll(now_s, self.multicast.next_number)]
-        if watch.unresponsive:
+        # A message that is still being sent is not waiting for that process.
+        if watch.unresponsive and not self.suspicions.is_transferring(now_s):
             self._fail_unresponsive()
         return watch.wake_at_s
 
