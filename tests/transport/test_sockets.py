@@ -372,3 +372,22 @@ def test_a_process_needs_a_certificate_of_its_own_name() -> None:
     with pytest.raises(CredentialsError, match=r"names crescando://.*/client/a, not .*/client/b"):
         Witness(world, B)
     world.close()
+
+
+def test_each_stage_of_a_handshake_has_its_own_timeout(world, monkeypatch) -> None:
+    clock, delays_s = world.loop.time, []
+    monkeypatch.setattr(world.loop, "time", lambda: clock() + sum(delays_s))
+
+    def delayed(stage, share):
+        def run(*arguments):
+            delays_s.append(share * LIMITS.handshake_s)
+            return stage(*arguments)
+
+        return run
+
+    for name, share in (("open_connection", 0.8), ("_send_control", 0.3)):
+        monkeypatch.setattr(world.sockets, name, delayed(getattr(world.sockets, name), share))
+    a, _ = pair(world)
+
+    assert a.log == [("opened", B)]
+    assert sum(delays_s) > LIMITS.handshake_s
