@@ -130,6 +130,11 @@ class Roster(Struct, frozen=True, array_like=True):
             "stopped, or stop that one and start this one once with --replace"
         )
 
+    def has_successor(self, process: ProcessId) -> bool:
+        """Return whether a later incarnation of a process's node has been granted."""
+        held = self.get(process.node)
+        return held is not None and held.incarnation > process.incarnation
+
     def next_incarnation(self, node: str) -> int:
         """Return the incarnation with which a node would join."""
         held = self.get(node)

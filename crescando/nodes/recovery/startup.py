@@ -290,7 +290,7 @@ class NodeStartup:
         assert roster is not None
 
         def is_gone(process: ProcessId) -> bool:
-            if (held := roster.get(process.node)) and held.incarnation > process.incarnation:
+            if roster.has_successor(process):
                 return True
             if process.node in states:
                 return states[process.node].phase == WAITING

@@ -72,7 +72,12 @@ class Registrar(Router[StoreConfig]):
                 f"{held.node} at {held.location} has not been expelled; if this lasts, it has the last "
                 "replica of some rows or the supervisors are down; see: crescando status"
             )
-        self.propose_roster(roster.granted(claimed, request.incarnation))
+        granted = roster.granted(claimed, request.incarnation)
+        # Replicas that restart together may miss each other. The last one stays out, and begins a recovery.
+        groups = [each.owners for each in self.mseq.config.replica_sets() if each.owners]
+        if roster.settings.is_durable and any(all(map(granted.has_successor, each)) for each in groups):
+            return "every replica of a key range has restarted"
+        self.propose_roster(granted)
         return ""
 
     def _remove(self, roster: Roster, request: RemoveNode) -> str:
