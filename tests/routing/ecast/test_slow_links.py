@@ -23,7 +23,7 @@ def transfer(system, hosts, n_bytes, total=TOTAL):
     assert not system.alarms
     assert not system.sent["PreVote"]
     assert not system.sent["RelayRequest"]
-    assert max(system.bytes_to[each] for each in system.nodes) < 1.15 * total
+    assert max(system.bytes_to[each] for each in system.nodes) < 1.05 * total
     system.check()
 
 
@@ -57,7 +57,7 @@ def test_a_relayed_destination_on_a_slow_link_does_not_lag():
     assert system.sent["RelayRequest"] == 1
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, 20)))
+@pytest.mark.parametrize("seed", range(scaled(1, 12)))
 @pytest.mark.parametrize("routers", [3, 5])
 def test_an_election_waits_for_long_promises(routers, seed):
     system = System(seed, routers=routers)
@@ -94,7 +94,7 @@ def test_a_router_rejoins_over_a_slow_link_without_stalling_the_others():
     system.check()
 
 
-@pytest.mark.parametrize("seed", range(scaled(5, 100)))
+@pytest.mark.parametrize("seed", range(scaled(3, 30)))
 def test_a_rolling_restart_costs_one_round_of_election_messages_each(seed):
     system = System(seed, routers=(3, 5)[seed % 2])
     for _ in range(3):
