@@ -32,7 +32,7 @@ from crescando.types import Scope
 MANIFEST = "manifest.json"
 
 FILE_BYTES = 8 << 20
-"""A file is built in memory and written between two scan cycles, so it ends at about this size."""
+"""A file is built in memory, so it ends at about this size."""
 
 
 class _Envelope(msgspec.Struct):
@@ -84,6 +84,15 @@ def portable_table(names: Sequence[str], columns: Sequence[Column]) -> Any:
     return pa.Table.from_arrays(arrays, names=list(names))
 
 
+def load_writer() -> None:
+    """Import what a checkpoint needs, which would otherwise stall the clients of the process's first one."""
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    rows = arrow_table(["value"], [Column(DataType.INT64, np.zeros(1, np.int64), np.zeros(1, np.bool_))])
+    pq.write_table(rows, pa.BufferOutputStream())
+
+
 class CheckpointWriter:
     """Writes one checkpoint chunk by chunk; `manifest` describes it, without files and loads."""
 
@@ -114,7 +123,7 @@ class CheckpointWriter:
         import pyarrow.parquet as pq
 
         if self._file is not None and (self._file.table, self._file.load) != (chunk.table, chunk.load):
-            self._end_file()
+            self.end_file()
         schema, columns = self._schemas[chunk.table], chunk.columns
         names = [] if chunk.load else list(schema.column_names)
         if chunk.load or carries_positions(schema):
@@ -138,16 +147,22 @@ class CheckpointWriter:
         self._writer.write_table(rows)
         self._file = replace(self._file, rows=self._file.rows + len(rows))
         if self._sink.tell() >= FILE_BYTES:
-            self._end_file()
+            self.end_file()
 
     def finish(self) -> stored.Manifest:
         """Write the last file and the manifest."""
-        self._end_file()
+        self.end_file()
         manifest = replace(self._manifest, files=tuple(self._files))
         write_manifest(self._disk, self._folder, manifest)
         return manifest
 
-    def _end_file(self) -> None:
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of the file that is being built."""
+        return 0 if self._sink is None else int(self._sink.tell())
+
+    def end_file(self) -> None:
+        """Write the file that is being built, if any."""
         if self._file is not None:
             self._writer.close()
             data = memoryview(self._sink.getvalue())

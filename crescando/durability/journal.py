@@ -2,13 +2,13 @@
 
 A cycle's writes are logged after they execute and before any result leaves the process. An operation
 that stops the engine is therefore never replayed. A checkpoint is due when the log is too large or too slow
-to replay (`spec.Durability`); it is written from a snapshot, a part after each cycle.
+to replay (`spec.Durability`); it is written from a snapshot, in steps between the cycles of operations.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from operator import attrgetter
 
@@ -24,7 +24,7 @@ from crescando.engine.base import Engine, Image, Results
 from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
 from crescando.engine.statement.operations import Entry, singles
 from crescando.engine.statement.shape import Operation, Shape
-from crescando.roles.storage.bulk.migration_worker import writes_of
+from crescando.roles.storage.bulk.migration_worker import TimeBudget, writes_of
 from crescando.roles.storage.persistence import Checkpoint, JournalStatus, JournalStep, LogConfig, Trim
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
@@ -34,6 +34,12 @@ from crescando.types import ProcessId, Scope
 
 STATEMENTS_MAX = 256
 """The number of shapes whose logged form is cached."""
+
+FILE_STEP_BYTES = 2 << 20
+"""A checkpoint's file ends at about this size, since operations wait while it is written or removed."""
+
+CHECKPOINT_PACE = 2
+"""A checkpoint advances by at least this multiple of the logged bytes, so it finishes under any load."""
 
 _POSITION = attrgetter("position")
 _status = cache(JournalStatus)
@@ -62,8 +68,8 @@ class DiskJournal:
         self._staged_bytes: Counter[str] = Counter()
         """The part of `_logged_bytes` that belongs to each open load."""
         self._replay_s = 0.0  # Execution time of the writes logged since the last checkpoint began.
-        self._writing: tuple[CheckpointWriter, Image] | None = None
-        self._next_chunk = 0
+        self._steps: Iterator[None] | None = None  # The rest of the checkpoint or trim in progress.
+        self._written_bytes: int | None = None  # The rows that a checkpoint has taken, while more remain.
 
     def initialize(
         self, config: StoreConfig, position: int, engine: Engine, reusable: tuple[str, stored.Manifest] | None
@@ -72,9 +78,8 @@ class DiskJournal:
         self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
         self._schemas = config.tables
         if reusable is None:
-            self._begin_checkpoint(engine, self._keeps)
-            while self._writing is not None:
-                self._continue_checkpoint(1)
+            for _ in self._begin_checkpoint(engine, self._keeps):
+                pass
             return
         folder, old = reusable
         source, target = checkpoint_path(folder, old.number), checkpoint_path(self._folder, 1)
@@ -91,11 +96,11 @@ class DiskJournal:
         elif isinstance(step, Checkpoint):
             self._flush()
             self._log.roll()
-            self._begin_checkpoint(engine, held)
+            self._steps = self._begin_checkpoint(engine, held)
         elif isinstance(step, Trim):
             self._flush()
             self._log.sync()
-            self._trim()
+            self._steps = self._trim()
 
     def record(self, entries: Sequence[Entry], results: Sequence[Results]) -> None:
         # A failed operation changed nothing on any replica, and its parameters may be malformed.
@@ -129,14 +134,19 @@ class DiskJournal:
         n_bytes = self._flush()
         if n_bytes:
             self._replay_s += took_s
-        # At twice the log's pace a checkpoint finishes under any load.
-        if self._writing is not None:
-            self._continue_checkpoint(max(1, 2 * n_bytes))
         # A checkpoint during a load would only copy its staged rows again.
         settled_bytes = self._logged_bytes - (self._staged_bytes.total() if self._staged_bytes else 0)
         is_long = settled_bytes > self._settings.checkpoint_bytes and settled_bytes > self._checkpoint_bytes
         is_due = is_long or self._replay_s > self._settings.checkpoint_s
-        return _status(self._writing is not None, is_due, self._logged_bytes > 0)
+        return _status(self._steps is not None, is_due, self._logged_bytes > 0)
+
+    def advance(self, budget: TimeBudget) -> None:
+        if self._steps is None:
+            return
+        while self._written_bytes is not None and self._written_bytes < CHECKPOINT_PACE * self._logged_bytes:
+            budget.spend(self._steps.__next__)
+        if budget.run(self._steps):
+            self._steps = None
 
     def _write(self, operation: Operation) -> stored.Write:
         shape = operation.shape
@@ -191,37 +201,48 @@ class DiskJournal:
         self._logged_bytes += n_bytes
         return n_bytes
 
-    def _begin_checkpoint(self, engine: Engine, held: Scope) -> None:
+    def _begin_checkpoint(self, engine: Engine, held: Scope) -> Iterator[None]:
+        """Take a checkpoint's snapshot, and return the steps that write it."""
         manifest = stored.Manifest(self._log.number, self._position, self._state, merged(held))
-        self._writing = CheckpointWriter(self._disk, self._folder, manifest), engine.image(held)
-        self._next_chunk, self._logged_bytes, self._replay_s = 0, 0, 0.0
+        self._logged_bytes, self._replay_s = 0, 0.0
         self._staged_bytes.clear()
+        writer = CheckpointWriter(self._disk, self._folder, manifest)
+        return self._write_checkpoint(writer, engine.image(held))
 
-    def _continue_checkpoint(self, n_bytes: int) -> None:
-        if self._writing is None:
-            return
-        writer, snapshot = self._writing
-        while n_bytes > 0 and self._next_chunk < snapshot.n_chunks:
-            chunk = snapshot.chunk(self._next_chunk)
+    def _write_checkpoint(self, writer: CheckpointWriter, snapshot: Image) -> Iterator[None]:
+        self._written_bytes = 0
+        for index in range(snapshot.n_chunks):
+            chunk = snapshot.chunk(index)
             writer.add(chunk)
-            self._next_chunk += 1
-            n_bytes -= chunk.n_bytes
-        if n_bytes > 0:
-            snapshot.close()
-            self._writing = None
-            self._completed(writer.finish())
+            self._written_bytes += chunk.n_bytes
+            yield
+            if writer.buffered_bytes >= FILE_STEP_BYTES:
+                writer.end_file()
+                yield
+        self._written_bytes = None
+        snapshot.close()
+        writer.end_file()
+        yield
+        old = self._manifest
+        self._completed(writer.finish())
+        if old is not None:
+            folder = checkpoint_path(self._folder, old.number)
+            for file in old.files:
+                if file.size >= FILE_STEP_BYTES:
+                    yield
+                    self._disk.remove(f"{folder}/{file.name}")
+            self._disk.remove(folder)
 
     def _completed(self, manifest: stored.Manifest) -> None:
-        if self._manifest is not None:
-            self._disk.remove(checkpoint_path(self._folder, self._manifest.number))
         self._manifest, self._checkpoint_bytes = manifest, sum(file.size for file in manifest.files)
 
-    def _trim(self) -> None:
+    def _trim(self) -> Iterator[None]:
         """Delete the log before the checkpoint, and the directories of this node's former incarnations."""
         assert self._manifest is not None
         for number in segments(self._disk, self._folder):
             if number < self._manifest.number:
                 self._disk.remove(segment_path(self._folder, number))
+                yield
         node = directory_of(self._me).rpartition(".")[0]
         for name in self._disk.names(self._generation):
             owner, _, incarnation = name.rpartition(".")

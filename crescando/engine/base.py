@@ -9,7 +9,7 @@ Each operation has a *scope*: the key ranges for which this process reports its 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 import msgspec
@@ -525,6 +525,21 @@ class ReclaimingEngine(Protocol):
 
     def reclaim(self) -> None:
         """Free that memory; called between cycles, and cheap if nothing has changed."""
+        ...
+
+
+class TidyingEngine(Protocol):
+    """An engine that can rearrange its rows in short steps. Plug-ins are not asked to."""
+
+    def set_ranges_lazily(self, ranges: Sequence[KeyRange]) -> bool:
+        """Like `set_ranges`, but return whether rows remain for `tidy` to move."""
+        ...
+
+    def tidy(self, keyed: Collection[int] = ()) -> Iterator[None]:
+        """Arrange the rows after imports or a change of ranges, and index the keys of the tables `keyed`.
+
+        The engine can be used at each yield. Tidying affects no result.
+        """
         ...
 
 

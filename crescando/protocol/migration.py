@@ -1,7 +1,7 @@
 """Out-of-band messages that transfer key ranges between storage processes (RB13 §6.4) and report progress.
 
 The receiver requests numbered parts, so a transfer resumes where it stopped after a lost connection. The
-receiver's credit limits the bytes in flight.
+receiver's credit limits the bytes in flight. A part that would occupy the link for long is sent in fragments.
 """
 
 from __future__ import annotations
@@ -38,11 +38,12 @@ class RetainedOutcomes(msgspec.Struct, frozen=True, array_like=True, tag="outcom
 
 
 class FetchParts(msgspec.Struct, frozen=True, array_like=True, tag="fetch-parcels"):
-    """The receiver has all parts before `next`, and allows `credit` bytes in flight."""
+    """The receiver has all before byte `offset` of part `next`, and allows `credit` bytes in flight."""
 
     copy: TransferId
     next: int
     credit: int
+    offset: int = 0
 
 
 class TransferHeader(msgspec.Struct, frozen=True, array_like=True, tag="copy-head"):
@@ -54,12 +55,24 @@ class TransferHeader(msgspec.Struct, frozen=True, array_like=True, tag="copy-hea
     n_bytes: int
 
 
+class Fragment(msgspec.Struct, frozen=True, array_like=True, tag="fragment"):
+    """The next bytes of an encoded `TransferPart`."""
+
+    data: bytes
+    is_last: bool
+
+    @property
+    def n_bytes(self) -> int:
+        """The size of its data."""
+        return len(self.data)
+
+
 class TransferPart(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
-    """One numbered part of a transfer: write outcomes, rows or a load chunk."""
+    """One numbered part of a transfer: write outcomes, rows or a load chunk, or a fragment of the part."""
 
     copy: TransferId
     number: int
-    content: RetainedOutcomes | TransferChunk | LateChunk
+    content: RetainedOutcomes | TransferChunk | LateChunk | Fragment
 
     @property
     def n_bytes(self) -> int:

@@ -15,19 +15,19 @@ from tests.nodes.clusters import until
 @pytest.mark.parametrize("engine", ["scan", "kv"])
 def test_columns_change_while_a_checkpoint_is_written(tmp_path, monkeypatch, engine):
     live, begun, resume = tmp_path / "live", threading.Event(), threading.Event()
-    proceed = DiskJournal._continue_checkpoint
+    proceed = DiskJournal.advance
 
-    def paused(journal, n_bytes):
+    def paused(journal, budget):
         if resume.is_set():
-            proceed(journal, n_bytes)
-        elif journal._writing is not None:
+            proceed(journal, budget)
+        elif journal._steps is not None:
             begun.set()
 
     with crescando.open(live, engine=engine, timeout_s=60) as store:
         row = {"k": [1], "a": ["x"], "b": ["y"]}
         table = store.create_table("t", like=row, primary_key="k")
         table.insert(row).result()
-        monkeypatch.setattr(DiskJournal, "_continue_checkpoint", paused)
+        monkeypatch.setattr(DiskJournal, "advance", paused)
         checkpoint = threading.Thread(target=store.cluster.checkpoint)
         checkpoint.start()
         try:

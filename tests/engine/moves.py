@@ -16,6 +16,7 @@ import msgspec
 
 from crescando.engine.base import Image, TransferChunk
 from crescando.engine.digest import combine, digest_columns
+from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.owned_ranges import in_scope
@@ -156,12 +157,18 @@ class Moving(Layout):
                 continue
             if self.random.random() < 0.3:
                 engine.set_ranges(joined(arcs))
-            engine.set_ranges(arcs)
+            if isinstance(engine, ScanEngine) and number % 3 != 2:
+                engine.set_ranges_lazily(arcs)
+            else:
+                engine.set_ranges(arcs)
         self.arcs_of = held
 
     def execute(self, operations: Sequence[Operation | LoadStep]) -> list[Answer]:
         """Move something, and execute a batch."""
         self.move()
+        for engine in self.engines:
+            if isinstance(engine, ScanEngine):
+                next(engine.tidy(), None)
         answers = super().execute(operations)
         writes = [o for o in operations if isinstance(o, LoadStep) or o.shape.kind is not Kind.READ]
         for copying in self.copies if writes else ():

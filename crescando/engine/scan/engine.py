@@ -187,11 +187,35 @@ class ScanEngine(OldEngineMethods):
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
+        self._set_ranges(ranges, lazily=False)
+
+    def set_ranges_lazily(self, ranges: Sequence[KeyRange]) -> bool:
+        """Set the key ranges without moving rows; see `TidyingEngine`."""
+        self._set_ranges(ranges, lazily=True)
+        untidy = [table for table in self._tables.values() if table.defer_merges()]
+        return bool(untidy)
+
+    def tidy(self, keyed: Collection[int] = ()) -> Iterator[None]:
+        """Drain segments and build key indexes in steps; see `TidyingEngine`."""
+        for table_id in list(self._tables):
+            while (table := self._tables.get(table_id)) is not None and table.defer_merges():
+                self._versions.before_change((table_id,))
+                self._programs.states.retire(table_id)
+                self._samples.pop(table_id, None)
+                table.drain()
+                table.defer_merges()
+                yield
+            if table is not None and table_id in keyed and table.schema.primary_key:
+                for segment in list(table.all_segments()):
+                    segment.index(table.key_ids)
+                    yield
+
+    def _set_ranges(self, ranges: Sequence[KeyRange], *, lazily: bool) -> None:
         self._before_change()
         self._samples.clear()
         self._ranges = checked_ranges(ranges)
         for table in self._tables.values():
-            table.set_ranges(self._ranges)
+            table.set_ranges(self._ranges, lazily=lazily)
         self._loads.set_ranges(self._ranges)
         self._to_compact.update(self._tables)
 

@@ -6,6 +6,7 @@ Invariants:
 - A `SegmentSnapshot` shares the segment's arrays. The first update of an existing row copies the array
   concerned (copy-on-write). Appends need no copy, because they lie beyond the snapshot's rows.
 - Replacing an array or the locator clears the segment's `Descriptor`, wherever that happens.
+- The parts of a `split` segment share its arrays, and copy on write as if a snapshot held them.
 """
 
 from __future__ import annotations
@@ -114,12 +115,14 @@ class Segment(SegmentData):
         "_high_water",
         "_histories",
         "_locator",
+        "_origin",
         "_sizes",
         "_snapshots",
         "_types",
         "_zones",
         "capacity",
         "descriptor",
+        "drain_rank",
         "is_guarded",
         "range_index",
         "string_columns",
@@ -158,6 +161,10 @@ class Segment(SegmentData):
         """By column id, the number of updates that `zones` has recorded."""
         self._sizes: list[tuple[int, int]] = []
         """Cached row count and bytes. Replaced after a change, so a racing reader fills the old list."""
+        self._origin: SegmentSnapshot | None = None
+        """Keeps a part of a split segment from writing to the arrays that it shares with the others."""
+        self.drain_rank: int | None = None
+        """Set if `SegmentSet.drain` will move its rows elsewhere; lower ranks go first."""
 
     if not TYPE_CHECKING:  # Otherwise mypy would accept any attribute.
 
@@ -181,8 +188,24 @@ class Segment(SegmentData):
         segment._types = {}
         segment._snapshots, segment._histories = (), {}
         segment._locator, segment._sizes = None, []
+        segment._origin = segment.drain_rank = None
         segment._zones, segment.versions = snapshot.zones, snapshot.versions
         return segment
+
+    def split(self, range_index: int, alive: Mask, drain_rank: int) -> Segment:
+        """Return a full segment in which only some of these rows are live, without copying any.
+
+        This segment must not be written afterwards.
+        """
+        part = Segment(range_index, self.n_rows, {}, self._position_rule)
+        part.data, part.valid, part._positions = dict(self.data), dict(self.valid), self._positions
+        part._types, part.string_columns = dict(self._types), set(self.string_columns)
+        part.n_rows, part.drain_rank = self.n_rows, drain_rank
+        part._origin = part.snapshot()
+        part.alive, part.n_dead = alive, self.n_rows - int(np.count_nonzero(alive))
+        if self._locator is not None:
+            part.locator(tuple(self._locator.key_ids)).adopt(self._locator)
+        return part
 
     def _new_column(self, kind: DataType) -> FrameOfReference | NDArray[Any]:
         """Allocate an empty column in the narrowest encoding of its type."""
@@ -249,6 +272,13 @@ class Segment(SegmentData):
             if (spare := history.spare) is not None:
                 n_bytes += spare.array[:n_rows].nbytes
         return n_bytes
+
+    @property
+    def own_bytes(self) -> int:
+        """Like `n_bytes`, but the parts of a split segment divide theirs by their live rows."""
+        if self._origin is None:
+            return self.n_bytes
+        return self.n_bytes * (self.n_rows - self.n_dead) // max(self.n_rows, 1)
 
     def drop_spare_arrays(self) -> None:
         """Free the arrays that are kept for the next copy on write or scan."""
@@ -575,8 +605,8 @@ class Segment(SegmentData):
 
     @property
     def is_sparse(self) -> bool:
-        """Whether more than a quarter of the rows are tombstones, so that compaction is due."""
-        return self.n_dead * 4 > self.n_rows
+        """Whether more than a quarter of the rows are tombstones, and only compaction would remove them."""
+        return self.n_dead * 4 > self.n_rows and self.drain_rank is None
 
     @property
     def is_indexed(self) -> bool:
@@ -621,6 +651,7 @@ class Segment(SegmentData):
                 column_id, codes, code_dtype(int(codes.max(initial=0)) + 1)
             )
         self._locator, self._sizes, self._zones, self.versions = None, [], None, {}
+        self._origin = self.drain_rank = None
 
     def _compact_array(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
         is_new = release or self._is_shared(array)

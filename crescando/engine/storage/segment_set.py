@@ -5,12 +5,15 @@ manage the schema and the dictionaries.
 
 Row locations are private to the engine and may change. Deleted rows remain as tombstones until compaction,
 which runs only between cycles.
+
+A change of key ranges during service must not copy all rows at once. It therefore marks the segments that
+need splitting or merging, and `drain` later moves their rows in short steps, like deletes and inserts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Self
 
 import numpy as np
@@ -21,7 +24,7 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
-from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, range_index_of
+from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from crescando.types import KeyRange, Scope
@@ -39,6 +42,9 @@ GROWTH = 4
 
 FEW_ROWS = 4
 """Up to this many rows per key range are appended row by row, which avoids NumPy's cost per call."""
+
+DRAIN_VALUES = 1 << 17
+"""The values that one step of draining moves, which takes about 2 ms."""
 
 
 class SegmentSet:
@@ -80,7 +86,7 @@ class SegmentSet:
     @property
     def segment_bytes(self) -> int:
         """Approximate size of the segments in bytes."""
-        return sum(segment.n_bytes for segments in self.segments for segment in segments)
+        return sum(segment.own_bytes for segments in self.segments for segment in segments)
 
     def segment_size(self, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes in a scope, excluding dictionaries."""
@@ -100,40 +106,69 @@ class SegmentSet:
                 found += [(segment, None if covered == WHOLE else scope) for segment in segments]
         return found
 
-    def set_ranges(self, ranges: tuple[KeyRange, ...]) -> None:
+    def set_ranges(self, ranges: tuple[KeyRange, ...], *, lazily: bool = False) -> None:
         """Redistribute the rows over new key ranges, and drop the rows outside them.
 
-        Segments of an old range that lies within a new one are reused. Others are copied one at a time, which
-        bounds the extra memory.
+        Segments of an old range that lies within a new one are reused. The others are split, and drained one
+        at a time, which bounds the extra memory. With `lazily`, that is left to the caller.
         """
         before, self._ranges = zip(self._ranges, self.segments, strict=True), ranges
         self.segments = [[] for _ in ranges]
         for old, segments in before:
             overlapping = [index for index, each in enumerate(ranges) if coverage((each,), old) != NONE]
             is_whole = len(overlapping) == 1 and coverage((ranges[overlapping[0]],), old) == WHOLE
-            while segments:
+            for rank in range(len(segments)):
                 segment = segments.pop(0)
                 if is_whole:
                     self._add_segment(segment, overlapping[0])
-                elif overlapping:
-                    self._split_segment(segment)
+                elif overlapping and segment.n_rows > segment.n_dead:
+                    self._split_segment(segment, overlapping, rank)
+                    while not lazily and self.drain(SEGMENT_ROWS_MAX):
+                        pass
 
     def _add_segment(self, segment: Segment, range_index: int) -> None:
         segment.range_index = range_index
         self.segments[range_index].append(segment)
 
-    def _split_segment(self, segment: Segment) -> None:
-        """Distribute a segment's live rows over the current key ranges."""
-        indexes = range_index_of(segment.position[: segment.n_rows], self._ranges)
-        indexes[~segment.live_rows()] = -1
-        counts = np.bincount(indexes[indexes >= 0], minlength=len(self._ranges))
-        for range_index in counts.nonzero()[0].tolist():
-            if counts[range_index] == segment.n_rows - segment.n_dead:
+    def _split_segment(self, segment: Segment, range_indexes: list[int], rank: int) -> None:
+        """Distribute a segment's live rows over some of the current key ranges.
+
+        The parts share a rank, so that the segment's memory is freed before the next one is copied.
+        """
+        positions, live = segment.position[: segment.n_rows], segment.live_rows()
+        for range_index in range_indexes:
+            inside = in_scope(positions, (self._ranges[range_index],)) & live
+            n_inside = np.count_nonzero(inside)
+            if n_inside == segment.n_rows - segment.n_dead:
                 self._add_segment(segment, range_index)
                 return
-            rows = (indexes == range_index).nonzero()[0]
-            while len(rows):
-                rows = rows[self.writable_segment(range_index, len(rows)).copy_rows(segment, rows) :]
+            if n_inside:
+                segments = self.segments[range_index]
+                # The segment that takes appends stays last.
+                at = len(segments) - 1 if segments and segments[-1].drain_rank is None else len(segments)
+                segments.insert(at, segment.split(range_index, inside, rank))
+
+    def defer_merges(self) -> bool:
+        """Mark for draining what `compact_segments` would merge; return whether any segment is marked."""
+        for segments in self.segments:
+            for segment in _mergeable(segments):
+                segment.drain_rank = 0
+        return any(segment.drain_rank is not None for segment in self.all_segments())
+
+    def drain(self, n_rows_max: int | None = None) -> bool:
+        """Move some rows out of a marked segment, or return False if there is none. Call between cycles."""
+        marked = [each for each in self.all_segments() if each.drain_rank is not None]
+        if not marked:
+            return False
+        source = min(marked, key=attrgetter("drain_rank"))
+        rows = source.live_rows().nonzero()[0][: n_rows_max or max(DRAIN_VALUES // len(self.types), 1)]
+        if len(rows):
+            n_left = sum(each.count(None) for each in marked if each.range_index == source.range_index)
+            n_moved = self.writable_segment(source.range_index, n_left).copy_rows(source, rows)
+            source.mark_deleted(rows[:n_moved])
+        if source.n_dead == source.n_rows:
+            self.segments[source.range_index].remove(source)
+        return True
 
     def attach(self, other: Self) -> None:
         """Take over the key ranges and segments of a set with the same columns and dictionaries."""
@@ -229,9 +264,9 @@ class SegmentSet:
     def writable_segment(self, range_index: int, n_rows: int) -> Segment:
         """Return a segment of the range with free capacity; a new one is sized for `n_rows` if possible."""
         segments = self.segments[range_index]
-        if segments and segments[-1].n_rows < segments[-1].capacity:
+        if segments and segments[-1].n_rows < segments[-1].capacity and segments[-1].drain_rank is None:
             return segments[-1]
-        total = sum(segment.capacity for segment in segments)
+        total = sum(segment.capacity for segment in segments if segment.drain_rank is None)
         grown = GROWTH * total if total >= SMALL_ROWS else total
         capacity = min(max(grown, _next_power_of_two(n_rows), SEGMENT_ROWS_MIN), SEGMENT_ROWS_MAX)
         segments.append(Segment(range_index, capacity, self.types, self._position_rule))
@@ -255,14 +290,11 @@ class SegmentSet:
         if len(segments) < 2:
             return segments
         *full, last = segments
-        sparse = [each for each in full if 4 * each.n_rows < each.capacity > SEGMENT_ROWS_MIN]
-        small = [each for each in full if each.capacity < SMALL_ROWS and each not in sparse]
-        if len(small) > 1:
-            sparse += small
+        sparse = _mergeable(segments)
         if not sparse:
             return segments
         n_rows = sum(each.n_rows for each in sparse)
-        moving = [each for each in full if each in sparse or each.n_rows <= n_rows]
+        moving = [each for each in full if each.n_rows <= n_rows and each.drain_rank is None]
         for each in moving:
             each.compact()
         left = sum(each.n_rows for each in moving)
@@ -277,6 +309,14 @@ class SegmentSet:
                 count = merged[-1].copy_rows(each, rows)
                 rows, left = rows[count:], left - count
         return [*(each for each in full if each not in moving), *merged, last]
+
+
+def _mergeable(segments: list[Segment]) -> list[Segment]:
+    """Return the segments of a range that are due for merging and not marked for draining."""
+    full = [each for each in segments[:-1] if each.drain_rank is None]
+    sparse = [each for each in full if 4 * each.n_rows < each.capacity > SEGMENT_ROWS_MIN]
+    small = [each for each in full if each.capacity < SMALL_ROWS and each not in sparse]
+    return sparse + small if len(small) > 1 else sparse
 
 
 def _physical(value: Value) -> list[Any]:

@@ -197,10 +197,10 @@ class ScanTable(SegmentSet):
             return 0, 0
         return n_rows, n_bytes + self._dictionary_bytes * n_rows // (self.n_rows + self.n_staged)
 
-    def set_ranges(self, ranges: tuple[KeyRange, ...]) -> None:
+    def set_ranges(self, ranges: tuple[KeyRange, ...], *, lazily: bool = False) -> None:
         """Redistribute visible and staged rows over new key ranges; see `SegmentSet.set_ranges`."""
         n_rows = self.n_rows + self.n_staged
-        super().set_ranges(ranges)
+        super().set_ranges(ranges, lazily=lazily)
         for staged in self.staged.values():
             staged.set_ranges(ranges)
         left = self.n_rows + self.n_staged
@@ -288,9 +288,9 @@ class ScanTable(SegmentSet):
         for segments in self.segments:
             n_small = 0
             for each in segments:
-                if each.n_dead * 4 > each.n_rows or not each.n_rows:
+                if (each.n_dead * 4 > each.n_rows and each.drain_rank is None) or not each.n_rows:
                     return True
-                if each is not segments[-1]:
+                if each is not segments[-1] and each.drain_rank is None:
                     n_small += each.capacity < SMALL_ROWS
                     if n_small > 1 or 4 * each.n_rows < each.capacity > SEGMENT_ROWS_MIN:
                         return True

@@ -2,7 +2,7 @@
 
 `Storage.flush` queues deliveries (`deliveries`), selects a cycle (`scheduler`) and hands it to the driver
 (`cycles`). `Storage.on_executed` passes the results to `reporting`. Reads that bypass the log are in
-`leased_reads`; range transfers, loads and pins are in `bulk`.
+`leased_reads`; range transfers, loads and pins are in `bulk`. `maintenance` has cycles of its own.
 
 Invariants:
 
@@ -63,10 +63,11 @@ from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier, transaction_refusal
-from crescando.roles.storage.cycles import CycleResult, CycleWork, ExplainJob, SizeJob, TransferWork
+from crescando.roles.storage.cycles import CycleResult, CycleWork, ExplainJob
 from crescando.roles.storage.deliveries import MALFORMED, DeliveryDecoder
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
+from crescando.roles.storage.maintenance import MaintenancePacer, MaintenanceWork, SizeJob
 from crescando.roles.storage.persistence import Journal, LogConfig, Persistence
 from crescando.roles.storage.publication import published_writes
 from crescando.roles.storage.reporting import Reporter
@@ -177,7 +178,7 @@ class Storage:
             put=lambda step, at: self.waiting.put(step, at, 0),
             shape_of=self.arrivals.shapes.of,
         )
-        self._cycle_budget: CycleBudget | None = None
+        self._cycle_budget: CycleBudget | None = None  # None in a cycle of maintenance.
         self._cycle_bytes = 0
         self._headroom: int | None = None
         self._must_measure = False
@@ -200,7 +201,8 @@ class Storage:
         self._pin_reads = PinReads(self.limits, self.pins, self.reporter, self.deferred, self.arrivals.shapes)
         self._has_side_work = True
         self._expiry_s: float | None = None  # When buffered chunks or outcomes expire, which is side work.
-        self._no_transfers, self._no_pins = self._transfer_work(), self.pins.take_work()
+        self._no_pins = self.pins.take_work()
+        self._pacer = MaintenancePacer(self.limits.copy_s)
         self._holds_confirms = False
         self._out = Output()
         self.is_quiet = False
@@ -311,6 +313,13 @@ class Storage:
         else:
             self.multicast.on_refused(peer, now_s)
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        """Postpone the deadlines that depend on a peer whose data is still moving."""
+        self.staging.on_progress(peer, now_s)
+        self.pins.on_progress(peer, now_s)
+        if hasattr(self.multicast, "on_progress"):
+            self.multicast.on_progress(peer, now_s)
+
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Dispatch a message from a router, client, supervisor or other storage process."""
         self.is_quiet = type(message) is OutcomesAck
@@ -364,6 +373,7 @@ class Storage:
         """Process the result of a cycle, or of a slice of a deferred scan, and report to the clients."""
         if isinstance(result, SliceResult):
             self.deferred.on_sliced(result)
+            self._pacer.on_operations(result.took_s, now_s)
             self.memory.is_stale = True
             self.reporter.report(result.results)
             return
@@ -384,7 +394,10 @@ class Storage:
         if self._has_side_work:
             for request, explained in result.explanations:
                 self._send_explanation(request, explained)
-            self._out.send += result.sizes
+            if budget is None:
+                self._on_maintained(now_s)
+            elif budget.n:
+                self._pacer.on_operations(result.took_s, now_s)
             self.pins.on_executed(result.pinned, result.pinned_bytes, now_s)
             self._pin_reads.on_executed(result.pinned)
             if result.pinned_bytes is not None:
@@ -400,6 +413,13 @@ class Storage:
             self.transfers.on_executed(result.transferred)
         if self.persistence is not None and result.journal is not None:
             self.persistence.on_executed(result.journal)
+
+    def _on_maintained(self, now_s: float) -> None:
+        self._pacer.on_maintenance(now_s - self._busy_since_s, now_s)
+        for job in self._size_requests:
+            if job.is_done:
+                self._out.send.append((job.client, SizeReply(job.request, tuple(job.sizes))))
+        self._size_requests = [job for job in self._size_requests if not job.is_done]
 
     def _on_measured(self, n_bytes: int) -> None:
         is_exhausted = bool(self.memory.record(n_bytes))
@@ -458,7 +478,7 @@ class Storage:
         self._take_events(now_s)
         if self._has_side_work:
             self._begin_side_work(now_s)
-            has_work = self._has_operations or self._has_other_work
+            has_work = self._has_operations or self._has_other_work or self._has_maintenance
         else:
             has_work = self.waiting.n > 0
         if has_work and not self._is_busy and not out.stop:
@@ -490,6 +510,7 @@ class Storage:
         if not self._leased_reads.is_idle:
             self._take_basic(now_s)
         self.pins.on_time(now_s)
+        self.transfers.send_chunks(now_s)
         if self._to_cancel:
             for client, numbers in self._to_cancel.items():
                 self._cancel(client, numbers)
@@ -539,6 +560,7 @@ class Storage:
             or not (self.is_idle and self._leased_reads.is_idle)
             or self.staging.has_requests
             or self._has_other_work
+            or self._has_maintenance
             or len(self._transfer_worker) > 0
         )
 
@@ -549,20 +571,28 @@ class Storage:
 
     @property
     def _has_other_work(self) -> bool:
-        """Whether anything but the queue needs a cycle."""
+        """Whether anything but the queue and maintenance needs a cycle."""
         return self._has_slow_work or self.pins.has_work or self._pin_reads.waiting.n > 0
 
     @property
     def _has_slow_work(self) -> bool:
         """Whether the next cycle has work that rules out a light one."""
-        if self._replica_reads or self._explains or self._size_requests or self._must_measure:
+        if self._replica_reads or self._explains or self._must_measure:
             return True
-        return self.pins.has_slow_work or (not self.transfers.is_idle and self.transfers.has_work)
+        return self.pins.has_slow_work
+
+    @property
+    def _has_maintenance(self) -> bool:
+        if self._size_requests or self._transfer_worker.wants_tidying:
+            return True
+        if self.persistence is not None and self.persistence.status.is_writing:
+            return True
+        return not self.transfers.is_idle and self.transfers.has_work
 
     def _start_cycle(self, now_s: float) -> CycleWork | None:
-        if self._has_side_work and self.deferred.is_saturated:
+        cycle = self._choose_cycle(now_s) if self._has_side_work else self._next_cycle()
+        if cycle is None:
             return None
-        cycle = self._next_cycle()
         self._is_busy, self._busy_since_s = True, now_s
         if self.persistence is not None:
             has_more = self.waiting.n or self.certifier.held
@@ -570,15 +600,33 @@ class Storage:
             self.persistence.on_cycle(steps, cycle.upto if has_more else self.multicast.delivered)
         return cycle
 
+    def _choose_cycle(self, now_s: float) -> CycleWork | None:
+        """Return a cycle of operations or of maintenance, or None if both must wait."""
+        if self.deferred.is_saturated:
+            return None
+        if not self._has_maintenance:
+            return self._next_cycle()
+        has_other_work = self._has_operations or self._has_other_work
+        if self._pacer.claim_cycle(now_s, has_other_work=has_other_work):
+            return self._maintenance_cycle(now_s)
+        if has_other_work:
+            return self._next_cycle()
+        self._out.wake_at_s = earliest(self._out.wake_at_s, self._pacer.due_s)
+        return None
+
     def _persist(self, persistence: Persistence, now_s: float) -> None:
         """Advance checkpoints and confirm what is logged."""
         if self._out.stop or not self.follower.is_joined:
             return
         if persistence.may_advance:
             is_alone = len(self.config.storages) == 1
-            persistence.advance(acknowledged=self.multicast.acknowledged, is_alone=is_alone)
+            persistence.advance(
+                acknowledged=self.multicast.acknowledged,
+                is_alone=is_alone,
+                receiving=self.transfers.receiving,
+            )
         if not self._is_busy:
-            if self._has_operations or persistence.status.is_writing:
+            if self._has_operations:
                 self._out.execute = self._start_cycle(now_s)
             elif not self.certifier.held:
                 persistence.logged = self.multicast.delivered
@@ -718,7 +766,7 @@ class Storage:
         self._cancelled = _NONE_CANCELLED
         if self.certifier.held:
             self._wake(now_s)
-        is_forced = self._has_side_work and (self._must_measure or len(self._transfer_worker) > 0)
+        is_forced = self._has_side_work and self._must_measure
         measures = memory.begin_cycle(written_bytes, now_s, is_forced=is_forced)
         is_small = not (
             measures
@@ -726,7 +774,6 @@ class Storage:
             or admitted.n_bytes > LIGHT_BYTES
             or budget.expected_s > LIGHT_S
             or self.feeds.followed
-            or (self.persistence is not None and self.persistence.status.is_writing)
         )
         cycle = CycleWork(
             tuple(steps),
@@ -734,9 +781,9 @@ class Storage:
             self._cancelled_reads,
             (),
             measures,
-            (),
+            None,
             tuple(admitted.written_bytes),
-            self._no_transfers,
+            self._transfer_worker,
             self._no_pins,
             self._journal,
             validation=validation,
@@ -762,25 +809,41 @@ class Storage:
         return self._cancelled
 
     def _add_side_work(self, cycle: CycleWork, admitted: Admitted[Any]) -> None:
-        """Add the diagnostic requests and the work on transfers and pins to a cycle."""
+        """Add the diagnostic requests and the work on pins to a cycle."""
         reads, self._replica_reads, self._must_measure = self._replica_reads, [], False
         if reads:
             admitted.add([self._replica_operation(peer, read, cycle.upto) for peer, read in reads])
             cycle.steps, cycle.written_bytes = tuple(admitted.steps), tuple(admitted.written_bytes)
         cycle.explains, self._explains = tuple(self._explains), []
-        cycle.size_requests, self._size_requests = tuple(self._size_requests), []
         if self.pins and (any(admitted.written_bytes) or not all(map(_is_plain, admitted.steps))):
             self.pins.on_change(self._now_s)
         total_max = self.memory.watermark * self.memory.limit_bytes
         cycle.pins = self.pins.take_work(total_max, measures=cycle.measures)
         if self._pin_reads.waiting.n:
             self._pin_reads.admit(cycle.pins)
-        cycle.transfers = self._transfer_work()
 
-    def _transfer_work(self) -> TransferWork:
-        exports, imports = ((), ()) if self.transfers.is_idle else self.transfers.take_work()
-        return TransferWork(
-            self._transfer_worker, exports, imports, self.limits.copy_s, self.limits.cycle_operations
+    def _maintenance_cycle(self, now_s: float) -> CycleWork:
+        exports, imports = self.transfers.take_work()
+        maintenance = MaintenanceWork(
+            self._pacer.n_cycles,
+            self._pacer.target_s(now_s),
+            self.limits.cycle_operations,
+            exports,
+            imports,
+            tuple(self._size_requests),
+        )
+        self._cycle_budget = None
+        measures = self.memory.begin_cycle(0, now_s, is_forced=bool(self.transfers.receiving))
+        return CycleWork(
+            (),
+            self.executed,
+            measures=measures,
+            maintenance=maintenance,
+            transfers=self._transfer_worker,
+            pins=self.pins.take_work(self.memory.watermark * self.memory.limit_bytes, measures=measures),
+            journal=self._journal,
+            reclaim_bytes=self.memory.reclaim_bytes,
+            now_s=now_s,
         )
 
     # Diagnostic requests, which bypass the log.

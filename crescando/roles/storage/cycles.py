@@ -23,20 +23,18 @@ from crescando.engine.base import (
 )
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Shape
-from crescando.protocol.messages import SizeReply
 from crescando.roles.limits import UNLIMITED
 from crescando.roles.storage.bulk.migration_worker import (
     Barrier,
-    ExportChunks,
-    ImportChunks,
     TransferResult,
     TransferWorker,
 )
 from crescando.roles.storage.bulk.pin_worker import PinResult, PinWork, TakePin
 from crescando.roles.storage.feeds import FeedStep
+from crescando.roles.storage.maintenance import BULK_SHARE, MaintenanceWork
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
 from crescando.roles.storage.validation import PendingCommit, Validation
-from crescando.types import ProcessId, Scope
+from crescando.types import ProcessId
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,44 +47,8 @@ class ExplainJob:
     parameters: tuple[Any, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class SizeJob:
-    """A client's request for the estimated sizes of key ranges."""
-
-    client: ProcessId
-    request: int
-    ranges: Scope
-
-    def answer(self, engine: Engine) -> SizeReply:
-        return SizeReply(self.request, tuple(engine.weigh((each,)) for each in self.ranges))
-
-
 _NO_TRANSFERS, _NO_PINS = TransferResult(), PinResult()
 _SHAPE, _CHECK_SHAPE = attrgetter("shape"), itemgetter(0)
-
-BULK_SHARE = 0.5
-"""The time for transfers, and separately for reads of pins, relative to that of the cycle's operations."""
-
-
-@dataclass(slots=True)
-class TransferWork:
-    """A cycle's work on range transfers, done after its operations; one step may overrun `target_s`."""
-
-    worker: TransferWorker = field(default_factory=TransferWorker)
-    exports: tuple[ExportChunks, ...] = ()
-    imports: tuple[ImportChunks, ...] = ()
-    target_s: float = 0.0
-    operations_max: int = 1
-
-    def run(
-        self, engine: Engine, clock: Callable[[], float] | None, operations_s: float | None, *, measures: bool
-    ) -> TransferResult:
-        """Do the work. `operations_s` is the time that the cycle's operations took; None if it had none."""
-        if not len(self.worker):
-            return _NO_TRANSFERS
-        allowed_s = self.target_s if operations_s is None else min(self.target_s, BULK_SHARE * operations_s)
-        budget = self.worker.budget(clock, allowed_s, is_shared=operations_s is not None)
-        return self.worker.advance(engine, self.exports, self.imports, budget, self.operations_max, measures)
 
 
 @dataclass(slots=True)
@@ -99,10 +61,11 @@ class CycleWork:
     explains: tuple[ExplainJob, ...] = ()
     measures: bool = False
     """Whether to measure the memory use afterwards."""
-    size_requests: tuple[SizeJob, ...] = ()
+    maintenance: MaintenanceWork | None = None
+    """Set only in a cycle without steps."""
     written_bytes: tuple[int, ...] = ()
     """The size of each step's writes; empty if unknown."""
-    transfers: TransferWork = field(default_factory=TransferWork)
+    transfers: TransferWorker = field(default_factory=TransferWorker)
     pins: PinWork = field(default_factory=PinWork)
     journal: Journal | None = None
     reclaim_bytes: int = UNLIMITED
@@ -192,7 +155,6 @@ class CycleWork:
             0,
             None,
             (),
-            (),
             _NO_TRANSFERS,
             _NO_PINS,
             logged,
@@ -211,7 +173,7 @@ class CycleWork:
         begin_cpu_s = 0.0 if cpu_clock is None else cpu_clock()
         self.pins.release()
         results: list[Results] = []
-        worker, has_operations = self.transfers.worker, False
+        worker, has_operations = self.transfers, False
         feeds, validation = worker.feeds, self.validation
         feeds.begin_cycle(engine, self.now_s, self.upto)
         for step, written_bytes in zip(self.steps, self._written_bytes(), strict=True):
@@ -240,12 +202,11 @@ class CycleWork:
         explanations = tuple([(each, engine.explain(each.shape, each.parameters)) for each in self.explains])
         took_s = 0.0 if clock is None else clock() - begin_s
         cpu_s = 0.0 if cpu_clock is None else cpu_clock() - begin_cpu_s
+        if self.maintenance is not None:
+            self.maintenance.run(engine, worker, self.journal, clock)
         logged = None if self.journal is None else self.journal.commit(took_s)
-        sizes = tuple([(each.client, each.answer(engine)) for each in self.size_requests])
-        transferred = self.transfers.run(
-            engine, clock, took_s if has_operations else None, measures=self.measures
-        )
-        allowed_s = BULK_SHARE * took_s if has_operations else None
+        transferred = worker.take_result(measures=self.measures) if len(worker) else _NO_TRANSFERS
+        allowed_s = BULK_SHARE * took_s if has_operations or self.maintenance else None
         pinned = self.pins.run(engine, (clock, cpu_clock), allowed_s, self.cancelled, defers=self.defers)
         n_bytes, pinned_bytes = 0, None
         if self.measures:
@@ -267,7 +228,6 @@ class CycleWork:
             n_bytes,
             pinned_bytes,
             explanations,
-            sizes,
             transferred,
             pinned,
             logged,
@@ -303,7 +263,6 @@ class CycleResult:
     n_bytes: int = 0
     pinned_bytes: int | None = None
     explanations: tuple[tuple[ExplainJob, Explained], ...] = ()
-    sizes: tuple[tuple[ProcessId, SizeReply], ...] = ()
     transferred: TransferResult = field(default_factory=TransferResult)
     pinned: PinResult = field(default_factory=PinResult)
     journal: JournalStatus | None = None

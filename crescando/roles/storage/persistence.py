@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -22,7 +22,8 @@ import msgspec
 from crescando.engine.base import Engine, Results
 from crescando.engine.statement.load_steps import LoadWork
 from crescando.engine.statement.operations import Entry
-from crescando.routing.control import HaveLoad, Ready, Sync
+from crescando.roles.storage.bulk.migration_worker import TimeBudget
+from crescando.routing.control import HaveLoad, MessageId, Ready, Sync
 from crescando.types import NO_POSITION, Scope
 
 SYNC_ROUNDS = 2
@@ -65,7 +66,7 @@ JournalStep = LogConfig | Checkpoint | Trim | Deferred
 
 @dataclass(frozen=True, slots=True)
 class JournalStatus:
-    """Whether a checkpoint is being written, whether one is due, and whether the log has grown since."""
+    """Whether a checkpoint or trim is in progress, whether one is due, and whether the log has grown."""
 
     is_writing: bool = False
     is_due: bool = False
@@ -84,7 +85,11 @@ class Journal(Protocol):
         ...
 
     def commit(self, took_s: float) -> JournalStatus:
-        """End a cycle: log its writes and continue the checkpoint in progress."""
+        """End a cycle: log its writes."""
+        ...
+
+    def advance(self, budget: TimeBudget) -> None:
+        """Continue the checkpoint or trim in progress, if any."""
         ...
 
 
@@ -110,7 +115,7 @@ class Persistence:
         self._put = put
         self._submit = submit
         self._phase = "idle"
-        """A checkpoint passes through ``queued``, ``writing``, ``syncing`` and ``trimming``."""
+        """A checkpoint passes through ``queued``, ``writing``, ``syncing``, ``synced`` and ``trimming``."""
         self._steps: list[JournalStep] = []
         self._covered: int = NO_POSITION
         self._is_requested = False
@@ -154,7 +159,9 @@ class Persistence:
             elif isinstance(step, Checkpoint):
                 self._phase = "writing"
             elif isinstance(step, Trim):
-                self._phase = "idle"
+                self._phase = "trimming"
+        if self._phase == "trimming" and not status.is_writing:
+            self._phase = "idle"
         if self._phase == "writing" and not status.is_writing:
             for message in self._ready_after_this:
                 self._submit(message)
@@ -167,15 +174,19 @@ class Persistence:
             self._phase != "idle" or self._is_requested or self.status.is_due or bool(self._ready_after_next)
         )
 
-    def advance(self, *, acknowledged: int, is_alone: bool) -> None:
-        """Start a checkpoint, a synchronization round or the trim, whichever is next."""
+    def advance(self, *, acknowledged: int, is_alone: bool, receiving: Container[MessageId] = ()) -> None:
+        """Start a checkpoint, a synchronization round or the trim, whichever is next.
+
+        `receiving` are the ring changes of which ranges are still arriving; one checkpoint serves them all.
+        """
         if self._phase == "syncing" and acknowledged >= self._round_number:
             if is_alone or self._rounds == SYNC_ROUNDS:
-                self._phase = "trimming"
+                self._phase = "synced"
                 self._put(Trim())
             else:
                 self._rounds, self._round_number = self._rounds + 1, self._submit(Sync())
-        if self._phase == "idle" and (self._is_requested or self._ready_after_next or self.status.is_due):
+        has_received = any(each.change not in receiving for each in self._ready_after_next)
+        if self._phase == "idle" and (self._is_requested or has_received or self.status.is_due):
             self._phase, self._is_requested = "queued", False
             self._ready_after_this, self._ready_after_next = self._ready_after_next, []
             self._put(Checkpoint())

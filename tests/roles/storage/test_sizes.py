@@ -15,6 +15,7 @@ def test_what_is_executed_with_the_question_is_weighed() -> None:
     desk.core.on_message(BOB, SizeRequest(7, (FULL_RING, KeyRange(0, 0))), 0.0)
 
     desk.flush()
+    desk.execute()
     (told,) = sent(desk.execute(), SizeReply, to=BOB)
 
     assert told.request == 7

@@ -228,6 +228,12 @@ class StateCache:
         if self.retired:
             self.close_unused()
 
+    def retire(self, table: int) -> None:
+        """Retire the state of a table whose rows will move."""
+        if table in self.current:
+            self.retired.append(self.current.pop(table))
+            self.close_unused()
+
     def before_change(self) -> None:
         """Retire all states, before a change that is not an ordinary write."""
         self.retired += self.current.values()

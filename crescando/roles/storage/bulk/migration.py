@@ -41,7 +41,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     TransferResult,
 )
 from crescando.roles.storage.bulk.staging import PendingChunk
-from crescando.routing.control import DropChange, Ready
+from crescando.routing.control import DropChange, MessageId, Ready
 from crescando.routing.store import StoreConfig, Transfer
 from crescando.scopes import common
 from crescando.types import ProcessId, Scope
@@ -224,23 +224,19 @@ class RangeTransfers:
     def on_message(self, peer: ProcessId, message: TransferMessage, now_s: float) -> None:
         try:
             if isinstance(message, FetchParts):
-                self._on_fetch(peer, message)
+                self._on_fetch(peer, message, now_s)
             else:
                 self._on_sender_message(peer, message, now_s)
         except ValueError:
             # The chunk sequence is broken; a new connection resumes it.
             self._to_reset.append(peer)
 
-    def _on_fetch(self, peer: ProcessId, message: FetchParts) -> None:
+    def _on_fetch(self, peer: ProcessId, message: FetchParts, now_s: float) -> None:
         outgoing = self._outgoing.get(message.copy)
         if outgoing is None or outgoing.receiver != peer or not outgoing.has_begun:
             self._to_send.append((peer, TransferUnknown(message.copy)))
             return
-        outgoing.on_fetch(message)
-        self._send(outgoing)
-
-    def _send(self, outgoing: OutgoingTransfer) -> None:
-        self._to_send.extend((outgoing.receiver, each) for each in outgoing.messages())
+        outgoing.on_fetch(message, now_s)
 
     def _on_sender_message(
         self, peer: ProcessId, message: TransferHeader | TransferPart | TransferUnknown, now_s: float
@@ -257,7 +253,7 @@ class RangeTransfers:
                 outcomes = incoming.on_chunk(message)
                 if outcomes is not None:
                     self._keep(outcomes, now_s)
-                if incoming.wants_more:
+                if not incoming.has_all_chunks:
                     self._to_send.append((peer, incoming.fetch()))
 
     def on_progress_request(self, peer: ProcessId, message: ProgressRequest) -> None:
@@ -293,6 +289,11 @@ class RangeTransfers:
             or any(each.wants_export for each in self._outgoing.values())
         )
 
+    @property
+    def receiving(self) -> set[MessageId]:
+        """The ring changes that have an unfinished incoming transfer."""
+        return {transfer_id.change for transfer_id, each in self._incoming.items() if not each.has_verdict}
+
     def take_work(self) -> tuple[tuple[ExportChunks, ...], tuple[ImportChunks, ...]]:
         """Return the chunks that the next cycle should export and import."""
         exports = tuple(each.take_export() for each in self._outgoing.values() if each.wants_export)
@@ -306,11 +307,10 @@ class RangeTransfers:
             outgoing = self._outgoing.get(snapshot.transfer_id)
             if outgoing is not None:
                 outgoing.on_snapshot(snapshot, self._outcomes(outgoing.missing, snapshot.at))
-                self._send(outgoing)
         for exported in result.exported:
             outgoing = self._outgoing.get(exported.transfer_id)
             if outgoing is not None:
-                self._to_send.extend((outgoing.receiver, each) for each in outgoing.on_exported(exported))
+                outgoing.on_exported(exported)
         for state in result.states:
             self._on_state(state)
 
@@ -321,12 +321,14 @@ class RangeTransfers:
 
     # Output at the end of an event loop turn.
 
-    def flush(self, now_s: float, *, is_full: bool) -> None:
-        """Send late load chunks, repeat fetches, and report transfers as ready or aborted."""
-        self._now_s = now_s
+    def send_chunks(self, now_s: float) -> None:
+        """Send what flow control allows. This precedes the selection of a cycle, which may export more."""
         for outgoing in self._outgoing.values():
-            if outgoing.late:
-                self._send(outgoing)
+            self._to_send.extend((outgoing.receiver, each) for each in outgoing.messages(now_s))
+
+    def flush(self, now_s: float, *, is_full: bool) -> None:
+        """Repeat fetches, and report transfers as ready or aborted."""
+        self._now_s = now_s
         for each in self._incoming.values():
             verdict = each.verdict(now_s, is_full=is_full)
             if verdict is not None:

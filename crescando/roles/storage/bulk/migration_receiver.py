@@ -4,6 +4,7 @@ Invariants:
 
 - Chunks arrive in sequence; a new connection resumes at the first missing one.
 - A flow control window bounds the bytes that are in flight or not yet imported.
+- Every message is acknowledged at once, since the sender measures the link by that.
 - The receiver submits at most one verdict: `Ready` once the main engine holds all ranges, or `DropChange`,
   which aborts the move if the engine refuses, memory is short, the backlog exceeds `copy_bytes` or the sender
   stays unreachable.
@@ -16,10 +17,12 @@ from collections import deque
 from crescando.engine.base import TransferChunk
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.process import earliest
+from crescando.protocol.codec import decode
 from crescando.protocol.loads import LateChunk
 from crescando.protocol.migration import (
     CopyProgress,
     FetchParts,
+    Fragment,
     RetainedOutcomes,
     TransferHeader,
     TransferId,
@@ -80,8 +83,8 @@ class IncomingTransfer:
         self._pending_bytes = 0
         self._n_imported = 0
         self._is_last_imported = False
-        self._bytes_since_grant = 0
-        """Bytes received since the last grant of credit."""
+        self._fragments = bytearray()
+        """What has arrived of the next chunk on this connection."""
         self._arrived_bytes = 0
         self._disconnected_s: float | None = None
         self._began_s = 0.0
@@ -107,6 +110,7 @@ class IncomingTransfer:
     def on_connected(self) -> FetchParts:
         """Return the request that starts or resumes the transfer."""
         self._disconnected_s = None
+        self._fragments.clear()
         return self.fetch()
 
     def on_disconnected(self, now_s: float) -> None:
@@ -118,9 +122,8 @@ class IncomingTransfer:
     def fetch(self) -> FetchParts:
         """Return a request that acknowledges the received chunks and grants credit for more."""
         self.retry_at_s = None
-        self._bytes_since_grant = 0
         credit = max(0, self._limits.copy_window_bytes - self._pending_bytes)
-        return FetchParts(self.transfer_id, self._next, credit)
+        return FetchParts(self.transfer_id, self._next, credit, len(self._fragments))
 
     def on_unknown(self, now_s: float) -> None:
         """Schedule a retry, because the sender has not reached the transfer's log position."""
@@ -131,7 +134,7 @@ class IncomingTransfer:
         self._head = head
 
     def on_chunk(self, chunk: TransferPart) -> RetainedOutcomes | None:
-        """Accept the next chunk, and return its write outcomes if it has any.
+        """Accept the next chunk or fragment, and return its write outcomes if it has any.
 
         A duplicate is ignored; a gap raises `ValueError`.
         """
@@ -139,8 +142,10 @@ class IncomingTransfer:
             raise ValueError(f"received chunk {chunk.number}, expected chunk {self._next}")
         if chunk.number < self._next:
             return None
+        if isinstance(chunk.content, Fragment):
+            self._fragments += chunk.content.data
+            return self.on_chunk(self._assemble()) if chunk.content.is_last else None
         self._next += 1
-        self._bytes_since_grant += chunk.n_bytes
         self._arrived_bytes += chunk.n_bytes
         if isinstance(chunk.content, RetainedOutcomes):
             return chunk.content
@@ -152,22 +157,19 @@ class IncomingTransfer:
         self._pending_bytes += chunk.n_bytes
         return None
 
+    def _assemble(self) -> TransferPart:
+        encoded, self._fragments = bytes(self._fragments), bytearray()
+        chunk = decode(encoded)
+        if not isinstance(chunk, TransferPart) or isinstance(chunk.content, Fragment):
+            raise ValueError(f"the fragments of chunk {self._next} contain another message")
+        return chunk
+
     def _take_late(self, late: LateChunk) -> None:
         if late.payload:
             step = step_of(late.entry, late.sender, late.number, late.position, (), late.payload)
             # A malformed chunk fails on every replica, so it can be skipped.
             if isinstance(step, LoadStep):
                 self._late.append(step)
-
-    @property
-    def wants_more(self) -> bool:
-        """Whether to grant more credit, because half a window has arrived since the last grant."""
-        room = self._limits.copy_window_bytes - self._pending_bytes
-        return (
-            not self.has_all_chunks
-            and 2 * self._bytes_since_grant >= self._limits.copy_window_bytes
-            and room > 0
-        )
 
     # Exchange with the scan thread.
 

@@ -4,7 +4,8 @@ Invariants:
 
 - Chunks are numbered in this order: write outcomes, load chunks that belong in the snapshot but arrived after
   it was taken, then the snapshot's own chunks. A number always denotes the same content.
-- The bytes in flight exceed the receiver's credit by at most one chunk.
+- The bytes in flight exceed the receiver's credit by at most one chunk, and stay within the `SendWindow`.
+- Nothing is sent twice on one connection.
 """
 
 from __future__ import annotations
@@ -12,15 +13,18 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 
+from crescando.protocol.codec import encode
 from crescando.protocol.migration import (
     CopyProgress,
     FetchParts,
+    Fragment,
     RetainedOutcomes,
     TransferHeader,
     TransferId,
     TransferPart,
 )
 from crescando.roles.storage.bulk.migration_worker import ExportChunks, ExportedChunks, SnapshotTaken
+from crescando.roles.storage.bulk.send_window import SendWindow
 from crescando.roles.storage.bulk.staging import PendingChunk
 from crescando.types import ProcessId, Scope
 
@@ -52,9 +56,12 @@ class OutgoingTransfer:
         """The write outcomes and late load chunks, which precede the snapshot's chunks."""
         self.late: Sequence[PendingChunk] = ()
         self._next: int | None = None
-        """The number of the next chunk; None until the first fetch on this connection."""
-        self._in_flight: deque[tuple[int, int]] = deque()
-        self._in_flight_bytes = 0
+        """The number of the next chunk to queue; None until the first fetch on this connection."""
+        self._queue: deque[TransferPart] = deque()
+        self._encoded = b""
+        """The first queued chunk, if it is being sent in fragments, of which `_offset` bytes have left."""
+        self._offset = 0
+        self._window = SendWindow()
         self._credit = 0
         self._is_head_sent = False
         self._is_exporting = False
@@ -75,26 +82,26 @@ class OutgoingTransfer:
     def on_disconnected(self) -> None:
         """Forget the chunks in flight; the next fetch determines where to resume."""
         self._next = None
-        self._in_flight.clear()
-        self._in_flight_bytes = self._credit = 0
+        self._queue.clear()
+        self._encoded, self._window = b"", SendWindow()
+        self._offset = self._credit = 0
         self._is_head_sent = False
 
     def on_snapshot(self, snapshot: SnapshotTaken, outcomes: Sequence[RetainedOutcomes]) -> None:
         """Record the snapshot, and the write outcomes that are sent before it."""
         self._snapshot, self._preamble = snapshot, (*outcomes, *self.late)
 
-    def on_fetch(self, fetch: FetchParts) -> None:
+    def on_fetch(self, fetch: FetchParts, now_s: float) -> None:
         """Process an acknowledgement with new credit; raises `ValueError` if it covers unsent chunks."""
         if self._next is None:
             self._next = fetch.next
         elif fetch.next > self._next:
             raise ValueError(f"the receiver acknowledged {fetch.next} chunks, but {self._next} were sent")
-        while self._in_flight and self._in_flight[0][0] < fetch.next:
-            self._in_flight_bytes -= self._in_flight.popleft()[1]
+        self._window.on_acknowledged((fetch.next, fetch.offset), now_s)
         self._credit = fetch.credit
 
-    def messages(self) -> Iterator[TransferHeader | TransferPart]:
-        """Yield the header, outcomes and late load chunks, which do not need the scan thread."""
+    def messages(self, now_s: float) -> Iterator[TransferHeader | TransferPart]:
+        """Yield the header, and as much of the available chunks as may be sent now."""
         snapshot = self._snapshot
         if snapshot is None or self._next is None:
             return
@@ -102,15 +109,37 @@ class OutgoingTransfer:
             self._is_head_sent = True
             n_chunks = len(self._preamble) + snapshot.n_chunks
             yield TransferHeader(self.transfer_id, n_chunks, snapshot.n_rows, snapshot.n_bytes)
-        while self._next < len(self._preamble) and self._in_flight_bytes < self._credit:
+        while self._next < len(self._preamble):
             content = self._preamble[self._next]
             if isinstance(content, PendingChunk):
                 if content.content is None:
                     # This process is still fetching the chunk itself.
                     break
-                yield self._track(TransferPart(self.transfer_id, self._next, content.content))
+                self._enqueue(TransferPart(self.transfer_id, self._next, content.content))
             else:
-                yield self._track(TransferPart(self.transfer_id, self._next, content))
+                self._enqueue(TransferPart(self.transfer_id, self._next, content))
+        window = self._window
+        while self._queue and self._has_credit and window.room_bytes >= window.message_bytes:
+            yield self._next_message(now_s)
+
+    def _next_message(self, now_s: float) -> TransferPart:
+        """Take the first queued chunk, or its next fragment if the window is too small for it."""
+        part, bytes_max = self._queue[0], self._window.message_bytes
+        if self._encoded or part.n_bytes > bytes_max:
+            self._encoded = self._encoded or encode(part)
+            data = self._encoded[self._offset : self._offset + bytes_max]
+            self._offset += len(data)
+            part = TransferPart(part.copy, part.number, Fragment(data, self._offset == len(self._encoded)))
+        end = part.number, self._offset
+        if self._offset == len(self._encoded):
+            self._queue.popleft()
+            self._encoded, self._offset, end = b"", 0, (part.number + 1, 0)
+        self._window.on_sent(end, part.n_bytes, now_s)
+        return part
+
+    @property
+    def _has_credit(self) -> bool:
+        return self._window.in_flight_bytes < self._credit
 
     @property
     def wants_export(self) -> bool:
@@ -119,19 +148,18 @@ class OutgoingTransfer:
         if snapshot is None or self._next is None or self._is_exporting:
             return False
         return (
-            0 <= self._next - len(self._preamble) < snapshot.n_chunks and self._in_flight_bytes < self._credit
+            0 <= self._next - len(self._preamble) < snapshot.n_chunks and self._has_credit and not self._queue
         )
 
     def take_export(self) -> ExportChunks:
-        """Return a request for as many chunks as the credit allows."""
+        """Return a request for as many chunks as the credit and the window allow, and at least one."""
         assert self._next is not None
         self._is_exporting = True
-        return ExportChunks(
-            self.transfer_id, self._next - len(self._preamble), self._credit - self._in_flight_bytes
-        )
+        room_bytes = min(self._credit - self._window.in_flight_bytes, self._window.room_bytes)
+        return ExportChunks(self.transfer_id, self._next - len(self._preamble), max(room_bytes, 1))
 
-    def on_exported(self, exported: ExportedChunks) -> Iterator[TransferPart]:
-        """Yield exported chunks to send, unless a reconnection has changed the next chunk number."""
+    def on_exported(self, exported: ExportedChunks) -> None:
+        """Queue exported chunks, unless a reconnection has changed the next chunk number."""
         self._is_exporting = False
         if self._next != len(self._preamble) + exported.first:
             return
@@ -140,13 +168,11 @@ class OutgoingTransfer:
                 self._sent_rows += len(chunk.position)
                 self._sent_bytes += chunk.n_bytes
                 self._n_counted = self._next + 1
-            yield self._track(TransferPart(self.transfer_id, self._next, chunk))
+            self._enqueue(TransferPart(self.transfer_id, self._next, chunk))
 
-    def _track(self, chunk: TransferPart) -> TransferPart:
-        self._in_flight.append((chunk.number, chunk.n_bytes))
-        self._in_flight_bytes += chunk.n_bytes
+    def _enqueue(self, chunk: TransferPart) -> None:
+        self._queue.append(chunk)
         self._next = chunk.number + 1
-        return chunk
 
     def progress(self, now_s: float) -> CopyProgress:
         snapshot = self._snapshot
@@ -175,9 +201,7 @@ class OutgoingTransfer:
             return "connecting", "earlier operations have not been executed yet"
         if self._next is None:
             return "connecting", f"{self.receiver} has not requested data on this connection"
-        if (
-            self._next < len(self._preamble) + self._snapshot.n_chunks
-            and self._in_flight_bytes >= self._credit
-        ):
+        has_more = self._queue or self._next < len(self._preamble) + self._snapshot.n_chunks
+        if has_more and not self._has_credit:
             return "sending", f"{self.receiver} is applying backpressure"
         return "sending", ""

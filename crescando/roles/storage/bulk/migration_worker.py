@@ -2,7 +2,7 @@
 
 A *shadow engine* collects the rows of one incoming transfer. From the log position at which it opens, every
 change to the main engine is also appended to its *replay log*. Once all chunks are imported, part of that log
-is replayed after each cycle. When the log is empty, the main engine adopts the rows.
+is replayed in each cycle of `maintenance`. When the log is empty, the main engine adopts the rows.
 
 Invariants:
 
@@ -15,15 +15,15 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
+from typing import TypeGuard, TypeVar
 
-from crescando.engine.base import CapabilityError, Engine, Image, Results, TransferChunk
+from crescando.engine.base import CapabilityError, Engine, Image, Results, TidyingEngine, TransferChunk
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, Interleaved, Operations
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import Kind, Operation
 from crescando.errors import InvariantError
 from crescando.protocol.migration import TransferId
 from crescando.roles.limits import StorageLimits
@@ -36,8 +36,11 @@ T = TypeVar("T")
 
 _READ = Kind.READ
 
-REPLAYS_MIN = 2
-"""Minimum number of batches replayed after each cycle. A cycle adds at most one, so the log shrinks."""
+REPLAY_PACE = 2
+"""The entries that are replayed for each new one, whatever the budget, so that the replay log shrinks."""
+
+REPLAY_ENTRIES = 16
+"""Limit on the entries in a replayed batch, which keeps the step short."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,6 +227,10 @@ class _Shadow:
     n_imported: int = 0
     n_rows: int = 0
     refusal: str = ""
+    preparation: Iterator[None] | None = None
+    """The steps between the last import and the replay."""
+    n_owed: int | None = None
+    """The entries that the next cycle must replay; None before the replay begins."""
 
     @property
     def is_idle(self) -> bool:
@@ -235,10 +242,12 @@ class _Shadow:
         if self.engine is not None:
             self.log.append(entry)
             self.log_bytes += entry.n_bytes
+            if self.n_owed is not None:
+                self.n_owed += REPLAY_PACE
 
 
 class TimeBudget:
-    """The time that one cycle may spend on transfers, or on reads of pins.
+    """The time that one cycle may spend on maintenance, or on reads of pins.
 
     A step can overrun the budget. The excess, `owed_s`, is deducted from the following cycles. Without a
     clock, each job advances by one step.
@@ -247,7 +256,6 @@ class TimeBudget:
     def __init__(self, clock: Callable[[], float] | None, seconds: float, owed_s: float = 0.0) -> None:
         self._clock = clock
         self._seconds = seconds
-        self._begin_s = 0.0 if clock is None else clock()
         self._spent_s = owed_s
         self.n_chunks = 0
 
@@ -265,10 +273,14 @@ class TimeBudget:
         self._spent_s += self._clock() - begin_s
         return result
 
-    @property
-    def has_time_left(self) -> bool:
-        """Whether there is time to replay more than `REPLAYS_MIN` batches."""
-        return self._clock is not None and self._clock() < self._begin_s + self._seconds
+    def run(self, steps: Iterator[None]) -> bool:
+        """Run a job's steps while there is time, and return whether it has ended."""
+        is_first = True
+        while self.allows(is_first=is_first):
+            if self.spend(lambda: next(steps, True)):
+                return True
+            is_first = False
+        return False
 
     @property
     def owed_s(self) -> float:
@@ -287,8 +299,10 @@ class TransferWorker:
         self._snapshots: dict[TransferId, Image] = {}
         self._held: Scope = ()
         self._new_snapshots: list[SnapshotTaken] = []
+        self._exported: list[ExportedChunks] = []
+        self._replayed: list[Results] = []
+        self._tidying: Iterator[None] | None = None
         self._turn = 0
-        self._owed_s = 0.0
 
     def __len__(self) -> int:
         return len(self._shadows) + len(self._snapshots)
@@ -297,6 +311,11 @@ class TransferWorker:
     def held(self) -> Scope:
         """The key ranges in the main engine."""
         return self._held
+
+    @property
+    def wants_tidying(self) -> bool:
+        """Whether the main engine's rows are due to move. A range snapshot would retain their old copies."""
+        return self._tidying is not None and not self._snapshots
 
     # Steps in log order.
 
@@ -354,28 +373,26 @@ class TransferWorker:
                 f"this process now owns key ranges {missing}, which were never transferred to it"
             )
         self._held = held
-        engine.set_ranges(cut(held, step.borders))
+        ranges = cut(held, step.borders)
+        if _can_tidy(engine):
+            self._tidying = engine.tidy() if engine.set_ranges_lazily(ranges) else None
+        else:
+            engine.set_ranges(ranges)
         self._record(_ReplayEntry(step))
 
-    # Work after a cycle's operations.
-
-    def budget(self, clock: Callable[[], float] | None, seconds: float, *, is_shared: bool) -> TimeBudget:
-        """Return a cycle's budget. Earlier overruns count only if the cycle is shared with operations."""
-        return TimeBudget(clock, seconds, self._owed_s if is_shared else 0.0)
+    # Maintenance.
 
     def advance(
         self,
         engine: Engine,
         exports: Iterable[ExportChunks],
         imports: Iterable[ImportChunks],
-        budget: TimeBudget,
         operations_max: int,
-        measures: bool,
-    ) -> TransferResult:
-        """Export, import and replay until the budget is spent.
+        budget: TimeBudget,
+    ) -> None:
+        """Export, import, replay and tidy until the budget is spent.
 
-        `engine` is the main engine, and `operations_max` the limit of a replayed batch. With `measures`, the
-        result includes the memory use.
+        `engine` is the main engine, and `operations_max` the limit of a replayed batch.
         """
         for request in imports:
             shadow = self._shadows.get(request.transfer_id)
@@ -384,8 +401,7 @@ class TransferWorker:
                 shadow.chunks.extend(request.chunks)
                 shadow.late.extend(request.late)
                 shadow.has_all_chunks = request.is_last
-        exported: list[ExportedChunks] = []
-        replayed: list[Results] = []
+        n_steps = budget.n_chunks
         jobs: list[ExportChunks | _Shadow] = [
             *exports,
             *(shadow for shadow in self._shadows.values() if not shadow.is_idle),
@@ -394,12 +410,19 @@ class TransferWorker:
         start = self._turn % len(jobs) if jobs else 0
         for work in jobs[start:] + jobs[:start]:
             if isinstance(work, ExportChunks):
-                exported.append(ExportedChunks(work.transfer_id, work.first, self._export(work, budget)))
+                chunks = self._export(work, budget)
+                self._exported.append(ExportedChunks(work.transfer_id, work.first, chunks))
             else:
-                replayed += self._advance_shadow(work, engine, budget, operations_max)
+                self._replayed += self._advance_shadow(work, engine, budget, operations_max)
         # A cycle that had no time for any step does not use up a turn.
-        self._turn += bool(budget.n_chunks)
-        self._owed_s = budget.owed_s
+        self._turn += budget.n_chunks > n_steps
+        if self._tidying is not None and self.wants_tidying and budget.run(self._tidying):
+            self._tidying = None
+
+    def take_result(self, *, measures: bool) -> TransferResult:
+        """Return the progress since the last call and, with `measures`, the memory use."""
+        exported, self._exported = self._exported, []
+        replayed, self._replayed = self._replayed, []
         snapshots, self._new_snapshots = tuple(self._new_snapshots), []
         return TransferResult(
             snapshots,
@@ -446,24 +469,36 @@ class TransferWorker:
             is_first = False
         if shadow.chunks or not shadow.has_all_chunks:
             return ()
+        if shadow.n_owed is None:
+            shadow.preparation = shadow.preparation or self._prepare(target, shadow.late, shadow.log)
+            if not budget.run(shadow.preparation):
+                return ()
+            shadow.n_owed = 0
         replayed: list[Results] = []
-        while shadow.late:
-            # These belong in the snapshot, so they precede the replay log.
-            replayed += target.execute((shadow.late.popleft(),))
-        n_batches = 0
-        while shadow.log and (n_batches < REPLAYS_MIN or budget.has_time_left):
+        n_left_max, shadow.n_owed, is_first = len(shadow.log) - shadow.n_owed, 0, True
+        while shadow.log and (len(shadow.log) > n_left_max or budget.allows(is_first=is_first)):
             is_followed = bool(self.feeds.followed)
             if is_followed:
                 self.feeds.capture(target)
-            replayed += _replay(shadow, target, operations_max)
+            replayed += budget.spend(partial(_replay, shadow, target, operations_max))
             if is_followed:
                 self.feeds.collect(target)
-            n_batches += 1
+            is_first = False
         if not shadow.log:
             engine.adopt(target)
             shadow.engine = None
             self._held = merged((*self._held, *shadow.missing))
         return replayed
+
+    def _prepare(self, target: Engine, late: deque[LoadStep], log: deque[_ReplayEntry]) -> Iterator[None]:
+        """Do in steps what would otherwise lengthen the first replay, or a client's first operation."""
+        while late:
+            # These belong in the snapshot, so they precede the replay log.
+            self._replayed += target.execute((late.popleft(),))
+            yield
+        if _can_tidy(target):
+            writes = (each for entry in log if isinstance(entry.work, tuple) for each in entry.work)
+            yield from target.tidy({x.shape.table for x in writes if isinstance(x, (Operation, Operations))})
 
     def _state(self, transfer_id: TransferId, shadow: _Shadow) -> ShadowState:
         is_held = shadow.engine is None and covers(self._held, shadow.scope)
@@ -478,6 +513,11 @@ class TransferWorker:
         )
 
 
+def _can_tidy(engine: object) -> TypeGuard[TidyingEngine]:
+    # Looked up on the class, since the adapter of a plug-in forwards any attribute.
+    return hasattr(type(engine), "set_ranges_lazily")
+
+
 def _bytes_of(shadow: _Shadow) -> int:
     rows = 0 if shadow.engine is None else shadow.engine.statistics()["bytes"]
     return rows + shadow.log_bytes + sum(chunk.n_bytes for chunk in shadow.chunks)
@@ -487,7 +527,7 @@ def _replay(shadow: _Shadow, engine: Engine, operations_max: int) -> list[Result
     """Replay the next batch of writes, and any changes of tables or ranges before it."""
     batch: list[Entry] = []
     n_operations = 0
-    while shadow.log:
+    for _ in range(min(len(shadow.log), REPLAY_ENTRIES)):
         first = shadow.log[0]
         if isinstance(first.work, tuple):
             if batch and n_operations + first.n_operations > operations_max:

@@ -67,6 +67,9 @@ MEASURE_S, MEASURE_EACH_S = 0.02, 0.0005
 """Delay from a write to the measurement of what pins retain, and its increase per pin, which bounds the cost.
 """
 
+READING_S = 5.0
+"""A client counts as reading a pin until its connection has reported no progress for this long."""
+
 
 @dataclass(slots=True)
 class _Pin:
@@ -128,6 +131,8 @@ class PinManager:
         self._fetches: list[FetchJob] = []
         self._n_open: dict[ProcessId, int] = {}
         """The number of unanswered fetches per client."""
+        self._reading: dict[ProcessId, dict[PinId, float]] = {}
+        """The pins that each client has read last, and until when it counts as reading them."""
         self._to_send: list[tuple[ProcessId, PinReply]] = []
         self._is_behind = False
         self._n_transactional = 0
@@ -200,6 +205,7 @@ class PinManager:
             case HoldingRequest():
                 self.reply(peer, message.request, PinHeld(state.holding))
             case FetchPinned():
+                self._note_read(peer, pin, now_s)
                 self._fetch(peer, message.request, body, state.holding)
 
     def position_for(self, pin: PinId, reads: Delivery, now_s: float) -> int | PinFault:
@@ -215,6 +221,7 @@ class PinManager:
         if not (holding.is_readable and is_held and set(holding.absent).isdisjoint(reads.table.tolist())):
             return PinFault("unknown", f"{self.me} cannot read those rows at position {holding.position}")
         state.until_s = max(state.until_s, now_s + state.lease_s)
+        self._note_read(reads.sender, pin, now_s)
         return holding.position
 
     def _fetch(self, peer: ProcessId, request: int, fetch: FetchPinned, holding: PinHolding) -> None:
@@ -248,8 +255,28 @@ class PinManager:
         if n_open:
             self._n_open[client] = n_open
 
+    def on_progress(self, client: ProcessId, now_s: float) -> None:
+        """Renew the pins that a client is reading, since it sends no request until a slow page arrives."""
+        reading = self._reading.get(client, {})
+        for pin, until_s in list(reading.items()):
+            state = self._pins.get(pin)
+            if state is None or now_s > until_s:
+                del reading[pin]
+            else:
+                reading[pin] = now_s + READING_S
+                state.until_s = max(state.until_s, now_s + state.lease_s)
+
+    def _note_read(self, client: ProcessId, pin: PinId, now_s: float) -> None:
+        """Record that rows of a pin are about to be sent to a client."""
+        reading = self._reading.setdefault(client, {})
+        reading.pop(pin, None)
+        reading[pin] = now_s + READING_S
+        if len(reading) > FETCHES_PER_CLIENT_MAX:
+            del reading[next(iter(reading))]
+
     def on_disconnected(self, peer: ProcessId) -> None:
         """Drop a disconnected client's requests; it will repeat them."""
+        self._reading.pop(peer, None)
         n_fetches = len(self._fetches)
         self._fetches = [each for each in self._fetches if each.client != peer]
         self._count(peer, len(self._fetches) - n_fetches)

@@ -37,6 +37,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 64)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MIN", 16)
+    monkeypatch.setattr(holding, "DRAIN_VALUES", 64)
 
 
 def play(seed: int, kind: str, n_batches: int = N_BATCHES) -> Counted:

@@ -372,6 +372,37 @@ class TestCutting:
         assert most < 1.25 * before
         assert bench.engine.statistics()["rows"] == 10_000
 
+    def test_a_lazy_split_copies_rows_only_in_short_steps(self, monkeypatch, kernel_set):
+        monkeypatch.setattr(holding, "DRAIN_VALUES", 3 * 500)
+        lazy, eager = loaded(10_000), loaded(10_000)
+        eager.engine.set_ranges([LOW, HIGH])
+        image, old = lazy.engine.image((FULL_RING,)), lazy.engine.digest(1, FULL_RING)
+        copied, copy_rows = [], holding.Segment.copy_rows
+
+        def counting(target, source, rows):
+            copied.append(len(rows))
+            return copy_rows(target, source, rows)
+
+        monkeypatch.setattr(holding.Segment, "copy_rows", counting)
+        table = lazy.engine._tables[1]
+        n_bytes = table.n_bytes
+        assert lazy.engine.set_ranges_lazily([LOW, HIGH])
+        assert table.n_bytes < 1.1 * n_bytes
+        by_key = lazy.update_shape(apply("=", lazy.col("k"), par(0, INT64)), x=par(1, INT64))
+        for step, _ in enumerate(lazy.engine.tidy()):
+            for bench in (lazy, eager):
+                key = step * 7_919 % 10_000
+                bench.write(bench.operation(by_key, key, 5))
+                change(bench, key + 1, key + 9, s="changed")
+                remove(bench, key + 9, key + 12)
+                bench.write(bench.insert((key, 0, "duplicate"), (20_000 + step, None, "new")))
+            assert len(copied) == step + 1
+            assert all(lazy.engine.digest(1, each) == eager.engine.digest(1, each) for each in (LOW, HIGH))
+        assert max(copied) == 500
+        assert table.n_stored < 10_100
+        assert table.n_compactions == 0
+        assert digest_of(image) == old
+
     def test_what_is_dropped_is_given_back(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(tables, "GC_STRINGS_MIN", 16)
         bench = loaded(5_000, "{:0200d}")

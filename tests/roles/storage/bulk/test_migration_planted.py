@@ -68,7 +68,7 @@ def _replaced(work: CycleWork, steps: tuple[Any, ...], sizes: tuple[int, ...]) -
         work.cancelled,
         work.explains,
         work.measures,
-        work.size_requests,
+        work.maintenance,
         sizes,
         work.transfers,
     )

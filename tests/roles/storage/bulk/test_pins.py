@@ -134,6 +134,21 @@ def test_a_lease_is_counted_here_and_ends_here() -> None:
     assert len(desk.core.pins) == 0
 
 
+@pytest.mark.parametrize(("peer", "is_kept"), [(BOB, True), (ALICE, False)])
+def test_a_pin_lasts_while_its_page_moves_to_a_slow_reader(peer, is_kept):
+    desk = PinDesk()
+    pin = desk.pin(2, lease_s=10.0)
+    desk.run()
+    desk.fetch(pin)
+    for _ in range(30):
+        desk.now_s += 1.0
+        desk.core.on_progress(peer, desk.now_s)
+        desk.run()
+    assert len(desk.core.pins) == is_kept
+    desk.now_s += 10.0
+    assert isinstance(desk.fetch(pin), PinFault)
+
+
 def test_a_lease_that_ends_while_rows_are_found_shows_none_of_them() -> None:
     desk = PinDesk()
     desk.deliver(ALICE, 2, insert(1))

@@ -1,4 +1,4 @@
-"""How much of a cycle copies may take: half as long as the operations, on average, and each copy its turn."""
+"""Maintenance has short cycles of its own, a limited share while clients work, and always finishes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from crescando.engine.base import TransferChunk
+from crescando.protocol.messages import SizeReply, SizeRequest
 from crescando.protocol.migration import TransferId
 from crescando.roles.storage.bulk.migration_worker import (
     ExportChunks,
@@ -17,9 +18,11 @@ from crescando.roles.storage.bulk.migration_worker import (
     TakeSnapshot,
     TransferWorker,
 )
-from crescando.roles.storage.cycles import BULK_SHARE, TransferWork
+from crescando.roles.storage.maintenance import MaintenanceWork
 from crescando.routing.control import MessageId
 from crescando.types import FULL_RING, ProcessId
+from tests.roles.stage import sent
+from tests.roles.storage.test_core import ALICE, BOB, Desk, insert
 
 PIECE_S, OPERATIONS_S, IDLE_S = 0.003, 0.002, 0.005
 PIECE = TransferChunk(1, 1, np.zeros(1, np.uint64), ())
@@ -58,7 +61,7 @@ class Busy:
         return {"bytes": 0}
 
 
-def cycles(n: int, operations_s: float | None) -> Busy:
+def cycles(n: int) -> Busy:
     """Do cycles in which a process sends two copies and receives one."""
     engine: Any = Busy()
     areas = TransferWorker()
@@ -66,29 +69,49 @@ def cycles(n: int, operations_s: float | None) -> Busy:
         areas.apply(TakeSnapshot(copy, (FULL_RING,), 1), engine)
     areas.apply(OpenShadow(RECEIVED, (FULL_RING,), (FULL_RING,), ()), engine)
     hands: tuple[ImportChunks, ...] = (ImportChunks(RECEIVED, (PIECE,) * n * 9, is_last=False),)
-    for _ in range(n):
+    for turn in range(n):
         makes = tuple(ExportChunks(copy, 0, 1 << 30) for copy in SENT)
-        work = TransferWork(areas, makes, hands, IDLE_S, 1)
-        for made in work.run(engine, engine.clock, operations_s, measures=False).exported:
+        MaintenanceWork(turn, IDLE_S, 1, makes, hands).run(engine, areas, None, engine.clock)
+        for made in areas.take_result(measures=False).exported:
             engine.done[f"sent {made.transfer_id.number}"] += len(made.chunks)
         hands = ()
     busy: Busy = engine
     return busy
 
 
-def test_operations_keep_their_share_and_every_copy_advances() -> None:
-    n = 300
-    engine = cycles(n, OPERATIONS_S)
-
-    assert BULK_SHARE * OPERATIONS_S * n - PIECE_S <= engine.now_s <= BULK_SHARE * OPERATIONS_S * n + PIECE_S
-    n_pieces = sum(engine.done.values())
-    assert all(engine.done[copy] >= n_pieces // 6 for copy in ("sent 0", "sent 1", "received")), engine.done
-
-
-@pytest.mark.parametrize("operations_s", [None, 10.0])
-def test_a_cycle_works_no_longer_on_copies_than_whoever_comes_may_wait(operations_s: float | None) -> None:
+def test_a_cycle_overruns_by_at_most_a_step_and_every_transfer_advances() -> None:
     n = 60
-    engine = cycles(n, operations_s)
+    engine = cycles(n)
 
     assert IDLE_S * n - PIECE_S <= engine.now_s <= (IDLE_S + PIECE_S) * n
     assert all(engine.done[copy] >= n // 6 for copy in ("sent 0", "sent 1", "received")), engine.done
+
+
+@pytest.mark.parametrize(
+    ("interval_s", "low", "high"), [(None, 0.99, 1.01), (0.02, 0.2, 0.3), (0.001, 0.15, 0.3)]
+)
+def test_the_share_of_maintenance(interval_s, low, high, monkeypatch):
+    desk, n_ranges = Desk(), 100
+    desk.run()
+
+    def weigh(scope):
+        desk.now_s += PIECE_S
+        return 1, 1
+
+    monkeypatch.setattr(desk.engine, "weigh", weigh)
+    desk.core.on_message(BOB, SizeRequest(1, (FULL_RING,) * n_ranges), desk.now_s)
+    number, arrival_s = 1, 0.0 if interval_s else np.inf
+    while not sent(output := desk.flush(), SizeReply, to=BOB):
+        assert desk.now_s < 10
+        if desk.work:
+            work, began_s = desk.work.pop(), desk.now_s
+            result = work.run(desk.engine, lambda: desk.now_s)
+            assert desk.now_s - began_s <= (0 if work.operations else IDLE_S + PIECE_S)
+            desk.now_s += OPERATIONS_S if work.operations else 0
+            desk.core.on_executed(result, desk.now_s)
+        else:
+            desk.now_s = min(output.wake_at_s, arrival_s)
+        if desk.now_s >= arrival_s:
+            number, arrival_s = number + 1, arrival_s + interval_s
+            desk.deliver(ALICE, number, insert(number))
+    assert low < n_ranges * PIECE_S / desk.now_s < high

@@ -1,0 +1,137 @@
+"""Run the work that no operation waits for: size estimates, range transfers, checkpoints and tidying.
+
+This *maintenance* advances in short steps, in cycles of its own, so that it never comes between an operation
+and its result. `MaintenancePacer` decides in the event loop when such a cycle starts, and `MaintenanceWork`
+runs in the scan thread.
+
+Invariants:
+
+- While both have work, cycles of operations and of maintenance alternate at worst, so neither starves.
+- Maintenance pauses between its cycles only while clients are active.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from math import inf
+
+from crescando.engine.base import Engine
+from crescando.roles.storage.bulk.migration_worker import (
+    ExportChunks,
+    ImportChunks,
+    TimeBudget,
+    TransferWorker,
+)
+from crescando.roles.storage.persistence import Journal
+from crescando.types import ProcessId, Scope
+
+BULK_SHARE = 0.5
+"""The time for a cycle of maintenance, or for reads of pins, relative to that of a cycle's operations."""
+
+TARGET_MIN_S = 0.001
+"""A shorter cycle of maintenance would be mostly overhead."""
+
+ACTIVE_S = 0.2
+"""Clients count as active for this long after an operation."""
+
+PAUSE_FACTOR = 3
+"""The pause after a cycle of maintenance, relative to its duration. Other processes may need the CPU too."""
+
+PAUSE_MAX_S = 0.03
+"""Replay and checkpoints make up for the writes of a pause, so longer pauses would lengthen their cycles."""
+
+
+class MaintenancePacer:
+    """Divides the scan thread's time between operations and maintenance.
+
+    Attributes
+    ----------
+    due_s : float
+        The end of the current pause.
+    n_cycles : int
+        The cycles of maintenance so far.
+    """
+
+    def __init__(self, target_max_s: float) -> None:
+        self.due_s = -inf
+        self.n_cycles = 0
+        self._target_max_s = target_max_s
+        self._active_until_s = -inf
+        self._operations_s = 0.0
+        self._has_yielded = False
+
+    def claim_cycle(self, now_s: float, *, has_other_work: bool) -> bool:
+        """Return whether pending maintenance gets the next cycle. It yields to other work once."""
+        if now_s >= self.due_s and (self._has_yielded or not has_other_work):
+            self._has_yielded = False
+            return True
+        self._has_yielded |= has_other_work
+        return False
+
+    def target_s(self, now_s: float) -> float:
+        """Return the time after which a cycle of maintenance begins no further step."""
+        if now_s >= self._active_until_s:
+            return self._target_max_s
+        return min(self._target_max_s, max(TARGET_MIN_S, BULK_SHARE * self._operations_s))
+
+    def on_operations(self, took_s: float, now_s: float) -> None:
+        """Record the end of a cycle, or of a slice of a scan, that served clients."""
+        self._operations_s, self._active_until_s = took_s, now_s + ACTIVE_S
+
+    def on_maintenance(self, took_s: float, now_s: float) -> None:
+        """Record the end of a cycle of maintenance."""
+        self.n_cycles += 1
+        if now_s < self._active_until_s:
+            self.due_s = now_s + min(PAUSE_FACTOR * took_s, PAUSE_MAX_S)
+
+
+@dataclass(frozen=True, slots=True)
+class SizeJob:
+    """A client's request for the estimated sizes of key ranges, and the `sizes` found so far."""
+
+    client: ProcessId
+    request: int
+    ranges: Scope
+    sizes: list[tuple[int, int]] = field(default_factory=list)
+
+    @property
+    def is_done(self) -> bool:
+        return len(self.sizes) == len(self.ranges)
+
+    def advance(self, engine: Engine, budget: TimeBudget) -> None:
+        """Estimate further ranges. Each takes a pass over the keys of the owned range around it."""
+        while not self.is_done and budget.allows(is_first=True):
+            self.sizes.append(budget.spend(partial(engine.weigh, (self.ranges[len(self.sizes)],))))
+
+
+@dataclass(frozen=True, slots=True)
+class MaintenanceWork:
+    """One cycle of maintenance, the `turn`-th. Its last step may overrun `target_s`."""
+
+    turn: int
+    target_s: float
+    operations_max: int
+    exports: tuple[ExportChunks, ...] = ()
+    imports: tuple[ImportChunks, ...] = ()
+    size_requests: tuple[SizeJob, ...] = ()
+
+    def run(
+        self,
+        engine: Engine,
+        worker: TransferWorker,
+        journal: Journal | None,
+        clock: Callable[[], float] | None,
+    ) -> None:
+        """Advance the jobs, which record their own results."""
+        jobs: list[Callable[[TimeBudget], None]] = [
+            partial(worker.advance, engine, self.exports, self.imports, self.operations_max),
+            *(partial(each.advance, engine) for each in self.size_requests),
+        ]
+        if journal is not None:
+            jobs.append(journal.advance)
+        # Rotate the first job, because there may be no time for a second.
+        budget, first = TimeBudget(clock, self.target_s), self.turn % len(jobs)
+        for job in jobs[first:] + jobs[:first]:
+            job(budget)
