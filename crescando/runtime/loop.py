@@ -56,6 +56,9 @@ def require_native_threads() -> None:
     )
 
 
+UNWIND_S = 0.5
+"""How long cancelled tasks may take to end when the loop stops."""
+
 TURNS_S = 0.005
 """How long consecutive turns may run before the loop serves its sockets and other tasks."""
 
@@ -147,6 +150,9 @@ class LoopThread:
     def _run(self) -> None:
         asyncio.set_event_loop(self.loop)
         self.loop.run_forever()
+        # A cancelled connection attempt needs more iterations, or closing the loop prints a traceback.
+        if cancelled := [task for task in asyncio.all_tasks(self.loop) if task.cancelling()]:
+            self.loop.run_until_complete(asyncio.wait(cancelled, timeout=UNWIND_S))
 
     # Called from other threads.
 
