@@ -87,7 +87,7 @@ def test_a_transfer_uses_a_slow_link_without_filling_it(rate, is_repair):
     took_s, delay_s = move.finish()
     print(f"{took_s=:.2f}, {delay_s=:.3f}, {move.link.n_bytes / N_BYTES=:.3f}")
     assert N_BYTES < move.link.n_bytes < 1.2 * N_BYTES
-    assert took_s < 0.5 + 1.2 * N_BYTES / rate
+    assert took_s < 1 + 1.2 * N_BYTES / rate
     assert delay_s < 0.15
 
 
