@@ -74,6 +74,9 @@ class _ObservedJournal:
         self.pending += (operation.position for operation in singles(plain))
         self._inner.record(entries, results)
 
+    def advance(self, budget: Any) -> None:
+        self._inner.advance(budget)
+
     def commit(self, took_s: float) -> JournalStatus:
         status = self._inner.commit(took_s)
         self.committed += self.pending
