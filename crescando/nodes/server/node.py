@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
+from crescando.durability.checkpoint import load_writer
 from crescando.durability.directory import DataDirectory, locked
 from crescando.durability.roster_file import ROSTER, RosterFile
 from crescando.durability.set_aside import set_aside_paths
@@ -180,6 +181,8 @@ class Node:
 
     def start(self) -> None:
         """Listen, and start the process in the background; raises `SpecError` if the address is unusable."""
+        if self._directory is not None:
+            load_writer()
         listening = self._run(self._listen())
         try:
             listening.result(LISTEN_S)
