@@ -138,6 +138,11 @@ def test_every_kind_of_read_bypasses_a_hung_replica(new_site, kind):
     calls = [site.backend.loop.run_blocking(lambda: READS[kind](site)) for _ in range(8)]
     assert [site.finish(each) for each in calls] == [expected] * 8
     assert site.now_s() - began_s < 0.5
+    while site.now_s() - began_s < 4.5:  # Until after the expulsion.
+        sent_s = site.now_s()
+        assert site.call(lambda: READS[kind](site)) == expected
+        assert site.now_s() - sent_s < 0.2
+        site.pass_time(0.25)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])

@@ -26,6 +26,9 @@ POLL_S, POLL_S_MAX = 0.02, 0.25
 PROBE_S_MIN, ROUND_TRIPS, SAMPLES = 0.05, 3, 5
 """A probe times out after a multiple of the median of recent round trips, which one pause does not raise."""
 
+EXPELLED_S = 10.0
+"""How long after its probe an expelled process stays a suspect, since pins and cached Configs name it."""
+
 TRANSFER_GAP_S = 1.0
 """A transfer counts as continuing for this long after its last progress."""
 
@@ -122,9 +125,8 @@ class Suspicions:
         suspects = {each: -inf for each in self._known if each not in self._connected}
         for process, sent_s in self._probed_s.items():
             is_overdue = not was_paused and now_s >= sent_s + self._timeout_s(process)
-            if process in self._known and (
-                process in self.suspects or (is_overdue and last_heard_s > sent_s)
-            ):
+            is_relevant = process in self._known or now_s < sent_s + EXPELLED_S
+            if is_relevant and (process in self.suspects or (is_overdue and last_heard_s > sent_s)):
                 suspects[process] = sent_s
         self.suspects = suspects
 

@@ -94,7 +94,7 @@ class DirectReads:
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Retry the reads whose requests or results the connection may have carried."""
-        if peer.role != "super":
+        if peer.role == "storage" or peer == self.snapshots.router:
             self.snapshots.on_connection_lost()
         self.basics.on_disconnected(peer, now_s)
         self.pinned.on_disconnected(peer, now_s)

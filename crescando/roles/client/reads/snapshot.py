@@ -4,7 +4,7 @@ Invariants:
 
 - A read waits for its session's earlier writes only. A later write might never become stable.
 - An attempt fails if a router or replica refuses it, the leader changes, it times out, or the connection to
-  a router or replica is lost, since the client does not know which replicas the leader chose.
+  the leader or any replica is lost, since the client does not know which replicas the leader chose.
 - An overloaded leader pauses all reads of the client. They queue here, which applies backpressure.
 - A read is not retried after its deadline, because its caller may have stopped waiting long ago.
 """
@@ -59,7 +59,7 @@ class SnapshotReader(RetryingReader):
         """The bytes of each read in flight, by token; their sum is `open_bytes`."""
         self._pause_s = PAUSE_S
         self._paused_until_s = 0.0
-        self._router: ProcessId | None = None
+        self.router: ProcessId | None = None
         """The recipient of all attempts."""
         self._connection_lost = False
 
@@ -124,13 +124,13 @@ class SnapshotReader(RetryingReader):
         if lead is None:
             self.wake_at_s = None
             return FlushResult(failed=self._take_failed())
-        if self._connection_lost or lead != self._router:
-            for attempt in self._attempts.pop(self._router or lead, ()):
+        if self._connection_lost or lead != self.router:
+            for attempt in self._attempts.pop(self.router or lead, ()):
                 if now_s >= attempt.due_s:
                     self._on_timeout(lead, attempt, now_s)
                 else:
                     self._retry(attempt, attempt.numbers, now_s)
-            self._router, self._connection_lost, self._due_s = lead, False, None
+            self.router, self._connection_lost, self._due_s = lead, False, None
         elif self._is_overdue(now_s):
             # Answered attempts must not set the next timer.
             is_open = self._in_flight.is_open
@@ -155,9 +155,9 @@ class SnapshotReader(RetryingReader):
             self._delayed.append((now_s, group))
 
     def _attempt_of(self, number: int) -> ReadAttempt | None:
-        if self._router is None or not self._in_flight.is_open(number):
+        if self.router is None or not self._in_flight.is_open(number):
             return None
-        attempts = self._attempts[self._router]
+        attempts = self._attempts[self.router]
         return attempts[bisect_right(attempts, number, key=lambda each: each.numbers[0]) - 1]
 
     def _take_for_retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> ReadGroup | None:
