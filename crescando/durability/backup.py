@@ -19,12 +19,13 @@ from dataclasses import dataclass
 from functools import partial
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.backend.loop_backend import LoopBackend
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import ENTRY_KINDS, RESTORED, marker_of
 from crescando.catalog.sequences import counter_key, sequences_of
@@ -38,10 +39,13 @@ from crescando.durability.format import VERSION, Counter, Manifest, Marker, Stat
 from crescando.durability.local_disk import LocalDisk, LocalSource
 from crescando.durability.lock import DirectoryLock
 from crescando.durability.recovery import generation_path
+from crescando.durability.routing_state import RoutingRestore, with_routing
 from crescando.engine.base import TransferChunk
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
 from crescando.protocol.loads import RESTORE_JOB
+from crescando.routing.control import Restore
+from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
 from crescando.session.store import Session
 from crescando.types import FULL_RING
@@ -82,7 +86,7 @@ class Backup:
 
 
 def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
-    """Copy the catalog and all rows, as of one log position, while the store continues to serve.
+    """Copy the catalog, all rows and a routing plug-in's state as of one log position, without downtime.
 
     The directory must be new, empty or left by a failed backup.
 
@@ -97,6 +101,7 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     with pin_all(store._dispatcher) as pinned, locked(path) as disk:
         # Counters are not pinned. If a table is gone by now, a restore derives its counters from its keys.
         state = _pinned_state(pinned, _counters(store))
+        state = with_routing(state, _config(store), next(iter(pinned._holdings.values())).routing_state)
         if not state.tables:
             raise SpecError("the store has only temporary or uncommitted tables, which a backup omits")
         found = read_marker(disk)
@@ -120,6 +125,19 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
 def _counters(store: Session) -> dict[tuple[int, int], tuple[int, bool]]:
     store._dispatcher.check_entry()
     return _result(store, store._dispatcher.backend.counter_states(), "the request for the identity counters")
+
+
+def _backend(store: Session) -> LoopBackend:
+    store._dispatcher.check_entry()
+    return cast("LoopBackend", store._dispatcher.backend)
+
+
+def _config(store: Session) -> StoreConfig:
+    return _result(store, _backend(store).layout(), "the request for the configuration")[1]
+
+
+def _order(store: Session, message: Restore) -> None:
+    _result(store, _backend(store).order(message), "the change of the routing plug-in's state")
 
 
 def _result(store: Session, future: Future[T], what: str) -> T:
@@ -172,7 +190,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
 
     Each table's rows appear atomically; constraints and views follow the last table. On failure the new
     tables are dropped. If the process is killed first, the next call completes the restore. The backup is
-    only read.
+    only read. A routing plug-in's state is restored too, or else a `UserWarning` gives the reason.
 
     Raises
     ------
@@ -188,6 +206,11 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
     """
     _check_session(store)
     disk, manifest = open_backup(path)
+    with RoutingRestore(manifest.state, _config(store), partial(_order, store)) as routing:
+        return _restore(store, disk, manifest, routing)
+
+
+def _restore(store: Session, disk: LocalSource, manifest: Manifest, routing: RoutingRestore) -> Backup:
     job, summary = f"{RESTORE_JOB} {_complete_marker(disk).store}", _summary(manifest)
     schemas, catalog = schemas_of(manifest.state).values(), _catalog(store)
     new = [x for x in schemas if x.name not in catalog]
@@ -196,6 +219,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
         raise _exists(min(x.name for x in schemas))
     created = []
     try:
+        routing.apply()
         for schema in sorted((x for x in new if x.kind in _BEFORE_TABLES), key=_rank):
             store.create_table(schema)
             created.append(schema.name)
@@ -223,6 +247,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
     except BaseException:
         with suppress(CrescandoError):
             _drop(store, created)
+            routing.undo()
         raise
     return summary
 

@@ -60,9 +60,9 @@ class Drainer:
         if core.me not in membership.draining:
             return is_stable or is_unanswered  # A routing plug-in may have refused it.
         is_late = now_s - self._began_s > FINISH_S
-        if not (is_late or (core.is_idle and not core.reporter.unsent_bytes)):
+        if not (is_late or (core.is_idle and core.reporter.is_idle)):
             return False
-        if is_stable:
+        if is_stable and membership.staying():
             self._submit(Depart(), now_s)
             return False
         return is_late or not membership.staying()

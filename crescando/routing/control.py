@@ -417,6 +417,25 @@ class Command(msgspec.Struct, frozen=True, array_like=True, tag="command"):
     arguments: tuple[str, ...] = ()
 
 
+class Restore(msgspec.Struct, frozen=True, array_like=True, tag="restore"):
+    """An administrator's message that restores a routing plug-in's state from a backup.
+
+    Attributes
+    ----------
+    tables : dict
+        The names of the tables being restored, each with its former holders. Until its next `Restore`, the
+        sender is exempt from the plug-in's refusals for them.
+    keeps_holders : bool
+        Whether to create the tables on their former holders. Otherwise that happens if the plug-in refuses.
+    rules : str
+        Unless empty, the plug-in's new fields as JSON.
+    """
+
+    tables: dict[str, tuple[str, ...]] = {}
+    keeps_holders: bool = False
+    rules: str = ""
+
+
 class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
     """Replaces a message that its sender was not authorised to submit. Every router refuses it."""
 
@@ -450,6 +469,7 @@ ControlMessage = (
     | Votes
     | Follow
     | Command
+    | Restore
     | Denied
     | ReportHeadroom
 )

@@ -47,6 +47,7 @@ from crescando.routing.control import (
     Ready,
     Redefine,
     RenameColumn,
+    Restore,
     SealLoad,
     SetCounter,
     SetLock,
@@ -170,9 +171,10 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     loads: Loads = NO_LOADS
     headroom: Headroom = NO_SHORTAGE
     retired: frozenset[str] = frozenset()
+    restores: tuple[tuple[ProcessId, Restore], ...] = ()  # Those in progress, each with its client.
 
 
-class _Saved(msgspec.Struct):
+class SavedState(msgspec.Struct):
     """The stored form, which names nodes because incarnations do not survive a restart."""
 
     state: msgspec.Raw
@@ -355,11 +357,27 @@ class TableConfig:
         if known is None:
             return [self.catalog.missing(table)]
         targets = known.read if is_read else known.write
+        if isinstance(targets, str) and self._is_exempt(sender, table):
+            targets = self.replicas(table)
         if isinstance(targets, str):
             return [Refusal(targets)]
         if is_read:
             return [{each: (FULL_RING,)} for each in targets]
         return [{each: (FULL_RING,) if each == targets[0] else () for each in targets}]
+
+    def _restoring(self, sender: ProcessId) -> Restore:
+        return dict(self._state.restores).get(sender, Restore())
+
+    def _is_exempt(self, sender: ProcessId, table: int) -> bool:
+        """Return whether a client is restoring a table, and only the plug-in could refuse access to it."""
+        schema = self.catalog.by_id(table)
+        if (
+            schema is None
+            or schema.view
+            or self.catalog.visible(schema).name not in self._restoring(sender).tables
+        ):
+            return False
+        return not self._tables[table].fault and self.pending.isdisjoint(self.replicas(table))
 
     # Configuration messages.
 
@@ -394,8 +412,8 @@ class TableConfig:
                     raise Refusal(f"{sender} cannot leave on behalf of {process}")
                 if process in self._state.founders:
                     raise Refusal(str(unsupported(self, f"the moves needed to remove {process}")))
-            case Command() | ConfirmHolders():
-                if sender.role != ("client" if isinstance(body, Command) else "storage"):
+            case Command() | Restore() | ConfirmHolders():
+                if sender.role != ("client" if isinstance(body, Command | Restore) else "storage"):
                     raise Refusal(f"a {sender.role} may not submit {type(body).__name__}")
             case _:
                 check_control(sender, body, self.membership, self.catalog, self.loads)
@@ -416,14 +434,14 @@ class TableConfig:
                 after = self._with_catalog(self.catalog.after(body, sender))
                 for schema in after.tables:
                     if schema.id not in self._tables:
-                        after = after._placed(schema, is_strict)
+                        after = after._placed(schema, sender, is_strict)
                 return after._settled(members)
             case SetCounter() | SetLock():
                 return self._with(catalog=self.catalog.after(body, sender))
             case DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine() | Publish():
                 after = self._with_catalog(self.catalog.after(body, sender))
                 if is_strict:
-                    self._check_ddl(after.catalog)
+                    self._check_ddl(after.catalog, sender)
                     after._check_references()
                 if is_strict and isinstance(body, Publish):
                     for table in body.written:
@@ -443,6 +461,8 @@ class TableConfig:
                 return self._confirmed(body)
             case Command():
                 return self._commanded(body, is_strict)
+            case Restore():
+                return self._with_restore(body, sender, is_strict)
             case ReportHeadroom():
                 return self._with(headroom=state.headroom.after(sender, body))
             case Pin(pinned):
@@ -482,11 +502,12 @@ class TableConfig:
         members = members.settled_among(self._groups)
         after = self._with_catalog(self.catalog.among(members))
         after = after._with(membership=members, headroom=self._state.headroom.among(members.storages))
+        after = after._with(restores=tuple(each for each in self._state.restores if each[0] in members))
         is_same = (after.failed, after.pending) == (self.failed, self.pending)
         is_same = is_same and members.draining == self.membership.draining
         return after if is_same else after._routed(after.tables)
 
-    def _placed(self, schema: TableSchema, is_strict: bool) -> Self:
+    def _placed(self, schema: TableSchema, sender: ProcessId, is_strict: bool) -> Self:
         """Let the plug-in choose a new table's holders among the responding founders."""
         name = self.catalog.visible(schema).name
         original = next((x for x in self.tables if x.name == name and x.locked_by and not x.view), None)
@@ -498,7 +519,7 @@ class TableConfig:
         staying = self.membership.staying()
         live = tuple(each for each in self._state.founders if each in staying)
         try:
-            table = _Table(live if schema.view else self._targets("create", name, live))
+            table = _Table(live if schema.view else self._new_holders(name, live, sender))
         except Refusal as refusal:
             if is_strict:
                 raise
@@ -507,6 +528,32 @@ class TableConfig:
         if is_strict:
             after._check_references()
         return after
+
+    def _new_holders(
+        self, name: str, live: tuple[ProcessId, ...], sender: ProcessId
+    ) -> tuple[ProcessId, ...]:
+        restore = self._restoring(sender)
+        if name not in restore.tables:
+            return self._targets("create", name, live)
+        former = [each for each in self._state.founders if each.node in restore.tables[name]]
+        kept = tuple(each for each in live if each in former or not former)
+        try:
+            return kept if kept and restore.keeps_holders else self._targets("create", name, live)
+        except Refusal:
+            if not kept:
+                raise
+            return kept
+
+    def _with_restore(self, body: Restore, sender: ProcessId, is_strict: bool) -> Self:
+        restores = tuple(each for each in self._state.restores if each[0] != sender)
+        after = self._with(restores=(*restores, (sender, body)) if body.tables else restores)
+        if not body.rules:
+            return after
+        try:
+            rules = _saved(msgspec.json.decode(body.rules, type=self.rules_type), self.rules_type)
+        except msgspec.MsgspecError as error:
+            raise Refusal(f"{self.plugin} cannot read the backup's state: {error}") from error
+        return after._with(rules=rules)._routed(after.tables, is_strict)
 
     def _check_references(self) -> None:
         """Refuse foreign keys between tables on different nodes, since transactions enforce them."""
@@ -549,7 +596,7 @@ class TableConfig:
 
     # Calls of the plug-in.
 
-    def _check_ddl(self, after: Catalog) -> None:
+    def _check_ddl(self, after: Catalog, sender: ProcessId) -> None:
         successors = self.catalog.successors(after.tables)
         for schema in difference(self.tables, after.tables):
             changed = after.by_id(successors.get(schema.id, schema.id))
@@ -560,6 +607,7 @@ class TableConfig:
                 or schema.is_hidden
                 or schema.view
                 or schema.temporary_of
+                or schema.name in self._restoring(sender).tables
                 or self._tables[schema.id].fault
             ):
                 action = "drop" if changed is None else "alter"
@@ -658,7 +706,7 @@ class TableConfig:
         tables = self._state.tables
         holders = {key: _nodes(table.holders) for key, table in tables}
         faults = {key: table.fault for key, table in tables if table.fault}
-        return msgspec.json.encode(_Saved(msgspec.Raw(self._state.rules), holders, faults))
+        return msgspec.json.encode(SavedState(msgspec.Raw(self._state.rules), holders, faults))
 
     def restored(self, catalog: Catalog, loads: Loads, state: bytes) -> Self:
         """Return this founding Config with stored tables on their original nodes, including failed ones.
@@ -669,7 +717,7 @@ class TableConfig:
             If the state does not fit the plug-in, or names a node that this cluster lacks.
         """
         try:
-            saved = msgspec.json.decode(state, type=_Saved)
+            saved = msgspec.json.decode(state, type=SavedState)
             rules = _saved(msgspec.json.decode(saved.state, type=self.rules_type), self.rules_type)
         except msgspec.MsgspecError as error:
             raise PluginError(f"{self.plugin} cannot read its stored state: {error}") from error

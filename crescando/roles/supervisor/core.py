@@ -147,6 +147,8 @@ class Supervisor(Generic[C]):
     def on_progress(self, peer: ProcessId, now_s: float) -> None:
         """Count the bytes of an incomplete message as a sign of life."""
         self._detector.on_response(peer, now_s)
+        if hasattr(self.multicast, "on_progress"):
+            self.multicast.on_progress(peer, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
         """Do nothing; a supervisor has no slow work."""

@@ -38,6 +38,7 @@ from crescando.routing.control import (
     Leave,
     MessageId,
     Ready,
+    Restore,
 )
 from crescando.routing.loads import Loads
 from crescando.routing.membership import AppMembership
@@ -93,7 +94,7 @@ def admitted(
             change = changes[index_of(changes, change_id)]
             if sender.role == "storage" and sender not in change.participants():
                 raise Refusal(f"{sender} does not take part in that change")
-        case Command():
+        case Command() | Restore():
             raise Refusal("routing plug-in 'rubberband' does not support commands")
         case _:
             check_control(sender, body, membership, catalog, loads)

@@ -43,6 +43,7 @@ from crescando.routing.control import (
     Publish,
     PublishLoad,
     Ready,
+    Restore,
     SealLoad,
     Stage,
     Sync,
@@ -552,7 +553,7 @@ class Rubberband:
         membership, changes, layout = self.membership, self.changes, self.layout
         at = MessageId(message.sender, message.number)
         match body:
-            case None | Pin() | Sync() | Votes() | Follow() | Denied() | Command():
+            case None | Pin() | Sync() | Votes() | Follow() | Denied() | Command() | Restore():
                 return self, frozenset()
             case Join(process):
                 membership = membership.joined(process)

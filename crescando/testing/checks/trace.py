@@ -166,6 +166,10 @@ class RecordedMulticast:
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         self.inner.on_disconnected(peer, now_s)
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        if hasattr(self.inner, "on_progress"):
+            self.inner.on_progress(peer, now_s)
+
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         self.inner.on_refused(peer, now_s)
 

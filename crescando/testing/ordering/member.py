@@ -49,6 +49,10 @@ class SimulatedMember:
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         self.multicast.on_disconnected(peer, now_s)
 
+    def on_progress(self, peer: ProcessId, now_s: float) -> None:
+        if hasattr(self.multicast, "on_progress"):
+            self.multicast.on_progress(peer, now_s)
+
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         self.multicast.on_refused(peer, now_s)
 

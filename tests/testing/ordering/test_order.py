@@ -17,8 +17,8 @@ from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = scaled(20, 3000)
-SEEDS_A_TEST = scaled(20, 100)
+SEEDS = scaled(30, 3000)
+SEEDS_A_TEST = scaled(30, 100)
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
