@@ -10,6 +10,7 @@ from crescando.errors import CrescandoError, LoadGoneError, SpecError
 from crescando.protocol.authorization import UNPRIVILEGED
 from crescando.routing import BaseConfig, Refusal
 from crescando.routing.control import Denied, Restore
+from crescando.session.store import Session
 
 backups = importlib.import_module("crescando.durability.backup")
 
@@ -84,7 +85,7 @@ def test_the_state_and_holders_are_those_at_the_backups_position(path):
 @pytest.mark.parametrize(("error", "left"), [(KeyboardInterrupt(), Vault()), (LoadGoneError("gone"), SAVED)])
 def test_an_interrupted_restore_can_be_repeated(path, monkeypatch, error, left):
     def interrupt(*_):
-        with store.cluster.connect() as other:
+        with Session(store.cluster.connect("other"), "other", 60.0) as other:
             assert_sealed(other)
         raise error
 

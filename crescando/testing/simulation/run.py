@@ -26,6 +26,7 @@ from crescando.testing.checks.checkers import (
 from crescando.testing.checks.isolation import Key, ReadBounds, check_direct_reads
 from crescando.testing.checks.judge import ConfigJudge, Judge, ReferenceLog, build_log
 from crescando.testing.checks.samples import check_samples, read_rows, rows_in
+from crescando.testing.checks.session_order import check_session_order
 from crescando.testing.checks.timeline import ConfigTimeline, build_timeline
 from crescando.testing.checks.workload import TableModel
 from crescando.testing.harness.factories import Factories
@@ -195,6 +196,7 @@ def check_cluster(
     ordered = {key: outcome for key, outcome in world.outcomes.items() if key not in bounds}
     mismatches, model = check_outcomes(log, world.workload, ordered, steps)
     violations += mismatches
+    violations += check_session_order(log, world.workload, ordered, steps, numbers)
     violations += check_direct_reads(
         log, world.workload, outcomes=world.outcomes, steps=steps, bounds=bounds, numbers=numbers
     )

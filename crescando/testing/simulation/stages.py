@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import weakref
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, cast
 
 import msgspec
 
-from crescando.engine.base import DeferredScan, DeferringEngine, Engine, Image, TransferChunk
+from crescando.engine.base import DeferredScan, DeferringEngine, Engine, Image, TidyingEngine, TransferChunk
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.routing.control import MessageId
@@ -181,8 +181,25 @@ class WatchedEngine:
         return getattr(self.inner, name)
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
-        before, self.ranges = self.ranges, tuple(KeyRange(*key_range) for key_range in ranges)
         self.inner.set_ranges(ranges)
+        self._on_ranges(ranges)
+
+    def set_ranges_lazily(self, ranges: Sequence[KeyRange]) -> bool:
+        """See `TidyingEngine`; an engine without that capability moves its rows at once."""
+        if not hasattr(type(self.inner), "set_ranges_lazily"):
+            self.set_ranges(ranges)
+            return False
+        is_untidy = cast("TidyingEngine", self.inner).set_ranges_lazily(ranges)
+        self._on_ranges(ranges)
+        return is_untidy
+
+    def tidy(self, keyed: Collection[int] = ()) -> Iterator[None]:
+        """See `TidyingEngine`."""
+        if hasattr(type(self.inner), "set_ranges_lazily"):
+            yield from cast("TidyingEngine", self.inner).tidy(keyed)
+
+    def _on_ranges(self, ranges: Sequence[KeyRange]) -> None:
+        before, self.ranges = self.ranges, tuple(KeyRange(*key_range) for key_range in ranges)
         if any(subtract_ranges(before, self.ranges)):
             self._stages.on_ranges_dropped(self.owner)
 
