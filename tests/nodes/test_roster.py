@@ -175,9 +175,10 @@ def test_directories_without_a_roster_wait_for_the_nodes_in_their_logs(hosts):
 def test_giving_up_the_latest_replica_needs_the_option(hosts):
     hosts.outgrow_s1()
     shutil.rmtree(hosts.root / "s2" / "data")
-    hosts.start("r1", "u1", "s2")
-    assert hosts.fails("s1", "may hold later writes") == EXIT_FAILED
-    hosts.kill("s2")
+    hosts.start("r1", "u1", "s1", "s2")
+    logs = [hosts.root / node / "log" for node in ("s1", "s2")]
+    until(lambda: any("may hold later writes" in each.read_text() for each in logs), "the start is refused")
+    hosts.kill("s1", "s2")
     hosts.up("s1", options=["--without", "s2"])
     assert hosts.count() == 100
 

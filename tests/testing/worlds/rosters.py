@@ -209,8 +209,12 @@ class Site:
         machine.file = replace(file, entries=tuple(kept), spec=spec)
 
     def clock_step(self):
-        self.wall_offset_s += self.rng.choice((-7200, 7200))
-        self.rng.choice(list(self.machines.values())).halt()
+        """A host boots with a clock that is two hours ahead, and again after its correction."""
+        machine = self.rng.choice(list(self.machines.values()))
+        for offset_s in (7200, 0):
+            self.wall_offset_s = offset_s
+            machine.halt()
+            self.heal()
 
     def crashes(self):
         """Some hosts crash or lose their link, and former ones boot."""
