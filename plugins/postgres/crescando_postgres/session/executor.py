@@ -313,8 +313,14 @@ class Executor:
             await self.interrupts.run(wait())
         if session.sleep_s:
             await self.interrupts.run(self.activity.sleep(session.sleep_s))
-        for assignment in session.assignments:
-            self._set(*assignment)
+        for name, value, is_local in session.assignments:
+            try:
+                self._set(name, value, is_local)
+            except PgError:
+                if name.lower() not in ROLE_SETTINGS:
+                    raise
+                await self.planner.refresh()  # Another server may have created the role.
+                self._set(name, value, is_local)
 
     def _submit(
         self,
