@@ -128,7 +128,7 @@ def test_added_node_gets_an_unused_name_and_no_loopback_address(roster):
         with pytest.raises(SpecError, match=message):
             add_storage(file, address, roster)
     changed, entry = add_storage(file, "db7:7422", roster)
-    assert (entry.node, changed.hosts) == ("s6", ("db1", "db7", "db3"))
+    assert (entry.node, changed.hosts) == ("s6", ("db1", "db2", "db3", "db7"))
 
 
 def test_revocation_covers_superseded_certificates_but_not_their_successors(roster):
@@ -209,6 +209,14 @@ def test_host_restarts_a_starting_node_without_its_options_and_stops_in_order(la
     Path("events").unlink()
     assert launch(file, {"r1": 5, "s1": 5, "u1": 5}) == (False, 5)
     assert "--found" not in Path("events").read_text()
+
+
+def test_unusable_certificate_fails_the_start_of_a_host(capsys):
+    init(A)
+    with chdir(f"hosts/{A}"):
+        Path("certs/storage-s1.pem").chmod(0o644)
+        assert main(["up", "--timeout", "5"]) == 2
+    assert "chmod 600" in capsys.readouterr().err
 
 
 def test_whole_cluster_starts_without_a_refused_node_but_not_without_a_failed_one(launch, capsys):

@@ -87,12 +87,11 @@ def add_storage(
     """
     node, current = node_name("storage", next_number(file, roster, ["storage"])), file.updated(roster)
     try:
-        host, port = _next_address(current) if address is None else parse_address(address, node)
+        host, port = _next_address(file, current) if address is None else parse_address(address, node)
         entry = NodeEntry("storage", node, host, port, is_founding=False)
         _check(current, entry)
         # Other nodes of the roster stay out of the file, or its launcher would start them too.
-        listed = {each.node for each in file.entries}
-        source = listing(file, [*(each for each in current.entries if each.node in listed), entry])
+        source = listing(file, [*(each for each in file.entries if each.address != entry.address), entry])
         parse_cluster_file(file.path, source)
     except SpecError as error:
         raise SpecError(f"{node} cannot be added: {error}; choose its address with --address") from error
@@ -100,12 +99,12 @@ def add_storage(
     return changed, changed.entry(node)
 
 
-def _next_address(file: ClusterFile) -> tuple[str, int]:
-    if len(file.hosts) > 1:
+def _next_address(file: ClusterFile, current: ClusterFile) -> tuple[str, int]:
+    if len(current.hosts) > 1:
         raise SpecError("the cluster has several hosts ('crescando hosts add' adds another)")
-    taken = {entry.port for entry in file.entries}
-    last = max(entry.port for entry in file.entries if entry.role == "storage")
-    return file.hosts[0], next(port for port in count(last) if port not in taken)
+    taken = {entry.port for entry in (*file.entries, *current.entries)}
+    last = max(entry.port for entry in current.entries if entry.role == "storage")
+    return current.hosts[0], next(port for port in count(last) if port not in taken)
 
 
 def _check(file: ClusterFile, entry: NodeEntry) -> None:

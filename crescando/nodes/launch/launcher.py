@@ -46,6 +46,7 @@ from crescando.nodes.server.lifecycle import EXIT_DATA_LOST, EXIT_OK, EXIT_REFUS
 from crescando.nodes.server.systemd import notify
 from crescando.roles.membership import LEFT
 from crescando.runtime.children import python_command
+from crescando.transport.credentials import FileCredentials
 from crescando.warming import compiling
 
 RESTART_S = 1.0
@@ -169,6 +170,8 @@ class Launcher:
             self._write_record()
             _check_ports(self.file)
             certificates = {entry.node: certificate_for(self.file, entry) for entry in self.file.launched}
+            for path in certificates.values():
+                FileCredentials(path)  # Restarting a node would not make its certificate usable.
             self._compile_kernels()
             for entry in self.file.launched:
                 self._spawn(entry, certificates[entry.node], is_first=True)

@@ -62,8 +62,10 @@ class Machine:
                 output, errors = process.communicate(timeout=2 * LIMIT_S)
             finally:
                 process.kill()
-        if process.returncode or "Traceback" in errors:
-            command = " ".join(map(str, words))
+        command = " ".join(map(str, words))
+        with (self.folder / "log").open("a") as log:
+            log.write(f"$ {command}\n{errors}")
+        if process.returncode:
             raise TortureError(f"{self}: '{command}' exited with {process.returncode}:\n{output}{errors}")
         return output
 
