@@ -48,15 +48,16 @@ class Drainer:
             return True
         is_stable = core.multicast.acknowledged >= self._number
         is_unanswered = now_s - self._submitted_s > LOG_S
+        membership = follower.config.membership
         if follower.is_departing:
-            return is_stable or is_unanswered
+            # Members that stop together do not confirm each other's messages.
+            return is_stable or is_unanswered or not membership.staying()
         if not isinstance(core, Storage):
             self._submit(Depart(), now_s)
             return False
         if not self._number:
             self._submit(Drain(), now_s)
             return False
-        membership = core.config.membership
         if core.me not in membership.draining:
             return is_stable or is_unanswered  # A routing plug-in may have refused it.
         is_late = now_s - self._began_s > FINISH_S
