@@ -153,6 +153,9 @@ def _command(directory: Path) -> list[str]:
 
 def _warm(compiles: bool) -> None:
     try:
+        with _loading:
+            # Otherwise a standby imports it in the scan thread, when its first rows arrive.
+            importlib.import_module("numpy.ma")
         if reason := _why_unavailable():
             _log.info("%s: using the NumPy kernels; results are the same", reason)
             return

@@ -19,7 +19,8 @@ from crescando.roles.storage.bulk.migration_worker import (
     TransferWorker,
 )
 from crescando.roles.storage.maintenance import MaintenanceWork
-from crescando.routing.control import MessageId
+from crescando.roles.storage.persistence import Checkpoint, JournalStatus, Persistence
+from crescando.routing.control import MessageId, Ready
 from crescando.types import FULL_RING, ProcessId
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, Desk, insert
@@ -115,3 +116,16 @@ def test_the_share_of_maintenance(interval_s, low, high, monkeypatch):
             number, arrival_s = number + 1, arrival_s + interval_s
             desk.deliver(ALICE, number, insert(number))
     assert low < n_ranges * PIECE_S / desk.now_s < high
+
+
+def test_one_checkpoint_covers_all_transfers_of_a_change():
+    steps, submitted = [], []
+    persistence = Persistence(steps.append, submitted.append)
+    for number, receiving in enumerate([{CHANGE}, {MessageId(BOB, 9)}]):
+        assert not steps
+        persistence.submit(Ready(CHANGE, number))
+        persistence.advance(acknowledged=0, is_alone=False, receiving=receiving)
+    assert (steps, submitted) == ([Checkpoint()], [])
+    persistence.on_cycle(steps, 1)
+    persistence.on_executed(JournalStatus())
+    assert submitted == [Ready(CHANGE, 0), Ready(CHANGE, 1)]
