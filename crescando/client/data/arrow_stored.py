@@ -16,12 +16,17 @@ _LARGE_BYTES = 1 << 31
 
 def stored_arrow(pa: Any, column: Column) -> Any:
     """Return a column as an Arrow array, in which packed values are binary."""
-    mask = None if column.valid is None else ~column.valid
     if column.type.is_textual:
         return _string_array(pa, column)
     if column.type.is_decimal:
         return arrow_decimals(pa, column)
-    return pa.array(column.values, mask=mask).cast(column.type.descriptor.arrow(pa))
+    # Not `pa.array`, which imports pandas into a storage process.
+    values = np.ascontiguousarray(column.values)
+    data = np.packbits(values, bitorder="little") if values.dtype == np.bool_ else values
+    present = None if column.valid is None else pa.py_buffer(np.packbits(column.valid, bitorder="little"))
+    plain = pa.from_numpy_dtype(values.dtype)
+    array = pa.Array.from_buffers(plain, len(values), [present, pa.py_buffer(data)])
+    return array.cast(column.type.descriptor.arrow(pa))
 
 
 def large_type(pa: Any, kind: DataType) -> Any:
