@@ -4,7 +4,6 @@ import random
 
 import pytest
 
-from crescando.errors import ReadLostError
 from crescando.protocol import codec
 from crescando.routing.ecast.messages import Fenced
 from crescando.routing.ecast.relay import Forwarder
@@ -137,7 +136,7 @@ def test_clients_are_served_at_every_read_level(lost, seed):
     schedule_load(world, world.time.now_s(), world.time.now_s() + 2.0)
     run_to_rest(world)
     assert world.is_at_rest
-    assert errors_of(world) <= ({ReadLostError} if "s1" in lost else set())
+    assert not errors_of(world)
     assert not world.suspected()
     assert check_cluster(world, [], TwinJudge(), world_of).violations == []
 
