@@ -267,6 +267,7 @@ def _report_ready(line: str) -> None:
 
 def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
     """Start a launcher in the background, and return once its nodes are ready or it has failed."""
+    from crescando.nodes.launch.launcher import launcher_command
     from crescando.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, find_running, make_folder
 
     folder = make_folder(RUN_ROOT, file.name)
@@ -275,7 +276,7 @@ def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
     with path.open("ab") as log, path.open(errors="replace") as output:
         log.truncate(0)
         launcher = subprocess.Popen(
-            _foreground_command(args),
+            launcher_command(file, args.timeout, founds=args.found, replaces=args.replace),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -299,16 +300,6 @@ def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
         # The failed launcher has removed its directory, but its log is still open here.
         sys.stderr.write(output.read())
     return max(launcher.returncode, 0) or 2
-
-
-def _foreground_command(args: argparse.Namespace) -> list[str]:
-    from crescando.runtime.children import python_command
-
-    options = [f"--file={args.file}", *(f"--without={node}" for node in args.without)]
-    options += [f"--{flag}" for flag in ("found", "replace") if getattr(args, flag)]
-    if args.timeout is not None:
-        options.append(f"--timeout={args.timeout}")
-    return python_command("crescando", "up", *options)
 
 
 def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:

@@ -215,7 +215,7 @@ def test_unusable_certificate_fails_the_start_of_a_host(capsys):
     init(A)
     with chdir(f"hosts/{A}"):
         Path("certs/storage-s1.pem").chmod(0o644)
-        assert main(["up", "--timeout", "5"]) == 2
+        assert main(["up", "-d", "--found", "--replace", "--timeout", "5"]) == 2
     assert "chmod 600" in capsys.readouterr().err
 
 

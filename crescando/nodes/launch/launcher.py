@@ -433,6 +433,20 @@ class Launcher:
                     stream.close()
 
 
+def launcher_command(
+    file: ClusterFile, timeout_s: float | None, *, founds: bool, replaces: bool
+) -> list[str]:
+    """Return the command that runs a launcher in the foreground."""
+    options = [f"--file={file.path}", *(f"--without={node}" for node in file.given_up)]
+    if timeout_s is not None:
+        options.append(f"--timeout={timeout_s}")
+    if founds:
+        options.append("--found")
+    if replaces:
+        options.append("--replace")
+    return python_command("crescando", "up", *options)
+
+
 def _stop_signals() -> tuple[int, ...]:
     """Return the signals that stop the cluster; SIGHUP is omitted under nohup."""
     is_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
