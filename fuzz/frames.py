@@ -72,6 +72,9 @@ class Pipe(asyncio.Transport):
     def get_write_buffer_size(self) -> int:
         return 0
 
+    def is_closing(self) -> bool:
+        return self.is_closed
+
     def can_write_eof(self) -> bool:
         return False
 

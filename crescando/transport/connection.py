@@ -241,35 +241,47 @@ class StreamConnection(asyncio.Protocol):
 
     def _write(self, data: bytes) -> None:
         try:
-            self._transport.write(data if self._tls is None else self._tls.encrypt(data))
+            self._write_raw(data if self._tls is None else self._tls.encrypt(data))
         except ssl.SSLError as error:
             self.abort(str(error))
+
+    def _write_raw(self, data: bytes) -> None:
+        try:
+            self._transport.write(data)
+        except RuntimeError:
+            # uvloop closes the socket of a cancelled connect, but neither reports it nor sets `is_closing`.
+            self.abort("the socket is closed")
 
     def close(self, why: str = "", *, is_permanent: bool = False) -> None:
         """Flush the queued frames and close; nothing more is received."""
         self.write()
         while self._backlog.n_bytes and not self._transport.is_closing():
             self._write(self._backlog.take())
+        if self._is_open and self._tls is not None:
+            self._write_raw(self._tls.close_notify())
         if self._is_ended:
             return
         if self._is_open:
             transport = self._transport
-            if self._tls is not None:
-                transport.write(self._tls.close_notify())
-            transport.close()
-            if transport.get_write_buffer_size():
+            is_flushing = transport.get_write_buffer_size() > 0
+            if is_flushing and transport.can_write_eof():
+                # Keep reading until the peer closes, or its receipts would reset the connection.
+                transport.write_eof()
+            else:
+                transport.close()
+            if is_flushing:
                 self._loop.call_later(LINGER_S, transport.abort)
         self._end(CloseReason(why, is_permanent))
 
     def half_close(self, why: str, *, is_permanent: bool = False) -> None:
         """Drop the backlog and half-close the socket, so that the peer can read the last control frames."""
         self.write()
+        if self._is_open and self._tls is not None:
+            self._write_raw(self._tls.close_notify())
         if self._is_ended:
             return
         if self._is_open:
             transport = self._transport
-            if self._tls is not None:
-                transport.write(self._tls.close_notify())
             if transport.can_write_eof():
                 transport.write_eof()
                 self._loop.call_later(HALF_CLOSE_S, transport.abort)
@@ -330,7 +342,7 @@ class StreamConnection(asyncio.Protocol):
         except ssl.SSLError as error:
             fault = explain_tls_error(error, self._first_bytes)
         if records := tls.outgoing():
-            self._transport.write(records)
+            self._write_raw(records)
         if fault is not None and not tls.is_ready and self._first_bytes == MAGIC_BYTES:
             # The peer sends plaintext frames and would not understand a TLS alert.
             self._tls = None

@@ -305,7 +305,8 @@ class SocketTransport(NetworkTransport):
         """Abandon the outgoing connection of a request, which itself stays pending."""
         if dial.link is not None and dial.link.is_connected:
             dial.link.connection.close("the connection attempt was cancelled")
-        elif dial.task is not None:
+        # uvloop creates the connection object before it resolves the name and connects the socket.
+        if dial.task is not None:
             dial.task.cancel()
         dial.link = dial.task = None
 

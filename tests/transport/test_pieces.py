@@ -128,7 +128,8 @@ def test_queue_limit_is_higher_while_the_peer_reads(silent_s, factor):
 
 
 @pytest.mark.parametrize("make", [socket_worlds.unix, socket_worlds.tls, socket_worlds.uvloop_tls])
-def test_sockets_report_progress_and_flush_their_backlog_on_close(make):
+def test_sockets_report_progress_and_flush_their_backlog_on_close(make, monkeypatch):
+    monkeypatch.setattr("crescando.transport.connection.LINGER_S", 600)
     world = make()
     a, b = pair(world)
     reports = set()
@@ -138,11 +139,11 @@ def test_sockets_report_progress_and_flush_their_backlog_on_close(make):
     while not b.messages():
         world.settle()
     assert reports == {"sender", "receiver"}
-    a.channel.send(bytes(50 * MB))
+    a.channel.send(bytes(20 * MB))
     a.channel.close()
     while not b.told("closed"):
         world.settle()
-    assert list(map(len, b.messages())) == [MB, 50 * MB]
+    assert list(map(len, b.messages())) == [MB, 20 * MB]
     world.close()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import sys
 import tempfile
@@ -15,7 +16,7 @@ from crescando.transport.framing import FrameKind, header
 from crescando.transport.handshake import PROTOCOL, Hello, SocketLimits, encode_handshake
 from crescando.transport.pieces import PIECE_BYTES
 from crescando.types import ProcessId
-from tests.transport.socket_worlds import SocketWorld, tcp, tls
+from tests.transport.socket_worlds import SocketWorld, tcp, tls, uvloop_tls
 from tests.transport.witness import A, B, Witness, pair
 
 LIMITS = SocketLimits(handshake_bytes_max=200, handshake_s=300.0, queue_bytes_max=100_000)
@@ -391,3 +392,19 @@ def test_each_stage_of_a_handshake_has_its_own_timeout(world, monkeypatch) -> No
 
     assert a.log == [("opened", B)]
     assert sum(delays_s) > LIMITS.handshake_s
+
+
+@pytest.mark.parametrize("n_turns", range(1, 8))
+def test_a_lookup_can_be_cancelled_at_any_point(n_turns) -> None:
+    world = uvloop_tls()
+
+    async def cancel():
+        lookup = asyncio.ensure_future(world.sockets.ask(world.address))
+        for _ in range(n_turns):
+            await asyncio.sleep(0)
+        if lookup.cancel():
+            with pytest.raises(asyncio.CancelledError):
+                await lookup
+
+    world.loop.run_until_complete(cancel())
+    world.close()
