@@ -22,6 +22,7 @@ from crescando.routing.ecast.messages import (
     Deliver,
     DeliverRead,
     FromLeader,
+    PathReply,
     Pulse,
     RouterHello,
     ToLeader,
@@ -134,5 +135,7 @@ class RelayedPeers:
         out.reset += self._superseded
         self._superseded = []
         for index, (peer, message) in enumerate(out.send):
-            if (path := self.paths.get(peer)) is not None:
+            path = self.paths.get(peer)
+            # These two belong to the direct connection, not to the session.
+            if path is not None and not isinstance(message, PathReply | FromLeader):
                 out.send[index] = path.follower, FromLeader(peer, path.session, message)

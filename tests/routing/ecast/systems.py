@@ -55,7 +55,7 @@ def member_of(consensus, epoch, n_routers, me, membership, timing, rng):
 class System(OrderWorld):
     """An idle system with a leader. M1 polls for lag reports, as a supervisor does."""
 
-    def __init__(self, seed=0, consensus="multipaxos", *, routers=3, epoch=0):
+    def __init__(self, seed=0, consensus="multipaxos", *, routers=3, epoch=0, codec=False):
         super().__init__(
             seed,
             scenario=Everyone(),
@@ -64,7 +64,7 @@ class System(OrderWorld):
                 application=partial(Application, epoch=epoch),
             ),
             spec=OrderSpec(routers, PaxosTiming(), RouterLimits()),
-            codec=False,
+            codec=codec,
             delay_s=(0.0002, 0.002),
             turn_s=0.001,
         )

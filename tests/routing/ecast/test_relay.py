@@ -5,7 +5,7 @@ import random
 import pytest
 
 from crescando.protocol import codec
-from crescando.routing.ecast.messages import Fenced
+from crescando.routing.ecast.messages import Fenced, PathProbe
 from crescando.routing.ecast.relay import Forwarder
 from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.keyspace import Contract
@@ -67,7 +67,7 @@ def test_a_pause_of_the_process_changes_no_path():
 
 def run_with_changing_paths(seed):
     """Each member always lacks some router, while connections close and leaders pause."""
-    system, rng = System(seed), random.Random(seed)
+    system, rng = System(seed, codec=True), random.Random(seed)
     network, routers = system.network, [R1, R2, R3]
     for _ in range(6):
         network.heal(resets=rng.random() < 0.5)
@@ -167,3 +167,13 @@ def test_a_relayed_client_has_only_its_own_rights(denial):
     assert world.is_at_rest
     assert ("no right" in str(world.outcomes.get((client, 1)))) == bool(denial)
     assert (world.router(R1).mseq.config.target == world.first_config.ring) == bool(denial)
+
+
+def test_a_probe_on_a_superseded_connection_is_not_answered_through_the_relay():
+    system = System(codec=True)
+    system.network.faults.cut |= system.links([M2], [R1])
+    system.run(3.0)
+    system.router(R1).on_message(M2, PathProbe(), system.time.now_s())
+    system.write()
+    system.settle(0.1)
+    system.check()
