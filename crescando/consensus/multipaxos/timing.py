@@ -4,17 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-RECOVERY_S_MAX = 30.0
-"""The transport's default idle timeout, after which a silent connection is replaced."""
-
-
-def recovery_s(outage_s: float) -> float:
-    """Return how long a connection may remain silent after a network outage.
-
-    TCP doubles its retransmission timeout, so the next attempt can be as far away as the outage was long.
-    """
-    return min(outage_s, RECOVERY_S_MAX)
-
 
 @dataclass(frozen=True, slots=True)
 class PaxosTiming:

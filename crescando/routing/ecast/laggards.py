@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from crescando.consensus.multipaxos.timing import recovery_s
+from crescando.consensus.outages import recovery_s
 from crescando.routing.ecast.stability import SendWindow
 from crescando.types import ProcessId
 

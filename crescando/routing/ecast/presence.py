@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 
-from crescando.consensus.multipaxos.timing import recovery_s
+from crescando.consensus.outages import recovery_s
 
 
 class LeaderPresence:
