@@ -546,7 +546,8 @@ def connect(
     connect_s : float
         Timeout for discovering the cluster, in seconds.
     timeout_s : float
-        Default timeout of the store's calls, in seconds.
+        Default timeout of the store's calls, in seconds. Unless it is given, the time during which large
+        messages are in transit does not count.
     atomic_statements : bool
         Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
     dialect : {"crescando", "postgres"}

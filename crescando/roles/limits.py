@@ -65,7 +65,7 @@ class ClientLimits:
         Maximum total size of the bulk load chunks in flight. Chunks are sent directly to storage
         processes, bypassing the log.
     beside_s : float
-        Time a bulk load waits for storage processes to acknowledge a chunk or the complete load.
+        Time without progress that a bulk load waits for the acknowledgment of a chunk or the complete load.
     unreachable_s : float
         Time without a connection to any router after which new operations are refused.
     silence_s : float
