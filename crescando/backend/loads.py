@@ -83,9 +83,9 @@ class LoadRequests(CatalogRequests):
         """Renew a load's lease."""
         return self.order(RenewLoad(load))
 
-    def close_load(self, load: LoadId) -> Future[None]:
+    def close_load(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
         """End the staging of a load, in preparation for its commit."""
-        return self.order(CloseLoad(load))
+        return self.order(CloseLoad(load, attempts))
 
     def abort_load(self, load: LoadId) -> Future[None]:
         return self.order(AbortLoad(load))

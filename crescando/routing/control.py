@@ -291,9 +291,13 @@ class RenewLoad(msgspec.Struct, frozen=True, array_like=True, tag="renew_load"):
 
 
 class CloseLoad(msgspec.Struct, frozen=True, array_like=True, tag="close_load"):
-    """End staging. Each storage process then checks its chunks and sends `HaveLoad`."""
+    """End staging. Each storage process then checks its chunks and sends `HaveLoad`.
+
+    `attempts` are the (partition, attempt) pairs to commit, for the processes that the client cannot ask.
+    """
 
     load: LoadId
+    attempts: tuple[tuple[int, int], ...] | None = None
 
 
 class HaveLoad(msgspec.Struct, frozen=True, array_like=True, tag="have_load"):

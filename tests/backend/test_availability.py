@@ -282,6 +282,30 @@ def test_client_that_cannot_reach_one_host_is_served(new_site, is_reset):
     assert in_cluster(site, core.me, *host)
 
 
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_client_that_cannot_reach_one_replica_loads(new_site, is_reset):
+    site = new_site(storages=3)
+    site.cut_off(site.victim)
+    if is_reset:
+        site.backend.core._out.reset.append(site.victim)
+
+    def load(first):
+        with (
+            site.store.begin_load("planes", job=str(first)) as job,
+            site.store.stage(job.ticket, 0, attempt=0) as part,
+        ):
+            part.write({"id": range(first, first + 100), "seats": [2] * 100})
+            return job.commit([part.finish()]).inserted
+
+    assert [site.call(lambda x=first: load(x)) for first in (100, 200)] == [100, 100]
+    assert in_cluster(site, site.victim)
+    site.world.network.heal(resets=False)
+    for other in set(site.world.alive("storage")) - {site.victim}:
+        site.world.nodes[other].crash()
+    site.pass_time(5)
+    assert site.sql("SELECT count(*) FROM planes").rows() == [(205,)]
+
+
 def in_cluster(site, *processes):
     return all(map(site.world.newest().is_member, processes))
 

@@ -476,7 +476,7 @@ class Load:
                 self._dispatcher.check_usable()
                 if kind != "publish":
                     # Closes staging ahead of the step, whose result also reports a failure to close.
-                    self._dispatcher.backend.close_load(ticket.load)
+                    self._dispatcher.backend.close_load(ticket.load, tuple(each[:2] for each in winners))
                 end = LoadEnd(
                     kind,
                     ticket.load,

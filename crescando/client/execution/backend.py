@@ -274,7 +274,7 @@ class Backend(Protocol):
         """Renew a load's lease."""
         ...
 
-    def close_load(self, load: LoadId) -> Future[None]:
+    def close_load(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
         """End the staging of a load, in preparation for its commit."""
         ...
 

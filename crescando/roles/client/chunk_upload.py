@@ -8,6 +8,8 @@ Invariants:
 
 - A chunk is logged once all its replicas, by the cached Config, have acknowledged its bytes. The bytes are
   kept until the chunk has its outcome, because a replica unknown to this client may fetch them.
+- A replica that stays a member but does not respond to this client is *bypassed*: it fetches the chunks from
+  the other replicas, and confirms the load only in the log.
 - A chunk is sent to a replica again only after a refusal or on a new connection.
 - A commit or seal is logged once every replica, by a Config no older than the last chunk, has confirmed that
   it lacks no chunk of the winning attempts (one per input partition). All replicas can then execute it
@@ -49,6 +51,7 @@ from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
 from crescando.routing.control import CommitLoad, LoadMessage, PublishLoad, SealLoad, Winner, encode_message
+from crescando.routing.loads import NO_LOADS, digest_of
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 
 RETRY_S = 0.2
@@ -56,6 +59,9 @@ RETRY_S = 0.2
 
 REPLY_TIMEOUT_S = 2.0
 """Time without a reply or progress after which a replica may have been replaced."""
+
+BYPASS_S = 5.0
+"""Time without a reply or progress after which a replica is bypassed. A hung one is expelled earlier."""
 
 
 @dataclass(slots=True, eq=False)
@@ -106,6 +112,7 @@ class ChunkUploader:
         """The token and replica of each unanswered `StagingRequest`, by request number."""
         self._logged: dict[int, StagedChunk] = {}
         """Logged chunks that have no outcome, by token."""
+        self._bypassed: set[ProcessId] = set()
         self._to_send: list[tuple[ProcessId, Any]] = []
         self._events = events
         self._now_s = 0.0
@@ -143,6 +150,7 @@ class ChunkUploader:
 
     def on_message(self, peer: ProcessId, message: ChunkAck | FetchChunk | StagingReply) -> None:
         """Handle a storage process's reply, or its request for a chunk that it lacks."""
+        self._bypassed.discard(peer)
         match message:
             case ChunkAck(digest, refusal):
                 for token in self._by_digest.get(digest, ()):
@@ -185,10 +193,15 @@ class ChunkUploader:
 
     def on_progress(self, peer: ProcessId, now_s: float) -> None:
         """Postpone the timeouts of the steps that wait in a connection on which data is moving."""
+        self._bypassed.discard(peer)
         for step in self._pending.values():
             if peer in step.awaited and peer in step.due_s:
                 step.progressed_s = now_s
                 step.due_s[peer] = now_s + REPLY_TIMEOUT_S
+
+    def on_connected(self, peer: ProcessId) -> None:
+        """End the bypassing of a replica."""
+        self._bypassed.discard(peer)
 
     def on_disconnected(self, peer: ProcessId) -> None:
         """Resend at once whatever the peer has not confirmed."""
@@ -209,6 +222,7 @@ class ChunkUploader:
         self._admit(now_s)
         for step in list(self._pending.values()):
             error = self._find_replicas(step)
+            self._bypass_silent(step, reachable)
             if error is not None:
                 self._close(step)
                 self._events.append(Completion(step.token, error=error))
@@ -282,10 +296,25 @@ class ChunkUploader:
                 return None
             return refusal_error(refusal.reason)
         step.config = config
+        if isinstance(load, LoadEnd) and (known := getattr(config, "loads", NO_LOADS).find(load.load)):
+            wanted = digest_of(each[:2] for each in load.winners)
+            step.confirmed.update(process for process, attempts in known.have if attempts == wanted)
         step.due_s = {
             replica: step.due_s.get(replica, 0.0) for replica in replicas if replica not in step.confirmed
         }
         return None
+
+    def _bypass_silent(self, step: _PendingStep, reachable: Collection[ProcessId]) -> None:
+        """Stop waiting for the silent replicas of a chunk that another replica holds."""
+        if not (isinstance(step.request.load, StagedChunk) and step.confirmed):
+            return
+        # A replica that has refused the chunk is applying backpressure.
+        if step.first_refused_s is None and self._now_s >= step.progressed_s + BYPASS_S:
+            self._bypassed.update(
+                each for each in step.due_s if each in step.awaited or each not in reachable
+            )
+        for each in self._bypassed:
+            step.due_s.pop(each, None)
 
     def _send_due(self, step: _PendingStep, now_s: float, reachable: Collection[ProcessId]) -> None:
         """Send the due messages; refresh the Config in case an unresponsive replica was replaced."""
@@ -293,7 +322,7 @@ class ChunkUploader:
         for replica, due_s in step.due_s.items():
             if now_s < due_s:
                 continue
-            if replica not in reachable:
+            if replica not in reachable or replica in self._bypassed:
                 self._config_cache.refresh()
                 step.due_s[replica] = now_s + RETRY_S
                 continue

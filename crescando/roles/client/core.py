@@ -285,6 +285,7 @@ class Client:
             self._storage_watch.on_connected(peer, now_s)
             self.suspicions.on_connection_changed(peer, now_s)
             self.reachable[peer] = None
+            self._uploader.on_connected(peer)
             self._out.send += [(peer, Attach()), (peer, OutcomesAck(self._acks.acknowledged))]
             # Results sent while there was no connection are lost.
             self._inquiries.expedite()

@@ -78,7 +78,7 @@ from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResul
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.catalog import difference
-from crescando.routing.control import Follow, Pin, Publish, Votes, decode_control
+from crescando.routing.control import CloseLoad, Follow, Pin, Publish, Votes, decode_control
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Lease, Pulse, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
@@ -701,6 +701,8 @@ class Storage:
             self.staging.begin(self.config)
         elif not isinstance(body, Publish):
             self._apply_loads(message, orders)
+        if isinstance(body, CloseLoad):
+            self.staging.on_closed(body)
         if isinstance(body, Follow):
             self.waiting.put(StartFollowing(at, body), at, 0)
         for order in orders:

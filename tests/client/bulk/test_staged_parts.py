@@ -62,7 +62,7 @@ class Slow:
     def renew_load(self, load: LoadId) -> Future[None]:
         return self._control("renew")
 
-    def close_load(self, load: LoadId) -> Future[None]:
+    def close_load(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
         return self._control("close")
 
     def _control(self, what: str) -> Future[None]:

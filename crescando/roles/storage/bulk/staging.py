@@ -53,7 +53,7 @@ from crescando.protocol.loads import (
 )
 from crescando.protocol.requests import LOAD_REPEAT, load_digest
 from crescando.roles.limits import StorageLimits
-from crescando.routing.control import HaveLoad
+from crescando.routing.control import CloseLoad, HaveLoad
 from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.routing.store import StoreConfig
 from crescando.scopes import common
@@ -351,6 +351,14 @@ class LoadStaging:
             self._put(step, LOAD_CONTROL, 0)
         return is_awaited
 
+    def on_closed(self, body: CloseLoad) -> None:
+        """Check a load as if its client had asked, since that may not reach this process."""
+        load, config = self._loads.find(body.load), self._config
+        if body.attempts is None or load is None or config is None:
+            return
+        if config.wanted(self.me) and config.stores(self.me, load.table):
+            self._status_requests[self.me, load.id] = StagingRequest(0, load.id, -1, body.attempts)
+
     def on_ordered(
         self, chunk: ChunkEntry, sender: ProcessId, number: int, at: int, scope: Scope
     ) -> Failed | None:
@@ -455,9 +463,11 @@ class LoadStaging:
             self._forget(next(iter(self._buffered)))
         for (client, load), request in list(self._status_requests.items()):
             reply = self._status(request, delivered)
-            if reply is not None:
+            if reply is not None and client != self.me:
                 del self._status_requests[client, load]
                 self._to_send.append((client, reply))
+            elif reply is not None and not reply.n_missing:
+                del self._status_requests[client, load]
 
     def _request_chunk(self, digest: bytes, missing: _MissingChunk) -> None:
         """Request a chunk from its next source, or start another round."""
