@@ -21,7 +21,7 @@ from crescando._arguments import former_arguments
 from crescando.composition.assembly import InitialProcesses
 from crescando.errors import PluginError, SpecError, nearest_name
 from crescando.registry import Choice, plugin
-from crescando.routing.roster import Roster, name_order
+from crescando.routing.roster import Roster, location_of, name_order
 from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.addresses import PORT_MAX, parse_address
 from crescando.transport.handshake import CLIENT_BYTES_MIN, SocketLimits
@@ -104,7 +104,7 @@ class NodeEntry:
     @property
     def address(self) -> str:
         """Host and port."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return location_of((self.host, self.port))
 
     def bind_error(self, listen: str | None = None, port: int | None = None) -> OSError | None:
         """Return the error that keeps this host from listening at the address, or at another host or port."""

@@ -60,7 +60,7 @@ class NodeRecord(Struct, frozen=True, array_like=True):
     @property
     def location(self) -> str:
         """The address as ``host:port``."""
-        return f"{self.address[0]}:{self.address[1]}"
+        return location_of(self.address)
 
 
 class Applicant(Struct, frozen=True, array_like=True):
@@ -164,6 +164,12 @@ def newest(rosters: Iterable[Roster | None]) -> Roster | None:
     """Return the latest of some rosters, if there is one."""
     known = [each for each in rosters if each is not None]
     return max(known, key=lambda each: (each.epoch, each.version, each.start), default=None)
+
+
+def location_of(address: Address) -> str:
+    """Return ``host:port``, with an IPv6 address in brackets."""
+    host, port = address
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def name_order(node: str) -> tuple[str, int, str]:

@@ -23,6 +23,8 @@ import logging
 import random
 import socket
 from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
 from typing import Any, TypeVar
 
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
@@ -58,6 +60,7 @@ from crescando.transport.handshake import (
 from crescando.transport.identity import certificate_of
 from crescando.transport.keepalive import Keepalive
 from crescando.transport.link import Dial, Pair, SocketChannel, SocketLink
+from crescando.transport.names import Resolver
 from crescando.transport.redial import RedialBackoff
 from crescando.transport.tls import TlsStream
 from crescando.types import ProcessId
@@ -95,6 +98,7 @@ class SocketTransport(NetworkTransport):
         self._loop = loop
         self._encode, self._decoder_for = codec
         self._locate = locate
+        self._resolver = Resolver()
         self._credentials = credentials
         self._plugins = tuple(map(Fingerprint.of, plugins))
         self._rng = rng or random.Random()
@@ -209,7 +213,13 @@ class SocketTransport(NetworkTransport):
         self, protocol: Callable[[], asyncio.Protocol], address: tuple[str, int]
     ) -> None:
         """Connect a new protocol instance to an address, or raise `OSError`."""
-        await self._loop.create_connection(protocol, *address)
+        host, port = address
+        *others, last = await self._resolver.resolve(host)
+        for each in others:
+            with suppress(OSError):
+                await self._loop.create_connection(protocol, each, port)
+                return
+        await self._loop.create_connection(protocol, last, port)
 
     def check_peer(self, connected: socket.socket) -> str:
         """Return a reason to refuse a socket's peer permanently, or an empty string.
@@ -276,7 +286,8 @@ class SocketTransport(NetworkTransport):
         if isinstance(address, str):
             await self._loop.create_unix_connection(lambda: self._new_connection(link), address)
         else:
-            await self.open_connection(lambda: self._new_connection(link), address)
+            # uvloop requests the protocol before it connects, and so for each address of a name.
+            await self.open_connection(cache(lambda: self._new_connection(link)), address)
 
     def _refuse(self, pair: Pair, cause: CloseReason) -> None:
         """Fail a pending dial: record the cause for the backoff, and notify the local process."""

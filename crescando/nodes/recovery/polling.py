@@ -9,7 +9,7 @@ from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.census import RUNNING, Census
 from crescando.protocol.discovery import Startup, StartupRequest, node_of
-from crescando.routing.roster import Applicant
+from crescando.routing.roster import Applicant, location_of
 
 POLL_S = 0.2
 
@@ -93,7 +93,7 @@ class Poller:
         """Name some nodes with their addresses and the reasons why they could not be reached."""
         described = []
         for node in nodes:
-            addresses = " or ".join(f"{host}:{port}" for host, port in self._neighbours.candidates(node))
+            addresses = " or ".join(map(location_of, self._neighbours.candidates(node)))
             reason = self.rpc.failure_of(node_of(node))
             described.append(f"{node} at {addresses} ({reason})" if addresses else node)
         return ", ".join(described)
