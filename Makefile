@@ -125,6 +125,11 @@ DISK_SEEDS ?= 1000
 soak-disk: $(READY) ## Simulate power failures and failing disks (DISK_SEEDS=1000)
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DISK_SEEDS=$(DISK_SEEDS) $(PYTEST) tests/durability/test_simulation.py
 
+OUTAGE_SEEDS ?= 2000
+soak-outages: $(READY) ## Simulate outages, slow links, clock steps and outdated cluster files (OUTAGE_SEEDS=2000)
+	$(BIN)/python -m crescando.testing soak --world outages --seeds $(OUTAGE_SEEDS)
+	$(BIN)/python -m tests.testing.worlds.rosters 0 $(OUTAGE_SEEDS)
+
 SEEDS ?= 20000
 soak-order: $(READY) ## Simulate the ordering layer under faults (SEEDS=20000)
 	$(BIN)/python -m crescando.testing soak --world ecast --seeds $(SEEDS)
