@@ -8,9 +8,9 @@ Invariants:
 
 - Failed processes are not recorded (RB13 §6.3): a ring member that is missing from `storages` has failed.
 - A vote lasts until it is withdrawn, the voter or the accused is gone, or a new inquiry begins. A conviction
-  outlasts its inquiry, but only a majority in the latest one expels.
+  outlasts its inquiry, but only a majority in the latest one expels (INV-12).
 - A convicted process is expelled if each of its ranges has a *survivor*: a replica that is a witness, and
-  neither convicted nor draining. Otherwise it remains a member, called *pending*.
+  neither convicted nor draining (INV-13). Otherwise it remains a member, called *pending*.
 - Convicted processes are expelled one at a time, lowest `ProcessId` first, and both conditions are checked
   again after each.
 """

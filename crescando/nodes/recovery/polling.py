@@ -81,7 +81,8 @@ class Poller:
         records = [] if census.roster is None else [x for x in census.roster.nodes if x.standing != "removed"]
         is_running = any(each.phase == RUNNING for each in census.states.values())
         # The copy of a whole cluster that has new addresses must not turn to the original.
-        tries_all = is_running or not self.is_patient
+        has_stayed = self.state.applicant.stored_address == self.state.applicant.record.address
+        tries_all = not self.is_patient or is_running or has_stayed
         if not is_running:
             records += (record for each in census.states.values() for record in each.listed.values())
         for each in records:
