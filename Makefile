@@ -128,7 +128,7 @@ soak-disk: $(READY) ## Simulate power failures and failing disks (DISK_SEEDS=100
 OUTAGE_SEEDS ?= 2000
 soak-outages: $(READY) ## Simulate outages, slow links, clock steps and outdated cluster files (OUTAGE_SEEDS=2000)
 	$(BIN)/python -m crescando.testing soak --world outages --seeds $(OUTAGE_SEEDS)
-	$(BIN)/python -m tests.testing.worlds.rosters 0 $(OUTAGE_SEEDS)
+	$(BIN)/python -m tests.nodes.simulation.rosters 0 $(OUTAGE_SEEDS)
 
 SEEDS ?= 20000
 soak-order: $(READY) ## Simulate the ordering layer under faults (SEEDS=20000)

@@ -7,7 +7,7 @@ import pytest
 from crescando.nodes.recovery.census import Census
 from crescando.routing.roster import Roster
 from tests.scale import quick_cases, scaled
-from tests.testing.worlds.rosters import run_roster_seed
+from tests.nodes.simulation.rosters import run_roster_seed
 
 pytestmark = pytest.mark.simulation
 

@@ -3,7 +3,7 @@
 Whenever it answers a read, that has every acknowledged write. No incarnation runs twice, no replaced or
 removed node takes part again, and the cluster is healthy without an operator once its hosts are back.
 
-    python -m tests.testing.worlds.rosters FIRST_SEED N_SEEDS
+    python -m tests.nodes.simulation.rosters FIRST_SEED N_SEEDS
 """
 
 import logging
@@ -29,7 +29,7 @@ from crescando.testing.checks.workload import SCHEMA, Workload, rows_of
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.verdict import Verdict
 from crescando.types import ProcessId
-from tests.testing.worlds.machines import AddressedTransport, Machine, Network
+from tests.nodes.simulation.machines import AddressedTransport, Machine, Network
 
 EVENTS = ("grow", "move", "replace_storage", "power_failure", "crashes", "edit", "remove", "clock_step")
 STEP_S, HEALING_S = 0.1, 90.0
