@@ -11,6 +11,7 @@ from crescando.errors import SpecError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.launch.doctor import run_checks
 from tests.durability.torture_volumes import BATCH, ROOT, Hosts
+from tests.nodes.clusters import until
 from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
@@ -79,6 +80,8 @@ def test_host_with_a_node_of_each_role_is_lost_and_returns(tmp_path):
         hosts.write()
         assert hosts.health().is_healthy
         assert hosts.start("r1", "s1", "u1") is None
+        with hosts.connect() as store:
+            until(lambda: len(store.cluster.members()) == 3, "r1 votes again")
         hosts.write()
         assert hosts.verify() == set()
 

@@ -152,8 +152,7 @@ def _check_topology(
         x.described.routers for x in responding if x.described and x.host and x.host.lead == x.host.process
     )
     n_listed = sum(entry.role == "router" for entry in file.entries)
-    # A group that has lost a member regains its size when that node returns.
-    n_routers = max(len(next(groups, ())), min(file.spec.routers, n_listed))
+    n_routers = len(next(groups, ())) or min(file.spec.routers, n_listed)
     n_supers = sum(entry.role == "super" for entry in file.entries)
     yield CheckResult(
         "cluster",

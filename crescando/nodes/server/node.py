@@ -133,6 +133,7 @@ class Node:
         self._team: HelperPool | None = None  # Threads that share a scan.
         self._restart_reason = ""
         self._is_stopping = False
+        self._is_reachable = asyncio.Event()  # Set once a running node has connected to this one.
         self._set_aside: tuple[str, ...] = ()
         self._routers = InitialProcesses.of(file.spec).routers if self._founds else ()
         with ExitStack() as stack:
@@ -221,6 +222,11 @@ class Node:
         if self.me.incarnation > 1:
             # The others connect to this node as soon as its process is a member.
             await self._neighbours.exchange(self._rpc, start.roster.nodes)
+            self._startup.poller.activity = (
+                f"no router reaches this node at {self._entry.address}; check that this address leads to "
+                "this host, and that its port is open"
+            )
+            await self._is_reachable.wait()
         elif self.me.role == "router" and self.file.data_dir is None:
             # They could otherwise be removed before they start.
             await self._wait_for(initial("router"), limit_s=FOUNDING_S)
@@ -273,7 +279,7 @@ class Node:
         core: ProcessCore
         engine = None
         if self.me.role == "router":
-            make = partial(Registrar, neighbours=self._neighbours)
+            make = partial(Registrar, neighbours=self._neighbours, n_initial=len(genesis.initial("router")))
             core = assembly.router(self.me, random.Random(), make, routers=routers)
         elif self.me.role == "super":
             core = assembly.supervisor(self.me, routers)
@@ -453,7 +459,10 @@ class Node:
                     self._restart(f"the cluster restarts from disk: {request.restart}")
                 return self._startup.reply(request, leader.broadcast.membership.members if leader else ())
             case ShareRoster():
+                self._is_reachable.set()
                 self._neighbours.learn(request.roster)
+                if isinstance(leader, Registrar) and (standby := leader.missing_voter(peer.node)):
+                    self._change_routers(ChangeRouters(add=standby))
                 return RosterReply(self._neighbours.roster)
         fault = NO_LEADER
         if isinstance(leader, Registrar) and self._processes and (pump := self._processes[self.me].pump):

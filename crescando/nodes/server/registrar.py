@@ -6,6 +6,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.consensus.base import Reconfiguration
+from crescando.consensus.plugin import refusal
 from crescando.durability.catalog import state_of
 from crescando.nodes.neighbours import Neighbours
 from crescando.process import Output
@@ -23,9 +25,10 @@ class Registrar(Router[StoreConfig]):
     process. No write is therefore acknowledged under a layout of which no router has a record.
     """
 
-    def __init__(self, me: ProcessId, *, neighbours: Neighbours, **arguments: Any) -> None:
+    def __init__(self, me: ProcessId, *, neighbours: Neighbours, n_initial: int, **arguments: Any) -> None:
         super().__init__(me, **arguments)
         self._neighbours = neighbours
+        self._n_initial = n_initial  # The size of the group with which the cluster has started.
         self._seen_config: StoreConfig | None = None
         self._seen_roster: Roster | None = None
         self._seen_group = -1
@@ -49,6 +52,18 @@ class Registrar(Router[StoreConfig]):
         routers = tuple(dict.fromkeys(each.node for each in group.members))
         return Layout(self.mseq.position, state.members, state.ring, state.replication, routers, group.number)
 
+    def missing_voter(self, node: str) -> ProcessId | None:
+        """Return a node's router if it should join a group that had to start with too few members."""
+        roster, members = self._neighbours.roster, self.broadcast.membership.members
+        if roster is None or max(self._n_initial, len(members)) >= roster.settings.routers:
+            return None
+        held = roster.get(node)
+        if held is None or held.role != "router" or refusal(self.broadcast, Reconfiguration):
+            return None
+        # An administrator may have removed a former member on purpose.
+        is_new = all(each.node != node for each in (*members, *self.broadcast.peers, *self.broadcast.former))
+        return held.process if is_new and held.standing == "member" and held.incarnation else None
+
     def request(self, request: Enrol | RemoveNode) -> str:
         """Propose a change, or return why not. The requester repeats this until the roster has changed."""
         roster = self._neighbours.roster
@@ -64,8 +79,8 @@ class Registrar(Router[StoreConfig]):
         # A delayed request must not supersede its sender's successor.
         if (request.start, request.incarnation) != (roster.start, roster.next_incarnation(claimed.node)):
             return f"another {claimed.node} has just joined"
-        if refusal := roster.refusal(request.applicant):
-            return refusal
+        if reason := roster.refusal(request.applicant):
+            return reason
         is_member = any(each.node == claimed.node for each in self.mseq.config.storages)
         if held is not None and held.address != claimed.address and is_member:
             return (
