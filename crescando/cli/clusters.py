@@ -223,11 +223,16 @@ def _up(args: argparse.Namespace) -> int:
         if launcher.wait_ready(timeout_s):
             _report_set_aside(file)
             _report_ready(
-                f"{_subject(file)} is ready after {time.monotonic() - started_s:.1f} s: {url_of(file)}"
+                f"{_subject(file)} is ready after {time.monotonic() - started_s:.1f} s{_where(file)}"
             )
             launcher.watch()
     _print(f"{_subject(file)} has stopped")
     return launcher.exit_status
+
+
+def _where(file: ClusterFile) -> str:
+    """Return the URL for a message, except on a host, whose file may have outdated addresses."""
+    return "" if file.host else f": {url_of(file)}"
 
 
 def _subject(run: ClusterFile | RunRecord) -> str:
@@ -289,7 +294,7 @@ def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
                 if running is not None and running.pid == launcher.pid and running.is_ready:
                     sys.stderr.write(progress.partition(f"{_subject(file)} is ready")[0])
                     _report_set_aside(file)
-                    _print(f"{_subject(file)} is ready: {url_of(file)}")
+                    _print(f"{_subject(file)} is ready{_where(file)}")
                     return 0
                 sys.stderr.write(progress)
                 time.sleep(POLL_S)

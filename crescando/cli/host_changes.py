@@ -64,7 +64,10 @@ def _add(args: argparse.Namespace) -> None:
     file, found = _survey(args.file, needs_roster=True)
     current, entries = found.file, _nodes_on(found.file, host)
     if any(found.roster and found.roster.get(entry.node) for entry in entries):
-        raise SpecError(f"{host} is already a host of the cluster; 'crescando hosts renew' writes its folder")
+        raise SpecError(
+            f"{host} is already a host of the cluster; 'crescando hosts renew' writes its folder, "
+            "and 'crescando expand' gives rows to a standby"
+        )
     check_reachable([host, *current.hosts])
     entries = entries or nodes_of(host, next_number(file, found.roster), current.entries[0].port)
     file = _write(file, [*current.entries, *entries], [entries[0].host], args)
@@ -151,6 +154,7 @@ def _renew(args: argparse.Namespace) -> None:
     check_reachable(found.file.hosts)
     if args.revoke:
         revoke(_authority(file), [checked_host(host) for host in args.revoke])
+        _note(f"revoked the certificates that {', '.join(args.revoke)} had so far")
     _write(file, found.file.entries, found.file.hosts, args)
     _note("copy the certs folder of each to its host; running nodes reload it")
 

@@ -84,9 +84,8 @@ class RoutingRestore:
         if not isinstance(config, TableConfig):
             raise PluginError("only a plug-in derived from BaseConfig has a stored state")
         saved = msgspec.json.decode(state.routing_state, type=SavedState)
-        fields, old, new = map(
-            msgspec.json.decode, (saved.state, state.routing.options, config.plugin.options)
-        )
+        fields = msgspec.json.decode(saved.state)
+        old, new = msgspec.json.decode(state.routing.options), msgspec.json.decode(config.plugin.options)
 
         def rules_of(values: dict[str, Any]) -> BaseConfig:
             return msgspec.json.decode(msgspec.json.encode(values), type=config.rules_type)

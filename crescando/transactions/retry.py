@@ -48,7 +48,7 @@ class RetryPolicy:
         self._mode = self._next_mode = mode
         self._deadline = Deadline(timeout_s)
         self._n_conflicts = 0
-        self._advice = _ADVICE
+        self._advice = "check that the store is available, or raise timeout_s"
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
         self.commit_timeout_s = max(timeout_s, home.timeout_s)
 

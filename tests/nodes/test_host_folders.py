@@ -2,20 +2,24 @@
 
 import json
 import os
+import shutil
 import subprocess
 from contextlib import ExitStack, chdir
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import msgspec
 import pytest
 
+from crescando.certificates import Authority
 from crescando.cli.clusters import connected
 from crescando.cli.main import main
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes import discovery
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.launch.additions import add_storage
+from crescando.nodes.launch.host_folders import write_folder
 from crescando.nodes.launch.launcher import Launcher
 from crescando.nodes.launch.rolling import RollingRestart
 from crescando.nodes.monitor.health import Health, NodeHealth
@@ -60,6 +64,14 @@ def test_each_folder_has_only_the_keys_of_its_host():
         Path("data"),
         3,
     )
+
+
+def test_a_folder_loses_the_keys_of_nodes_that_it_no_longer_runs():
+    assert main(["hosts", "init", "db1", "db2", "db3"]) == 0
+    shutil.copy("hosts/db2/certs/storage-s2.pem", "hosts/db1/certs")
+    file = read_cluster_file("cluster.toml")
+    write_folder(file, file.path.read_text(), "db1", Authority("certs"), timedelta(days=1))
+    assert set(contents("hosts/db1/certs")) == {"router-r1.pem", "storage-s1.pem", "super-u1.pem"}
 
 
 @pytest.mark.parametrize(

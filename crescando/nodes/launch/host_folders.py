@@ -110,6 +110,10 @@ def write_folder(
     folder = folder_of(host)
     certificates = folder / "certs"
     certificates.mkdir(mode=0o700, parents=True, exist_ok=True)
+    own = {certificate_path(certificates, x.role, x.node) for x in file.entries if x.host == host}
+    for role in ROLES:  # An earlier command may have meant this host for other nodes.
+        for path in set(certificates.glob(f"{role}-*.pem")) - own:
+            path.unlink()
     with (authority.folder / ISSUED_FILE).open("a", encoding="utf-8") as issued:
         for entry in file.entries:
             if entry.host == host:

@@ -185,7 +185,7 @@ def fetch_health(file: ClusterFile, credentials: FileCredentials) -> Health:
     entries = list(file.entries)
     if file.host and found.roster is not None:
         # A host's file is not updated, so it may list another host that never joined.
-        known = {each.node for each in (*found.roster.nodes, *file.launched)}
+        known = {each.node for each in found.roster.nodes} | {each.node for each in file.launched}
         entries = [x for x in entries if x.node in known or isinstance(results[x.node], NodeReply)]
     nodes = tuple(_health_of(x, results[x.node], is_retired=x.node in retired) for x in entries)
     return _assess(file.name, nodes, config, is_durable=file.data_dir is not None)

@@ -174,8 +174,10 @@ class Diagnosis:
         elif obstacle := healing_obstacle(config):
             hint = obstacle
         elif config.failed:
-            first = "" if config.standbys else "start a standby and "
-            hint = f"unless healing replaces it, {first}run: crescando replace {min(config.failed).node}"
+            node = min(config.failed).node
+            hint = f"unless healing replaces it, run: crescando replace {node}"
+            if not config.standbys:
+                hint = f"start {node} again or a standby (for a lost host: crescando hosts replace); {hint}"
         elif absent := _names(x for each in counts for x in each.owners if x not in self._running):
             hint = f"check {absent}, and stop no other storage node"
         else:

@@ -94,7 +94,9 @@ class Poller:
         """Name some nodes with their addresses and the reasons why they could not be reached."""
         described = []
         for node in nodes:
-            addresses = " or ".join(map(location_of, self._neighbours.candidates(node)))
+            held = None if self.roster is None else self.roster.get(node)
+            current = [x for x in self._neighbours.candidates(node) if held is None or x not in held.former]
+            addresses = " or ".join(map(location_of, current))
             reason = self.rpc.failure_of(node_of(node))
             described.append(f"{node} at {addresses} ({reason})" if addresses else node)
         return ", ".join(described)

@@ -193,7 +193,8 @@ class NodeStartup:
     def _awaiting(self, nodes: list[str]) -> str:
         return (
             f"recovery needs {self.poller.describe(nodes)}; start {', '.join(nodes)}, or, if a host is gone "
-            f"for good, give up any writes that only it has: crescando up --without {','.join(nodes)}"
+            "for good, give up any writes that only it has: stop this node, and start it with "
+            f"--without {','.join(nodes)}"
         )
 
     async def _recover(self, census: Census, make_engine: Callable[[], Engine]) -> ProcessStart | None:
