@@ -10,6 +10,8 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
+from crescando.routing.control import Restore
+
 pytest.importorskip("cryptography")
 
 from crescando.errors import CredentialsError
@@ -71,7 +73,7 @@ def bodies(message: RouteRequest) -> list[ConfigMessage]:
 def test_whoever_adds_a_configuration_message_says_whether_it_takes_the_right() -> None:
     known = set(get_args(ConfigMessage)) - {Denied}
 
-    assert known - set(rights.UNPRIVILEGED) == {Command, Reconfigure, DropChange}
+    assert known - set(rights.UNPRIVILEGED) == {Command, Reconfigure, DropChange, Restore}
     assert set(rights.UNPRIVILEGED) <= known
 
 
