@@ -94,12 +94,21 @@ def test_only_a_new_connection_repeats_a_chunk():
     assert (len(upload.logged), upload.n_copies) == (1, 4)
 
 
-def test_hung_replica_times_out_and_is_named():
+def test_one_silent_replica_is_bypassed():
     upload = Upload()
     upload.time.run_until(15)
     upload.network.stall(REPLICAS[0])
     upload.time.run_until(TRANSFER_S + LIMITS.beside_s + 1)
-    assert f"because {REPLICAS[0]} did not" in str(upload.failed[0].error)
+    assert (len(upload.logged), upload.failed, upload.n_copies) == (1, [], 3)
+
+
+def test_hung_replicas_time_out_and_are_named():
+    upload = Upload()
+    upload.time.run_until(1)
+    for replica in REPLICAS:
+        upload.network.stall(replica)
+    upload.time.run_until(TRANSFER_S + LIMITS.beside_s + 1)
+    assert f"because {', '.join(map(str, REPLICAS))} did not" in str(upload.failed[0].error)
     assert upload.n_copies == 3
 
 
