@@ -75,8 +75,8 @@ def check_order(
 ) -> None:
     """Check that log positions are unique and follow each session's submission order.
 
-    The only exception is a read whose replica failed: the client may resend it after later reads, but never
-    across a write of the same session.
+    The only exception is a read whose replica failed: the client may resend it after later operations.
+    `check_answers` checks that no write among those changes its result.
 
     Parameters
     ----------
@@ -123,8 +123,8 @@ def _check_loaded(records: Sequence[OperationRecord], loaded: Sequence[int], sum
 
 
 def _check_session(own: list[OperationRecord], summary: CheckSummary) -> None:
-    """Check that no operation of one session is reordered across one of its writes."""
-    last_write, last_read = -1, -1
+    """Check that no operation of one session precedes a write that it had submitted before."""
+    last_write = -1
     for record in own:
         position = record.position
         assert position is not None
@@ -133,14 +133,7 @@ def _check_session(own: list[OperationRecord], summary: CheckSummary) -> None:
             summary.add_message(
                 "order", f"{record} is not ordered after its session's previous write, at {last_write}"
             )
-        if is_read(record.operation):
-            last_read = max(last_read, position)
-        else:
-            if position < last_read:
-                summary.order_faults += 1
-                summary.add_message(
-                    "order", f"{record} is not ordered after a read submitted before it, at {last_read}"
-                )
+        if not is_read(record.operation):
             last_write = max(last_write, position)
 
 
@@ -173,8 +166,14 @@ def check_answers(
         else:
             known.append((record.outcome.position, record))
     known.sort(key=lambda pair: pair[0])
+    passed = _passed_reads(known)
     for position, record in known:
+        reads = passed.get(position, [])
+        before = [_rows_now(replay, each, position) for each in reads]
         expected = replay.execute(record.operation, position)
+        if before != [_rows_now(replay, each, position) for each in reads]:
+            summary.order_faults += 1
+            summary.add_message("order", f"{record} changes the result of a read submitted before it")
         if not _matches(record, expected, plain_rows):
             summary.answers_differ += 1
             summary.add_message("answer", _difference(record, expected, plain_rows))
@@ -182,6 +181,26 @@ def check_answers(
         if summary.n_checked % 256 == 0:
             on_checked(summary.n_checked)
     on_checked(summary.n_checked)
+
+
+def _passed_reads(known: Iterable[tuple[int, OperationRecord]]) -> dict[int, list[OperationRecord]]:
+    """Return, by the position of each write, the earlier reads of its session that are ordered after it."""
+    passed: dict[int, list[OperationRecord]] = {}
+    reads: dict[int, list[tuple[int, OperationRecord]]] = {}
+    for position, record in sorted(known, key=lambda pair: pair[1].sequence):
+        own = reads.setdefault(record.agent, [])
+        if is_read(record.operation):
+            own.append((position, record))
+        else:
+            own[:] = [(at, read) for at, read in own if at > position]
+            passed[position] = [read for _, read in own]
+    return passed
+
+
+def _rows_now(replay: SqliteReplay, read: OperationRecord, position: int) -> Counter[Any]:
+    expected = replay.execute(read.operation, position)
+    assert isinstance(expected, ExpectedRows)
+    return Counter(expected.rows)
 
 
 def _matches(record: OperationRecord, expected: ExpectedRows | ExpectedCounts, plain_rows: PlainRows) -> bool:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.demo.checker import CheckSummary, check_order, check_ring
+from crescando.demo.checker import CheckSummary, check_answers, check_order, check_ring
 from crescando.demo.operations import Operation, Purge, ReadTail
 from crescando.demo.record import OperationRecord, ReadResult, WriteCounts
+from crescando.demo.replay import ExpectedCounts, ExpectedRows
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
 READ: Operation = ReadTail("N1")
@@ -67,8 +68,25 @@ def test_read_sent_again_may_lie_behind_later_reads() -> None:
     assert faults_of(*told, moved_max=0) == 1
 
 
-def test_read_sent_again_may_not_cross_its_sessions_write() -> None:
-    assert faults_of(("read", 9), ("write", 5), moved_max=5) > 0
+@pytest.mark.parametrize(("left", "n_faults"), [([(1,)], 0), ([], 1)])
+def test_read_sent_again_may_follow_only_writes_that_keep_its_result(left, n_faults) -> None:
+    class Replay:
+        rows = ((1,),)
+
+        def execute(self, operation, position):
+            if operation is READ:
+                return ExpectedRows(list(self.rows))
+            self.rows = left
+            return ExpectedCounts(1, 0)
+
+    records = [
+        OperationRecord(0, 0, READ, ReadResult(9, left), 0.001),
+        OperationRecord(0, 1, WRITE, WriteCounts(5, 1, 0), 0.001),
+    ]
+    verdict = CheckSummary()
+    check_order(records, verdict, moved_max=1)
+    check_answers(records, Replay(), list, verdict)
+    assert (verdict.order_faults, verdict.answers_differ) == (n_faults, 0)
 
 
 STORAGES = tuple(ProcessId("storage", f"s{index}") for index in range(3))

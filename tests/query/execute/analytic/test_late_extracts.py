@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import crescando
+from crescando.client.futures import waiting
 from crescando.errors import DeadlineError, SnapshotExpiredError
 from crescando.query.execute.analytic import query
 
@@ -16,7 +17,7 @@ def test_an_unanswered_extract_is_a_timeout_only_at_the_deadline(monkeypatch, de
         clock.monotonic = lambda: time.monotonic() + delay_s
         raise SnapshotExpiredError("storage/s1#1 is not responding")
 
-    monkeypatch.setattr(query, "time", clock := SimpleNamespace(monotonic=time.monotonic))
+    monkeypatch.setattr(waiting, "time", clock := SimpleNamespace(monotonic=time.monotonic))
     monkeypatch.setattr(query, "ExtractFetch", unanswered)
     with crescando.open() as store:
         store.sql("CREATE TABLE t (k INTEGER PRIMARY KEY)")
