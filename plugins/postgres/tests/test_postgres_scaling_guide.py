@@ -19,7 +19,8 @@ from tests.scale import full_only
 pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[3] / "docs" / "guides" / "scaling-reads.md").read_text(encoding="utf-8")
-ONE_HOST, BACK, ADDED, STARTED = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+ONE_HOST, BACK, _ = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+(ADDED,) = re.findall(r"`(crescando add-node .*? db4:7422)`", PAGE)
 (URL,) = re.findall(r"```text\n(.*?)\n```", PAGE)
 
 
@@ -87,9 +88,9 @@ def test_several_hosts(background, capsys):
         background(f"crescando up --node {node}")
     until(lambda: main(["status"]) == 0, "the cluster is ready")
 
-    adding = background(ADDED.replace("10.0.0.5:7421", f"127.0.0.1:{free_ports(1)[0]}"))
+    adding = background(ADDED.replace("db4:7422", f"127.0.0.1:{free_ports(1)[0]}"))
     until(lambda: any(Path("certs").rglob("*s2*")), "the node has a certificate")
-    background(STARTED)
+    background("crescando up --node s2")
 
     assert adding.wait(PATIENCE_S) == 0
     capsys.readouterr()
