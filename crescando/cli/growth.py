@@ -55,7 +55,7 @@ def _add_node(args: argparse.Namespace) -> int:
 
 
 def assign_rows(cluster: RemoteCluster, entry: NodeEntry, args: argparse.Namespace) -> None:
-    """Give a new standby the purpose that ``--as`` names."""
+    """Assign a new standby the purpose that ``--as`` names."""
     if args.purpose == "standby":
         print(f'{{"standby": "{entry.node}"}}' if args.json else f"{entry.node} is on standby")
         return

@@ -123,7 +123,7 @@ def _remove(args: argparse.Namespace) -> None:
 
 
 def _vacate_ring(cluster: RemoteCluster, node: str, successors: list[str], args: argparse.Namespace) -> None:
-    """Give a node's ring position to a standby, or else contract the ring."""
+    """Move a node's ring position to a standby, or else contract the ring."""
     for move in cluster.moves():
         await_move(move, args)
     config = cluster.config()

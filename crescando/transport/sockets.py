@@ -330,7 +330,7 @@ class SocketTransport(NetworkTransport):
         return connection
 
     def _restart_timeout(self, link: SocketLink) -> None:
-        """Give the next stage of a handshake its own timeout, because a congested link delays each."""
+        """Restart the timeout for the next stage of a handshake, because a congested link delays each."""
         if link.is_incoming:
             link.cancel_timer()
             link.timer = self._loop.call_later(
