@@ -3,15 +3,19 @@
 import asyncio
 import base64
 import random
+import threading
 from contextlib import ExitStack
+from unittest.mock import patch
 
 import pytest
 
+from crescando.client.futures import workers
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.engine.scan import ScanEngine
 from crescando.errors import DeadlineError, OperationError, PredicateError, ReadLostError, UnknownTableError
 from crescando.roles.client import session_writes
 from crescando.spec import ClusterSpec
+from crescando.testing.harness.blocking import current_call
 from crescando.testing.harness.loop import client_clock
 from crescando.testing.simulation.sessions import SessionCluster, SimulatedBackend
 from tests.scale import full_only
@@ -19,6 +23,20 @@ from tests.scale import full_only
 LEVELS = ("sequential", "snapshot", "basic")
 REPORT = "SELECT count(*), max(delay) FROM flights WHERE plane = 3"
 JOIN = "SELECT sum(delay + seats) FROM flights JOIN planes p ON p.id = plane"
+
+
+def simulated_workers(loop):
+    """Run the session's workers as simulated calls, since virtual time does not wait for other threads."""
+    thread, start = threading.current_thread(), workers._Worker.start
+
+    def start_simulated(worker):
+        if threading.current_thread() is thread or current_call():
+            loop.run_blocking(worker.pool.work)
+        else:
+            start(worker)
+
+    simulated = type("Worker", (workers._Worker,), {"start": start_simulated})
+    return patch.multiple(workers, _Worker=simulated, SPARES=workers._Spares())
 
 
 class Site:
@@ -31,6 +49,7 @@ class Site:
         stack.enter_context(client_clock(world.time))
         self.backend = SimulatedBackend(world, "app")
         stack.callback(self.backend.loop.close)
+        stack.enter_context(simulated_workers(self.backend.loop))
         self.store = self.backend.session(lambda _: None, timeout_s)
         self.now_s = world.time.now_s
         self.victim = world.first_config.ring.processes[seed % storages]

@@ -6,7 +6,7 @@ import time
 from contextlib import closing, contextmanager
 
 import pytest
-from crescando_postgres.follow import Follower, replication, snapshot, tracker
+from crescando_postgres.follow import Follower, invalidations, replication, snapshot, tracker
 from postgres_pair import WAIT_S, Pair
 from postgres_source import SourceServer
 
@@ -138,6 +138,8 @@ def test_one_slow_poll_does_not_delay_the_next(pair, monkeypatch):
 
 
 def test_the_lag_is_not_zero_before_the_catalog_confirms_it(pair, monkeypatch):
+    # The invalidation would make the follower read the catalog at once.
+    monkeypatch.setattr(invalidations.Invalidations, "version", lambda *_: [])
     pair.start(TABLES, VIA_ROOT)
     pair.check()
     beat_arrives(pair)  # A table's first change makes the follower read the catalog.
