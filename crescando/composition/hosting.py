@@ -84,7 +84,7 @@ class HostedProcess:
 class Processes:
     """All processes that have been started here, in start order, including stopped ones.
 
-    `meter`, if given, measures the CPU time of each layer.
+    `meter`, if given, measures the CPU time of each layer. `has_clients` is as for `Readers`.
     """
 
     def __init__(
@@ -94,11 +94,13 @@ class Processes:
         scanner: ScanThreads,
         workers: Workers,
         meter: Meter | None = None,
+        *,
+        has_clients: bool = True,
     ) -> None:
         self._loop = loop
         self._transport = transport
         self._scanner, self._workers = scanner, workers
-        self.readers = Readers(workers.width, workers, self.on_direct_fault)
+        self.readers = Readers(workers.width, workers, self.on_direct_fault, has_clients=has_clients)
         """Its owner must close them."""
         self._meter = meter
         self.sole_replica: SoleReplica | None = None

@@ -204,10 +204,16 @@ class Readers:
 
     While some are idle, `workers` divides the direct scans of the others. `on_fault` receives an unexpected
     exception of their slice, and they then take the log.
+
+    The threads yield to the clients in their own process, if it `has_clients`. In a node, a lower priority
+    would only put reads behind repairs and behind the host's other processes.
     """
 
-    def __init__(self, n_threads: int, workers: Workers, on_fault: Callable[[Exception], None]) -> None:
+    def __init__(
+        self, n_threads: int, workers: Workers, on_fault: Callable[[Exception], None], *, has_clients: bool
+    ) -> None:
         self.n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
+        self._has_clients = has_clients
         self._threads: list[threading.Thread] = []
         self._lock = threading.Lock()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
@@ -309,7 +315,8 @@ class Readers:
 
     def _work(self) -> None:
         unfinished: list[ReplicaScan] = []
-        lower_priority()
+        if self._has_clients:
+            lower_priority()
         while (run_slice := self._next_slice(unfinished)) is not None:
             unfinished = run_slice()
             del run_slice  # An idle thread must not keep results alive.

@@ -290,7 +290,9 @@ class Node:
             core.is_restored = start.engine is not None
         self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
-        processes = Processes(self._loop, self._transport, self._scanner, self._team or SERIAL, meter)
+        processes = Processes(
+            self._loop, self._transport, self._scanner, self._team or SERIAL, meter, has_clients=False
+        )
         n_local = sum(x.role == "storage" and x.host == self._entry.host for x in self._entries())
         processes.run(core, engine, ended=self.ended.set, n_local=max(1, n_local))
         # Assigned last, because other threads look the process up.
