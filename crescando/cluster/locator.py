@@ -22,6 +22,9 @@ from crescando.types import ProcessId
 RETRY_S = 0.2
 """Pause between attempts to find the cluster, and between the refreshes that unknown processes trigger."""
 
+BACKOFF_SHARE, BACKOFF_S_MAX = 0.1, 1.0
+"""The pause between failed searches grows with the outage, since each costs the nodes TLS handshakes."""
+
 HEAD_START_S = 0.25
 """How long a node may take to respond before the next one is tried as well."""
 
@@ -55,7 +58,8 @@ class Locator:
         self._preferred = ""  # The node that has last responded.
         self._refusals: dict[tuple[str, int], SessionRefusedError] = {}
         self._refreshing: asyncio.Task[bool] | None = None
-        self._refreshed_s = 0.0
+        self._refreshed_s = self._due_s = 0.0
+        self._lost_s: float | None = None  # When the first of the consecutive failed searches ended.
 
     def locate(self, process: ProcessId) -> Address | None:
         """Return the address of a process. An unknown one is looked up for the next attempt."""
@@ -97,8 +101,20 @@ class Locator:
     def _begin_refresh(self) -> asyncio.Task[bool]:
         if self._refreshing is None or self._refreshing.done():
             self._refreshed_s = time.monotonic()
-            self._refreshing = asyncio.get_running_loop().create_task(self._search())
+            self._refreshing = asyncio.get_running_loop().create_task(self._search_when_due())
         return self._refreshing
+
+    async def _search_when_due(self) -> bool:
+        loop = asyncio.get_running_loop()
+        await asyncio.sleep(self._due_s - loop.time())
+        if await self._search():
+            self._lost_s = None
+            return True
+        now_s = loop.time()
+        if self._lost_s is None:
+            self._lost_s = now_s
+        self._due_s = now_s + min(BACKOFF_SHARE * (now_s - self._lost_s), BACKOFF_S_MAX)
+        return False
 
     async def _search(self) -> bool:
         """Try the candidates in turn, until one has a ready router or each has failed."""
