@@ -15,6 +15,12 @@ import msgspec
 
 from crescando.types import ProcessId
 
+LEFT = "left the cluster"
+"""The prefix of the stop reason of a process that left voluntarily."""
+
+DRAINED = "drained"
+"""The same for a process that left because its node is stopping."""
+
 
 class Output(msgspec.Struct, kw_only=True, eq=False):
     """The actions that a driver carries out after a turn, in field order, but with the timer set last.

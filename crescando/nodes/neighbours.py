@@ -13,8 +13,8 @@ from contextlib import suppress
 
 from crescando.durability.roster_file import RosterFile
 from crescando.nodes.discovery import NodeClient
+from crescando.process import LEFT
 from crescando.protocol.discovery import Layout, RosterReply, ShareRoster, node_of
-from crescando.roles.membership import LEFT
 from crescando.routing.roster import Address, NodeRecord, Roster
 from crescando.types import ProcessId
 

@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from crescando.process import DRAINED, LEFT
 from crescando.protocol.messages import Retire, RetireRefused
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Delivery, Message, submission
@@ -21,12 +22,6 @@ from crescando.routing.control import Join, Leave, encode_message
 from crescando.types import NO_POSITION, MessageKind, Position, ProcessId
 
 C = TypeVar("C", bound=Config)
-
-LEFT = "left the cluster"
-"""The prefix of the stop reason of a process that left voluntarily."""
-
-DRAINED = "drained"
-"""The same for a process that left because its node is stopping."""
 
 
 def submit_config(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:

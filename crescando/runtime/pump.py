@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from crescando.errors import CrescandoError, RemoteProtocolError
-from crescando.process import Handle, Output, ProcessCore, Scheduler
+from crescando.process import DRAINED, LEFT, Handle, Output, ProcessCore, Scheduler
 from crescando.transport.base import Channel, Transport
 from crescando.types import ProcessId
 
@@ -231,7 +231,8 @@ class Pump:
         if output.background is not None and self._execute is not None:
             self._execute(output.background)
         if output.stop:
-            logger.warning("process %s stopped itself: %s", self.core.me, output.stop)
+            level = logging.INFO if output.stop.startswith((DRAINED, LEFT)) else logging.WARNING
+            logger.log(level, "process %s stopped itself: %s", self.core.me, output.stop)
             self.stop()
             if self._stopped is not None:
                 self._stopped(output.stop)

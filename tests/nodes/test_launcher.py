@@ -20,7 +20,7 @@ from crescando.nodes.launch.launcher import Launcher, _Child, _Restart
 from crescando.nodes.launch.run_directory import RunRecord, find_running, is_alive
 from crescando.nodes.server import lifecycle as running
 from crescando.nodes.server.lifecycle import EXIT_FAILED, EXIT_OK, run_node
-from crescando.roles.membership import LEFT
+from crescando.process import LEFT
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 from tests.scale import full_only
 

@@ -44,7 +44,7 @@ from crescando.nodes.launch.run_directory import (
 )
 from crescando.nodes.server.lifecycle import EXIT_DATA_LOST, EXIT_OK, EXIT_REFUSED, READY_S, STOP_TIMEOUT_S
 from crescando.nodes.server.systemd import notify
-from crescando.roles.membership import LEFT
+from crescando.process import LEFT
 from crescando.runtime.children import python_command
 from crescando.transport.credentials import FileCredentials
 from crescando.warming import compiling

@@ -19,7 +19,7 @@ from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.credentials import certificate_for
 from crescando.nodes.recovery.startup import NodeRefusedError
 from crescando.nodes.server.node import Node
-from crescando.roles.membership import LEFT
+from crescando.process import LEFT
 from crescando.runtime.interpreter import tune_interpreter
 from crescando.transport.credentials import FileCredentials
 

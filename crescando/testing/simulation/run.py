@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from crescando.engine.base import Engine
+from crescando.process import DRAINED
 from crescando.protocol.requests import Isolation, ReadOutcome
-from crescando.roles.membership import DRAINED
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.config import Rubberband
 from crescando.testing.checks.checkers import (
