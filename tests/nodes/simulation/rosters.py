@@ -1,7 +1,8 @@
 """A durable cluster of `machines` gains, moves and loses nodes, and no host ever gets a newer cluster file.
 
 Whenever it answers a read, that has every acknowledged write. No incarnation runs twice, no replaced or
-removed node takes part again, and the cluster is healthy without an operator once its hosts are back.
+removed node takes part again, and the cluster is healthy without an operator once its hosts and their
+volumes are back.
 
     python -m tests.nodes.simulation.rosters FIRST_SEED N_SEEDS
 """
@@ -246,6 +247,7 @@ class Site:
             self.pause(0.2)
         self.until(self.leader, rng.choice((0.5, 2, 12)))
         self.read()
+        substitute = late.disk
         if late.disk is not volume and not any(each.core for each in self.machines.values()):
             if any("mount" in reason for each in storages for reason in each.exits[-1:]):
                 self.counted["refused_starts"] += 1
@@ -255,6 +257,19 @@ class Site:
             late.boot()
             self.pause(1)
             rng.choice(list(self.machines.values())).halt()
+        if late.disk is not substitute:
+            self._mount_if_required(late, substitute)
+
+    def _mount_if_required(self, machine, substitute):
+        """A recovery may have just adopted the substitute volume. The next one then asks for it."""
+        try:
+            self.heal()
+        except ViolationError as error:
+            if f"the files of {machine.name} are missing" not in str(error):
+                raise
+            self.counted["substitutes_mounted"] += 1
+            machine.halt()
+            machine.disk = substitute
 
     def run(self):
         self.heal()
