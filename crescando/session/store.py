@@ -757,6 +757,7 @@ class Session:
         write: LoadWriteName = "insert",
         rule: LoadRuleName = "fail",
         columns: Sequence[str] | None = None,
+        ignore_nulls: bool = False,
         lease_s: float = 3600.0,
         timeout_s: float | None = None,
     ) -> Load:
@@ -780,6 +781,8 @@ class Session:
             row, and ``"replace"`` stores the new one.
         columns : sequence of str, optional
             The columns that every row supplies. Defaults to all columns, or to the key for a delete.
+        ignore_nulls : bool
+            In an upsert, keep the stored value wherever a row has NULL.
         lease_s : float
             The load is aborted after this many seconds without staging activity; see `Load.renew`.
         timeout_s : float, optional
@@ -798,7 +801,14 @@ class Session:
         # Refresh the cached catalog, since the table may have been recreated.
         self.table_nowait(table).result(timeout_s)
         return self.begin_load_nowait(
-            table, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
+            table,
+            job=job,
+            epoch=epoch,
+            write=write,
+            rule=rule,
+            columns=columns,
+            ignore_nulls=ignore_nulls,
+            lease_s=lease_s,
         ).result(timeout_s)
 
     def begin_load_nowait(
@@ -810,10 +820,13 @@ class Session:
         write: LoadWriteName = "insert",
         rule: LoadRuleName = "fail",
         columns: Sequence[str] | None = None,
+        ignore_nulls: bool = False,
         lease_s: float = 3600.0,
     ) -> ControlHandle[Load]:
         """Like `begin_load`, but return a handle."""
         schema = self.table(table).schema
+        if ignore_nulls and write != "upsert":
+            raise StatementError(f"ignore_nulls applies only to write='upsert'; omit it for write={write!r}")
         begin, names = make_begin(
             schema, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
         )
@@ -824,7 +837,8 @@ class Session:
             ticket = LoadTicket(
                 load, schema.name, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
             )
-            return Load(self._dispatcher, msgspec.structs.replace(ticket, schema=schema), schema)
+            ticket = msgspec.structs.replace(ticket, schema=schema, ignore_nulls=bool(ignore_nulls))
+            return Load(self._dispatcher, ticket, schema)
 
         future = self._dispatcher.backend.begin_load(begin)
         return ControlHandle(

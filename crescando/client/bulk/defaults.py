@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import numpy as np
 
 from crescando.client.bulk.rows import Rows, stored_rows
-from crescando.client.bulk.validation import EXISTED, LoadPlan
+from crescando.client.bulk.validation import EXISTED, WAS_NULL, LoadPlan
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.claims import furthest_in, furthest_keys
 from crescando.client.execution.defaults import (
@@ -21,7 +21,7 @@ from crescando.client.execution.generated import generated_columns
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
-from crescando.expressions.values.columns import concatenate, take
+from crescando.expressions.values.columns import check_nullable, concatenate, take
 from crescando.schema import DataType
 
 
@@ -35,12 +35,12 @@ def supplied_by(plan: LoadPlan, rows: TypedRows, earlier: Mapping[int, int]) -> 
 def completed_rows(
     dispatcher: Dispatcher, plan: LoadPlan, rows: TypedRows, supplied: Mapping[int, int]
 ) -> Steps[dict[str, Column]]:
-    """Return the rows' columns by name, with the generated ones and, if the plan needs it, `EXISTED`.
+    """Return the rows' columns by name, with the generated ones and the plan's marks.
 
     Generated values follow the `supplied` keys, by column id; the commit moves the counters past those.
 
     An upsert stages the same columns for all rows. Where a row exists, it therefore stages the stored value
-    in place of the default; the commit verifies that this has not changed.
+    in place of the default or an ignored NULL; the commit verifies that this has not changed.
     """
     table, given = plan.table, {each.name for each in rows.definitions}
     if extra := [name for name in plan.filled if name in given]:
@@ -54,15 +54,8 @@ def completed_rows(
         for each, values in zip(rows.definitions, rows.columns, strict=True)
         if plan.is_whole_rows or each.name in given or each.name in plan.filled
     }
-    if plan.preserved and given.issuperset(table.primary_key):
-        keys = Rows(columns).only(table.primary_key)
-        names = (*table.primary_key, *plan.preserved)
-        old = yield from stored_rows(dispatcher, table, names, keys.without_nulls())
-        found, n = keys.find_in(old.only(table.primary_key)), rows.n_rows
-        source = np.where(found < 0, np.arange(n), n + found)
-        for name in plan.preserved:
-            columns[name] = take(concatenate([columns[name], old.columns[name]]), source)
-        columns[EXISTED] = Column(DataType.BOOL, found >= 0)
+    if plan.marks and given.issuperset((*table.primary_key, *plan.coalesced)):
+        columns |= yield from _stored_values(dispatcher, plan, Rows(columns))
     backend, current = dispatcher.backend, dispatcher.home.current_values
     for column in map(table.column, plan.defaulted):
         values = columns.get(column.name)
@@ -74,4 +67,25 @@ def completed_rows(
             beyond = supplied.get(column.id) if current.may_advance(table, column) else None
             columns[column.name] = yield from generated_after(backend, table, column, values, beyond)
             current.record(table, column, int(columns[column.name].values[~values.valid][-1]))
+    for name in (each for each in plan.coalesced if each in columns and not table.column(each).nullable):
+        checked = check_nullable(columns[name], table.column(name))
+        columns[name] = Column(checked.type, checked.values, None, checked.dictionary)
     return columns | generated_columns(plan.formulas, columns, rows.n_rows)
+
+
+def _stored_values(dispatcher: Dispatcher, plan: LoadPlan, rows: Rows) -> Steps[dict[str, Column]]:
+    """Return the marks, and the columns in which existing rows get their stored values."""
+    key, n = plan.table.primary_key, len(rows)
+    kept, columns = dict.fromkeys(plan.preserved, np.ones(n, np.bool_)), {}
+    for name in plan.coalesced:
+        valid = rows.columns[name].valid
+        is_null = np.zeros(n, np.bool_) if valid is None else ~valid
+        columns[WAS_NULL + name] = Column(DataType.BOOL, is_null)
+        if is_null.any():
+            kept[name] = is_null
+    old = yield from stored_rows(dispatcher, plan.table, (*key, *kept), rows.only(key).without_nulls())
+    found = rows.only(key).find_in(old.only(key))
+    for name, is_kept in kept.items():
+        source = np.where(is_kept & (found >= 0), n + found, np.arange(n))
+        columns[name] = take(concatenate([rows.columns[name], old.columns[name]]), source)
+    return columns | {EXISTED: Column(DataType.BOOL, found >= 0)}

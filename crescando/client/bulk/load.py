@@ -28,7 +28,7 @@ from crescando.client.bulk.defaults import completed_rows, supplied_by
 from crescando.client.bulk.pin import TABLE_DROPPED
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
-from crescando.client.bulk.validation import EXISTED, Evidence, LoadPlan, Validation, check_size
+from crescando.client.bulk.validation import Evidence, LoadPlan, Validation, check_size
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.claims import furthest_keys, may_have_applied
 from crescando.client.execution.dispatcher import Dispatcher
@@ -113,7 +113,7 @@ class Load:
         self, dispatcher: Dispatcher, ticket: LoadTicket, schema: TableSchema, *, locked_version: int = 0
     ) -> None:
         self.ticket = ticket
-        self._plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns)
+        self._plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls)
         self._locked_version = locked_version
         """The table's version if the caller has locked it, and so is responsible for validation."""
         self._validated: Promise[LoadOutcome] | None = None
@@ -153,8 +153,8 @@ class Load:
         ConstraintError
             If the load would violate a constraint. It ends and nothing is published.
         ConflictError
-            If an upsert omits columns with defaults, and their stored values changed while it was staged.
-            The load ends and nothing is published.
+            If an upsert omits columns with defaults or ignores NULLs, and the values that it keeps changed
+            while it was staged. The load ends and nothing is published.
         LoadGoneError
             If the load was aborted, expired, or was superseded by a later load of its job, or if the table's
             constraints or defaults have changed.
@@ -516,7 +516,7 @@ class StagedPart:
         self.attempt = attempt
         self._dispatcher = dispatcher
         self._writer = _new_writer_id(dispatcher, attempt)
-        self._plan = plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns)
+        self._plan = plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls)
         self._buffer = ChunkBuffer(schema, plan.staged, ticket.write)
         self._evidence = Evidence(plan) if plan.needs_evidence else None
         self._unsent: Iterator[LoadChunk] = iter(())
@@ -583,7 +583,7 @@ class StagedPart:
         """Convert rows, fill in their defaults, check them and add them to the evidence."""
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         plan = self._plan
-        typed = convert_rows(plan.table, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
+        typed = convert_rows(plan.accepted, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
         # Generated values also follow the keys of the other parts that this session has staged.
         root, load = self._dispatcher.root, ("supplied keys", self.ticket.load)
         supplied = supplied_by(plan, typed, self._supplied)
@@ -594,7 +594,9 @@ class StagedPart:
             named = wait(steps, seconds, what=f"the defaults of {self!r}")
         except SchemaChanged:
             raise LoadGoneError(f"table {plan.table.name!r} was altered or dropped") from None
-        columns = self._buffer.arrange({x: each for x, each in named.items() if x != EXISTED}, typed.n_rows)
+        columns = self._buffer.arrange(
+            {x: each for x, each in named.items() if x not in plan.marks}, typed.n_rows
+        )
         # The evidence and the staged rows must not differ.
         self._failure = INTERRUPTED
         try:

@@ -57,6 +57,8 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
         Whether the job has already committed this epoch, leaving nothing to stage.
     schema : TableSchema or None
         The table's schema when the load began. Rows use its column names, even after a rename.
+    ignore_nulls : bool
+        Whether an upsert keeps the stored value wherever a row has NULL.
     """
 
     load: LoadId
@@ -71,6 +73,7 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
     lease_s: float
     is_committed: bool = False
     schema: TableSchema | None = None
+    ignore_nulls: bool = False
 
     def encode(self) -> bytes:
         """Serialise the ticket to bytes."""

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey, Reference, Unique
 from crescando.catalog.load_rules import load_rules
@@ -32,6 +33,9 @@ EVIDENCE_BYTES_MAX = 2 << 30
 EXISTED = "\0existed"
 """A column of the evidence: whether the worker of an upsert found the row's key. No table has this name."""
 
+WAS_NULL = "\0null:"
+"""Before a column's name, another: whether the worker replaced a NULL with what it found stored."""
+
 _COLUMNS = Shape(Kind.INSERT, 0, 0)
 """Selects the encoding of parameters as columns."""
 
@@ -45,6 +49,12 @@ class LoadPlan:
         The columns with a default or identity that are staged although the load does not name them.
     preserved : tuple of str
         The same for an upsert, where an existing row must keep its value.
+    coalesced : tuple of str
+        The columns in which an existing row keeps its value where the load has NULL.
+    accepted : TableSchema
+        The table, in which those are nullable.
+    marks : tuple of str
+        The Boolean columns of the evidence that record what the workers assumed about stored rows.
     formulas : list of Formula
         Those of the generated columns that are staged. They replace any values that the rows have.
     staged : tuple of str
@@ -56,7 +66,9 @@ class LoadPlan:
         others have the distinct values of one foreign key.
     """
 
-    def __init__(self, table: TableSchema, write: str, rule: str, columns: Collection[str]) -> None:
+    def __init__(
+        self, table: TableSchema, write: str, rule: str, columns: Collection[str], ignore_nulls: bool = False
+    ) -> None:
         self.table, self.write, self.rule = table, write, rule
         self.is_whole_rows = write in ("insert", "overwrite")
         self.defaulted = tuple(
@@ -65,6 +77,14 @@ class LoadPlan:
         self.filled = tuple(name for name in self.defaulted if name not in columns)
         self.preserved = self.filled if write == "upsert" else ()
         changed = set(columns) - set(table.primary_key)
+        self.coalesced = tuple(
+            x.name for x in table.columns if ignore_nulls and x.name in changed and not x.generated
+        )
+        relaxed = (replace(x, nullable=True) if x.name in self.coalesced else x for x in table.columns)
+        self.accepted = replace(table, columns=tuple(relaxed)) if self.coalesced else table
+        self.marks: tuple[str, ...] = ()
+        if self.preserved or self.coalesced:
+            self.marks = (EXISTED, *(WAS_NULL + name for name in self.coalesced))
         self.formulas = [
             each
             for each in formulas_of(table)
@@ -84,7 +104,9 @@ class LoadPlan:
             x for x in table.columns if write == "upsert" and not (x.nullable or x.name in known)
         ]
 
-        needed = set(self.preserved).union(*(x.columns or self.staged[:1] for x in self.uniques))
+        needed = set(self.preserved).union(
+            self.coalesced, *(x.columns or self.staged[:1] for x in self.uniques)
+        )
         needed = needed.union(*(each.columns for each in self.driver_checks))
         needed = needed.union(*(each.key.references for each in rules.references))
         for key in (*self.foreign_keys, *(x.key for x in rules.references if x.table == table.name)):
@@ -95,20 +117,18 @@ class LoadPlan:
         if self.is_by_key:
             needed = needed.union(table.primary_key, *(each.columns for each in self.foreign_keys))
         self.needed = tuple(name for name in table.column_names if name in needed)
-        self.groups = [
-            tuple(name for name in self.needed if name in known) + (EXISTED,) * bool(self.preserved)
-        ]
+        self.groups = [tuple(name for name in self.needed if name in known) + self.marks]
         self.groups += () if self.is_by_key else (each.columns for each in self.foreign_keys)
 
     @property
     def needs_lock(self) -> bool:
         """Whether the commit locks the table and validates."""
-        return bool(self.rules or self.preserved)
+        return bool(self.rules or self.marks)
 
     @property
     def needs_evidence(self) -> bool:
         """Whether workers do more than convert rows, which one of an older release would omit."""
-        return bool(self.rules or self.defaulted or self.formulas)
+        return bool(self.rules or self.defaulted or self.formulas or self.marks)
 
     def check_generated(self) -> None:
         """Raise `StatementError` if a generated column would depend on stored values."""
@@ -218,9 +238,9 @@ class Validation:
             yield from self._check_reference(reference)
 
     def _decode(self, names: Sequence[str], encoded: Iterable[bytes]) -> Rows:
-        empty = dict(Rows.empty(self._plan.table, [name for name in names if name != EXISTED]).columns)
-        if EXISTED in names:
-            empty[EXISTED] = Column(DataType.BOOL, np.zeros(0, np.bool_))
+        marks = [name for name in self._plan.marks if name in names]
+        empty = dict(Rows.empty(self._plan.table, [name for name in names if name not in marks]).columns)
+        empty |= dict.fromkeys(marks, Column(DataType.BOOL, np.zeros(0, np.bool_)))
         parts = [Rows(empty)]
         for data in filter(None, encoded):
             try:
@@ -254,6 +274,8 @@ class Validation:
         self._written = changed = Rows({**old.columns, **staged.keep(found >= 0).columns})
         if plan.preserved:
             self._check_preserved(old, changed, new)
+        for name in plan.coalesced:
+            self._check_coalesced(name, old, changed, new)
         if plan.write == "update":
             return
         if plan.required and len(new):
@@ -272,6 +294,19 @@ class Validation:
                 f"rows of table {self._table.name!r} changed while an upsert was staged that omits columns "
                 f"with defaults ({', '.join(self._plan.preserved)}); nothing was loaded: run the load again, "
                 "or include those columns"
+            )
+
+    def _check_coalesced(self, name: str, old: Rows, changed: Rows, new: Rows) -> None:
+        """Verify that the values which the workers staged in place of NULLs are still the stored ones."""
+        names, is_kept = (*self._table.primary_key, name), changed.columns[WAS_NULL + name].values
+        was_deleted = (new.columns[EXISTED].values & new.columns[WAS_NULL + name].values).any()
+        if (
+            was_deleted
+            or (changed.only(names).keep(is_kept).find_in(old.only(names).keep(is_kept)) < 0).any()
+        ):
+            raise ConflictError(
+                f"values of column {name!r} of table {self._table.name!r} changed while an upsert was staged "
+                "that keeps them in place of NULLs; nothing was loaded: run the load again"
             )
 
     def _remaining(
