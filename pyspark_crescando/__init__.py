@@ -25,6 +25,7 @@ from pyspark.sql.types import StructType
 
 from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
+from crescando.spark.arrow import arrow_schema
 from crescando.spark.catalog import declared_options, scan_options, store_options
 from crescando.spark.change_stream import ChangeStream, stream_schema
 from crescando.spark.environment import driver_defaults
@@ -32,11 +33,15 @@ from crescando.spark.options import (
     ReadOptions,
     WriteOptions,
     is_stream,
+    names_source,
     read_options,
     stream_options,
     write_options,
 )
-from crescando.spark.reading import ReadPartition, arrow_schema, fetch_schema, pin_frame
+from crescando.spark.pushdown.scan_rule import warn_once
+from crescando.spark.reading import AnyPartition, source_of
+from crescando.spark.selection import Selection
+from crescando.spark.snapshots import fetch_schema, frame_snapshot
 from crescando.spark.streaming import (
     EpochPart,
     abort_epoch,
@@ -45,7 +50,7 @@ from crescando.spark.streaming import (
     commit_epoch,
     stage_epoch,
 )
-from crescando.spark.types import spark_schema
+from crescando.spark.types import columns_of, spark_schema
 from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 
 __all__ = ["DefaultSource"]
@@ -60,7 +65,7 @@ class DefaultSource(DataSource):
         self.is_declaration = declared is not None
         # Spark creates one instance per frame and plans every query from a copy of it.
         self.frame_id = uuid.uuid4().hex
-        self.defaults = driver_defaults(self.options) if "table" in self.options else {}
+        self.defaults = driver_defaults(self.options) if names_source(self.options) else {}
 
     @classmethod
     def name(cls) -> str:
@@ -83,7 +88,7 @@ class DefaultSource(DataSource):
         if is_stream(given):
             raise SpecError(
                 f"the options changes, keep and retain_s do not apply to a batch read of table "
-                f"{given['table']!r}: use spark.readStream, or omit them"
+                f"{given.get('table', 'query')!r}: use spark.readStream, or omit them"
             )
         return Reader(read_options(given, defaults={}), schema, self.frame_id)
 
@@ -111,6 +116,8 @@ class DefaultSource(DataSource):
     def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:  # noqa: N802  # Spark's name.
         """Return a stream writer; in output mode ``complete``, each epoch overwrites the table."""
         options = self._write_options(overwrite)
+        if options.epoch is not None:
+            raise SpecError("option epoch does not apply to a stream, whose epochs Spark numbers: omit it")
         if "url" in self.defaults:
             check_same_cluster(options)
         return StreamWriter(options, schema)
@@ -129,6 +136,7 @@ class Reader(DataSourceReader):
 
     It must not implement ``pushFilters`` or any other pushdown: Spark caches one read plan per
     frame, so whatever one query pushed would also apply to the frame's other scans.
+    `crescando.spark.pushdown` takes its place where it can.
     """
 
     def __init__(self, options: ReadOptions, schema: StructType, frame_id: str) -> None:
@@ -138,12 +146,14 @@ class Reader(DataSourceReader):
 
     def partitions(self) -> Sequence[InputPartition]:
         """Pin the table and return one partition per task."""
-        # If the session enables filter pushdown, Spark plans again for every query that has a filter.
-        return [InputPartition(part) for part in pin_frame(self.options, self.read_schema, self.frame_id)]
+        snapshot = frame_snapshot(self.options, self.read_schema, self.frame_id)
+        warn_once("create the session with crescando.spark.configure, in Spark 4.3 without Spark Connect")
+        selection = Selection(columns=columns_of(snapshot.schema, self.read_schema.fieldNames()))
+        return list(map(InputPartition, source_of(snapshot, self.options.where).partitions(selection)))
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Read one task's part."""
-        part: ReadPartition = partition.value
+        part: AnyPartition = partition.value
         return part.batches(arrow_schema(self.read_schema))
 
 
@@ -159,7 +169,7 @@ class Writer(DataSourceArrowWriter):
 
     def __init__(self, options: WriteOptions, schema: StructType) -> None:
         self.options = options
-        self.ticket = begin(options, schema).encode()
+        self.ticket = begin(options, schema, options.epoch).encode()
 
     def write(self, iterator: Iterator[Any]) -> Message:
         """Stage one task's rows."""

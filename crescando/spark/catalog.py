@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
-from crescando.spark.scan_rule import OWN_SOURCE, is_spark_4_3
+from crescando.spark.options import names_source
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -24,7 +24,21 @@ _KEY = "__file_source_generated_metadata_col"
 # Written by earlier releases, and still present in persistent metastores.
 _OLD_KEY = "crescando.options"
 _PREFIX = "option."
-_SELECT_ROWS = ("url", "table", "where")
+_SELECT_ROWS = ("url", "table", "query", "where")
+
+OWN_SOURCE = "crescando.own_source"
+"""The option with which the optimizer rule marks a data source whose scans all have the same options."""
+
+
+def is_spark_4_3() -> bool:
+    """Return whether Spark is 4.3 or newer, which the optimizer rule requires.
+
+    Older versions resolve all of a statement's scans of a table with the first one's options, which no
+    optimizer rule can undo. They also leave internal column metadata in a frame's schema.
+    """
+    from pyspark import __version__
+
+    return tuple(int(part) for part in __version__.split(".")[:2]) >= (4, 3)
 
 
 def declared_options(properties: Mapping[str, str]) -> dict[str, str] | None:
@@ -49,13 +63,13 @@ def scan_options(schema: StructType, given: Mapping[str, str]) -> dict[str, str]
     SpecError
         If no table is named, or if a scan that may share its data source selects other rows than declared.
     """
-    if "table" in given:
+    if names_source(given):
         # Before Spark 4.3, the key can also come from a frame's schema that was passed to load().
         declared, options = _stored_options(schema) if is_spark_4_3() else {}, dict(given)
     else:
         declared = _stored_options(schema) or _old_options(schema)
         options = {**declared, **given}
-    if "table" not in options:
+    if not names_source(options):
         raise SpecError(
             "a read needs the option table. Spark does not pass on the options of a catalog table that was "
             "created with a column list, AS SELECT or saveAsTable: drop it, which keeps the stored rows, "
@@ -63,10 +77,11 @@ def scan_options(schema: StructType, given: Mapping[str, str]) -> dict[str, str]
         )
     if options.pop(OWN_SOURCE, None) or not declared:
         return options
+    source = declared.get("table", "query")
     for name in _SELECT_ROWS:
         if options.get(name) != declared.get(name):
             raise SpecError(
-                f"a scan cannot change the option {name} of the catalog table for {declared['table']!r} in "
+                f"a scan cannot change the option {name} of the catalog table for {source!r} in "
                 "this session, because Spark would apply it to other scans: use a WHERE clause, or "
                 "spark.read.format('crescando').options(...).load()"
             )

@@ -13,7 +13,7 @@ from crescando.client.data.arrow import arrow_table
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.errors import SpecError
 from crescando.schema import TableSchema
-from crescando.spark.reading import arrow_rows
+from crescando.spark.arrow import arrow_rows
 from crescando.spark.types import spark_schema
 
 if TYPE_CHECKING:

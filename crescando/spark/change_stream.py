@@ -23,10 +23,11 @@ from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.table import Table
 from crescando.errors import DeadlineError, SpecError, StatementError, UnknownTableError
 from crescando.schema import TableSchema
+from crescando.spark.arrow import arrow_schema
 from crescando.spark.change_rows import change_rows, change_schema, chunks, rewound_rows
 from crescando.spark.connections import connected
 from crescando.spark.options import StreamOptions
-from crescando.spark.reading import arrow_schema, parse_where
+from crescando.spark.reading import parse_where
 
 if TYPE_CHECKING:
     import pyarrow as pa

@@ -9,12 +9,14 @@ Invariants:
 
 from __future__ import annotations
 
+import gc
 import os
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from typing import TYPE_CHECKING
 
 from crescando.errors import ClosedError, CrescandoError, StatementError
@@ -167,6 +169,13 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_pool.reset)
 
 
+@cache
+def _freeze_modules() -> None:
+    """Hide the modules from the garbage collection that a Spark worker runs between any two tasks."""
+    if "PYTHON_WORKER_FACTORY_SECRET" in os.environ:
+        gc.freeze()
+
+
 @contextmanager
 def connected(target: ConnectionInfo, timeout_s: float | None = None) -> Iterator[Store[RemoteCluster]]:
     """Yield this process's pooled connection to a cluster, connecting if necessary.
@@ -174,6 +183,7 @@ def connected(target: ConnectionInfo, timeout_s: float | None = None) -> Iterato
     `timeout_s` can only shorten `CONNECT_S`.
     """
     entry = _pool.acquire(target, CONNECT_S if timeout_s is None else min(timeout_s, CONNECT_S))
+    _freeze_modules()
     try:
         yield entry.store
     except StatementError:

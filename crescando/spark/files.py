@@ -64,6 +64,14 @@ def recall(key: str) -> Any:
         return None
 
 
+def forget(key: str) -> Any:
+    """Remove and return the value that `once` stored under a key, if any."""
+    value = recall(key)
+    if roots := _roots():
+        (roots[-1] / _STATE / key).unlink(missing_ok=True)
+    return value
+
+
 def once(key: str, compute: Callable[[], T]) -> T:
     """Return the first value computed for a key on the driver's host; outside Spark, always compute it.
 

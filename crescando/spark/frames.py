@@ -18,6 +18,7 @@ from crescando.errors import CrescandoError, PluginError, SpecError
 from crescando.expressions.expression import Expr
 from crescando.registry import Choice, Factory, select
 from crescando.schema import CustomPartition, Partition, select_partition
+from crescando.spark.arrow import arrow_schema
 from crescando.spark.connections import ConnectionInfo
 from crescando.spark.options import (
     CLIENT,
@@ -26,7 +27,9 @@ from crescando.spark.options import (
     read_options,
     write_options,
 )
-from crescando.spark.reading import ReadPartition, arrow_schema, fetch_schema, parse_where, pin
+from crescando.spark.reading import AnyPartition, source_of
+from crescando.spark.selection import Selection
+from crescando.spark.snapshots import take_snapshot
 from crescando.spark.types import numbered, spark_schema
 from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, stage
 
@@ -53,6 +56,8 @@ def load(
     primary_key: str | Iterable[str] | None = None,
     partition_key: str | None = None,
     partition: Partition | Choice | None = None,
+    add_columns: bool = False,
+    ignore_nulls: bool = False,
     lease_s: float = LOAD_LEASE_S,
     timeout_s: float | None = None,
 ) -> LoadOutcome:
@@ -85,6 +90,10 @@ def load(
         Create the table from the DataFrame's schema if it does not exist.
     primary_key, partition_key, partition
         The keys and the partitioner of the new table, as for `table_schema`.
+    add_columns : bool
+        First add the DataFrame's new columns to the table. They remain, as NULL, if the load fails.
+    ignore_nulls : bool
+        In an upsert, keep the stored value wherever the DataFrame has NULL.
     lease_s : float
         Staged rows are discarded after this many seconds without contact from the driver or its tasks.
     timeout_s : float, optional
@@ -111,6 +120,8 @@ def load(
             "primary_key": [primary_key] if isinstance(primary_key, str) else primary_key,
             "partition_key": partition_key,
             "partition": partition,
+            "add_columns": add_columns,
+            "ignore_nulls": ignore_nulls,
             "lease_s": lease_s,
             "timeout_s": timeout_s,
         },
@@ -212,7 +223,7 @@ def extract(
     spark : SparkSession
         The session in which to create the DataFrame.
     table : str
-        The table to read.
+        The table or view to read.
     where : str or Expr, optional
         A predicate that the store evaluates, as a SQL string or an expression.
     columns : iterable of str, optional
@@ -220,7 +231,7 @@ def extract(
     url, tls, client
         As for `load`.
     n_parts : int, optional
-        The requested number of partitions; there is at least one per storage process that holds rows.
+        The requested number of partitions; there is at least one per storage process that is read.
         Defaults to Spark's default parallelism; under Spark Connect, it depends on the table's size.
     lease_s : float
         The snapshot expires after this many seconds without a read. Using the DataFrame
@@ -236,8 +247,11 @@ def extract(
     options = read_options(
         {**_common_options(url, tls, client, table, columns), "lease_s": lease_s, "timeout_s": timeout_s}
     )
-    schema = spark_schema(fetch_schema(options), options.columns)
-    partitions = pin(options, schema.fieldNames(), parse_where(where), n_parts or _parallelism(spark))
+    snapshot = take_snapshot(options)
+    with snapshot.released_on_error():
+        schema = spark_schema(snapshot.schema, options.columns)
+        selection = Selection(columns=tuple(schema.fieldNames()))
+        partitions = source_of(snapshot, where).partitions(selection, n_parts=n_parts or _parallelism(spark))
     indices = spark.range(0, len(partitions), 1, len(partitions))
     return indices.mapInArrow(partial(_extract_task, partitions, schema), schema)
 
@@ -250,9 +264,7 @@ def _parallelism(spark: SparkSession) -> int | None:
         return None
 
 
-def _extract_task(
-    partitions: tuple[ReadPartition, ...], schema: Any, batches: Iterable[Any]
-) -> Iterator[Any]:
+def _extract_task(partitions: list[AnyPartition], schema: Any, batches: Iterable[Any]) -> Iterator[Any]:
     for batch in batches:
         for index in batch.column(0).to_pylist():
             yield from partitions[index].batches(arrow_schema(schema))

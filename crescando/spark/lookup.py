@@ -1,26 +1,25 @@
-"""Primary key lookups that add a table's columns to a DataFrame.
+"""Lookups, which add the matching rows of a table to a DataFrame.
 
-Each task submits its keys as batches of point queries, which share scans. Spark performs no join,
-and only matching rows leave the cluster.
+Spark performs no join, and only matching rows leave the cluster; see `matching`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from functools import partial, reduce
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from crescando.errors import TypeMismatchError
-from crescando.expressions.expression import Expr, col, param
-from crescando.expressions.values.columns import column_from_list
+import numpy as np
+
+from crescando.errors import StatementError, TypeMismatchError
 from crescando.protocol.requests import Isolation
 from crescando.schema import TableSchema
-from crescando.spark.connections import ConnectionInfo, connected
-from crescando.spark.options import CLIENT, read_options
-from crescando.spark.reading import arrow_rows, arrow_schema, fetch_schema
+from crescando.spark.arrow import arrow_schema
+from crescando.spark.matching import Matcher
+from crescando.spark.options import CLIENT, ReadOptions, read_options
+from crescando.spark.snapshots import fetch_schema
 from crescando.spark.types import (
-    column_of,
     columns_of,
     data_type,
     fits,
@@ -35,10 +34,8 @@ if TYPE_CHECKING:
     from pyspark.sql import DataFrame
     from pyspark.sql.types import StructType
 
-Key = tuple[Any, ...]
-
-WINDOW = 8192
-"""Maximum queries in flight per task; far more than are needed to fill a shared scan."""
+BATCH_ROWS, BATCH_BYTES = 1 << 16, 32 << 20
+"""A task collects this much input for one scan, and returns at most as many rows at once."""
 
 
 def lookup(
@@ -53,10 +50,10 @@ def lookup(
     isolation: Isolation = "snapshot",
     timeout_s: float | None = None,
 ) -> DataFrame:
-    """Add columns of a table to a DataFrame, matching rows by the table's primary key.
+    """Add columns of a table to a DataFrame, matching rows by any columns, as a left join does.
 
-    Row order within partitions is preserved. A key that is missing, NULL or invalid for the key
-    column's type yields NULLs, as in a left join.
+    A row is repeated for each match, and the order within partitions is preserved. A key that is
+    missing, NULL or invalid for its column's type yields NULLs.
 
     Parameters
     ----------
@@ -65,9 +62,9 @@ def lookup(
     table : str
         The table to read.
     on : str, iterable of str, or mapping
-        The key columns: names common to both sides, or ``{DataFrame column: key column}``.
+        The key columns: names common to both sides, or ``{DataFrame column: table column}``.
     columns : iterable of str, or mapping, optional
-        The table columns to add, or ``{column: new name}``. Defaults to all non-key columns.
+        The table columns to add, or ``{column: new name}``. Defaults to all but those in ``on``.
     url, tls, client
         As for `load`.
     isolation : str
@@ -84,37 +81,25 @@ def lookup(
     Raises
     ------
     TypeMismatchError
-        If ``on`` is not the primary key, a key has an incompatible type, or an added
-        column's name already exists in ``df``.
+        If a key has an incompatible type, or an added column's name already exists in ``df``.
     UnknownColumnError
         If a column does not exist.
     """
     from pyspark.sql.types import StructField, StructType
 
-    options = read_options(
-        {
-            "url": url,
-            "tls": tls,
-            "client": client,
-            "table": table,
-            "timeout_s": timeout_s,
-        }
-    )
-    schema = fetch_schema(options)
-    keys = _keys(df.schema, schema, on)
-    names = _names(df.schema, schema, columns)
+    options = read_options({"url": url, "tls": tls, "client": client, "table": table, "timeout_s": timeout_s})
+    schema = _table_schema(options)
+    pairs = _pairs(on)
+    keys = _keys(schema, pairs.values())
+    positions = [_position(df.schema, name) for name in pairs]
+    for position, key in zip(positions, keys, strict=True):
+        _check_key(df.columns[position], df.schema[position].dataType, schema, key)
+    names = _names(df.columns, schema, keys, columns)
     found = spark_schema(schema, names)
     added = [StructField(f"added{index}", each.dataType, True) for index, each in enumerate(found.fields)]
-    task = partial(
-        _lookup_task,
-        options.target,
-        table,
-        keys,
-        tuple(names),
-        StructType(added),
-        isolation,
-        options.timeout_s,
-    )
+    fields = arrow_schema(StructType(added))
+    matcher = Matcher(options.target, table, keys, tuple(names), fields, isolation, options.timeout_s)
+    task = partial(_lookup_task, matcher, positions)
     # Columns are identified by position, since those of a join can share a name.
     source = numbered(df)
     return source.mapInArrow(task, StructType([*source.schema.fields, *added])).toDF(
@@ -122,67 +107,115 @@ def lookup(
     )
 
 
-def _keys(
-    frame: StructType, table: TableSchema, on: str | Iterable[str] | Mapping[str, str]
-) -> tuple[tuple[int, str], ...]:
-    """Validate `on` and return ``(DataFrame position, key column)`` pairs in primary key order."""
-    if isinstance(on, str):
-        pairs = {on: on}
-    elif isinstance(on, Mapping):
-        pairs = dict(on)
-    else:
-        pairs = {name: name for name in on}
+def lookup_udf(
+    table: str,
+    on: str | Iterable[str],
+    *,
+    columns: str | Iterable[str] | Mapping[str, str] | None = None,
+    url: str | None = None,
+    tls: Path | str | None = None,
+    client: str = CLIENT,
+    isolation: Isolation = "snapshot",
+    timeout_s: float | None = None,
+) -> Any:
+    """Return an Arrow UDF that looks up its arguments in a table. It requires Spark 4.1.
+
+    Call it in ``withColumn`` or ``select``, or pass it to ``spark.udf.register`` for SQL.
+
+    Parameters
+    ----------
+    table : str
+        The table to read.
+    on : str or iterable of str
+        The table's columns that the arguments must equal, in their order.
+    columns : str, iterable of str, or mapping, optional
+        As for `lookup`. A match is a struct of these columns, or a plain value if this is a string.
+    url, tls, client, isolation, timeout_s
+        As for `lookup`.
+
+    Returns
+    -------
+    UserDefinedFunction
+        If ``on`` includes the primary key, it returns the match or NULL. Otherwise it returns an array
+        of all matches, which may be empty.
+    """
+    from pyspark.sql.pandas.functions import arrow_udf
+    from pyspark.sql.types import ArrayType, StructType
+
+    options = read_options({"url": url, "tls": tls, "client": client, "table": table, "timeout_s": timeout_s})
+    schema = _table_schema(options)
+    keys = _keys(schema, _pairs(on).values())
+    names, struct = _names([], schema, keys, columns), StructType()
+    for name, field in zip(names.values(), spark_schema(schema, names), strict=True):
+        struct.add(name, field.dataType)
+    matcher = Matcher(
+        options.target, table, keys, tuple(names), arrow_schema(struct), isolation, options.timeout_s
+    )
+    is_struct = not isinstance(columns, str)
+    is_unique = bool(schema.primary_key) and set(schema.primary_key) <= set(keys)
+    match = struct if is_struct else struct[0].dataType
+    task = partial(_udf_task, matcher, schema, is_struct=is_struct, is_unique=is_unique)
+    # Spark would interpret the annotations of a function.
+    return arrow_udf(lambda *arrays: task(arrays), match if is_unique else ArrayType(match))  # type: ignore[call-overload]
+
+
+def _table_schema(options: ReadOptions) -> TableSchema:
+    schema = fetch_schema(options)
+    if schema.view:
+        raise StatementError(f"{schema.name!r} is a view: read it and join in Spark", sqlstate="42809")
+    return schema
+
+
+def _pairs(names: str | Iterable[str] | Mapping[str, str]) -> dict[str, str]:
+    if isinstance(names, Mapping):
+        return dict(names)
+    return {name: name for name in ([names] if isinstance(names, str) else names)}
+
+
+def _keys(table: TableSchema, names: Iterable[str]) -> tuple[str, ...]:
+    if not (keys := columns_of(table, names, "on")):
+        raise TypeMismatchError(f"a lookup in table {table.name!r} needs a column to match: list it in on")
+    return keys
+
+
+def _position(frame: StructType, name: str) -> int:
     names = frame.fieldNames()
-    pairs = {
-        resolve(df_name, names, "the DataFrame"): column_of(table, column).name
-        for df_name, column in pairs.items()
-    }
-    if sorted(pairs.values()) != sorted(table.primary_key):
-        wanted = ", ".join(table.primary_key) or "none defined"
+    name = resolve(name, names, "the DataFrame")
+    if names.count(name) > 1:
+        raise TypeMismatchError(f"the DataFrame has two columns {name!r}; rename the one that is not the key")
+    return names.index(name)
+
+
+def _check_key(name: str, spark_kind: Any, table: TableSchema, column: str) -> None:
+    if is_untyped(spark_kind):
+        return
+    kind, wanted = data_type(spark_kind, name), table.column(column).type
+    if not (
+        fits(kind, wanted)
+        or (not wanted.is_number and is_checked_by_value(kind, wanted))
+        or (kind.precision and wanted.precision)
+        or (kind.is_number and kind.descriptor.family == wanted.descriptor.family)
+    ):
         raise TypeMismatchError(
-            f"lookup must match by the primary key of table {table.name!r} ({wanted}), not by "
-            f"{', '.join(pairs.values()) or 'an empty key'}; join with extract() instead"
+            f"DataFrame column {name!r} is {kind.value}, but key column {column!r} of "
+            f"table {table.name!r} is {wanted.value}: cast it"
         )
-    df_names = {column: df_name for df_name, column in pairs.items()}
-    for column in table.primary_key:
-        if names.count(df_names[column]) > 1:
-            raise TypeMismatchError(
-                f"the DataFrame has two columns {df_names[column]!r}; rename the one that is not the key"
-            )
-        spark_kind = frame[df_names[column]].dataType
-        if is_untyped(spark_kind):
-            continue
-        kind = data_type(spark_kind, df_names[column])
-        wanted_kind = table.column(column).type
-        if not (
-            fits(kind, wanted_kind)
-            or (not wanted_kind.is_number and is_checked_by_value(kind, wanted_kind))
-            or (kind.precision and wanted_kind.precision)
-            or (kind.is_number and kind.descriptor.family == wanted_kind.descriptor.family)
-        ):
-            raise TypeMismatchError(
-                f"DataFrame column {df_names[column]!r} is {kind.value}, but key column {column!r} of "
-                f"table {table.name!r} is {wanted_kind.value}: cast it"
-            )
-    return tuple((names.index(df_names[column]), column) for column in table.primary_key)
 
 
 def _names(
-    frame: StructType, table: TableSchema, columns: Iterable[str] | Mapping[str, str] | None
+    existing: Sequence[str],
+    table: TableSchema,
+    keys: Sequence[str],
+    columns: Iterable[str] | Mapping[str, str] | None,
 ) -> dict[str, str]:
     """Map each table column to look up to its name in the result."""
-    if columns is None:
-        names = {name: name for name in table.column_names if name not in table.primary_key}
-    elif isinstance(columns, Mapping):
-        names = dict(columns)
-    else:
-        names = {name: name for name in ([columns] if isinstance(columns, str) else columns)}
+    names = _pairs([name for name in table.column_names if name not in keys] if columns is None else columns)
     if not names:
         raise TypeMismatchError(
             f"no columns to look up in table {table.name!r}: list at least one in columns"
         )
     names = dict(zip(columns_of(table, names), names.values(), strict=True))
-    taken = [name.lower() for name in frame.fieldNames()]
+    taken = [name.lower() for name in existing]
     for column, df_name in names.items():
         if df_name.lower() in taken:
             raise TypeMismatchError(
@@ -193,68 +226,55 @@ def _names(
     return names
 
 
-def _lookup_task(
-    target: ConnectionInfo,
-    table: str,
-    keys: tuple[tuple[int, str], ...],
-    columns: tuple[str, ...],
-    added: StructType,
-    isolation: Isolation,
-    timeout_s: float | None,
-    batches: Iterable[Any],
-) -> Iterator[Any]:
-    """The ``mapInArrow`` task: append the looked-up columns to each record batch."""
+def _lookup_task(matcher: Matcher, positions: Sequence[int], batches: Iterable[Any]) -> Iterator[Any]:
+    """The ``mapInArrow`` task: append the looked-up columns to each row, once for each match."""
     import pyarrow as pa
 
-    types = arrow_schema(added)
-    with connected(target, timeout_s) as store:
-        tests: list[Expr] = [col(column) == param(number) for number, (_, column) in enumerate(keys)]
-        where = reduce(lambda left, right: left & right, tests)
-        source = store.table_nowait(table).result(timeout_s)
-        statement = source.prepare_select([col(name) for name in columns], where, isolation=isolation)
-        for batch in batches:
-            wanted = list(zip(*(_values(pa, batch.column(index)) for index, _ in keys), strict=True))
-            rows = _rows(statement, wanted, timeout_s)
-            appended = [pa.nulls(len(wanted), field.type) for field in types]
-            if rows:
-                numbers = {key: number for number, key in enumerate(rows)}
-                values = zip(*rows.values(), strict=True)
-                found = arrow_rows(map(column_from_list, values, map(source.schema.column, columns)), types)
-                indices = pa.array(map(numbers.get, wanted), pa.int64())
-                appended = [each.combine_chunks().take(indices) for each in found.columns]
-            yield pa.RecordBatch.from_arrays(
-                [*batch.columns, *appended], schema=pa.schema([*batch.schema, *types])
-            )
+    for given in _collected(batches):
+        found, starts, counts = matcher.find([given.column(each) for each in positions])
+        bounds = np.append(0, np.cumsum(np.maximum(counts, 1)))
+        schema = pa.schema([*given.schema, *found.schema])
+        for first in range(0, bounds[-1], BATCH_ROWS):
+            outputs = np.arange(first, min(first + BATCH_ROWS, bounds[-1]))
+            inputs = np.searchsorted(bounds, outputs, "right") - 1
+            matches = pa.array(starts[inputs] + outputs - bounds[inputs], mask=counts[inputs] == 0)
+            columns = [*given.take(inputs).columns, *found.take(matches).columns]
+            yield from pa.Table.from_arrays(columns, schema=schema).to_batches()
 
 
-def _values(pa: Any, column: Any) -> list[Any]:
-    """Return a key column as Python values, with timestamps in UTC regardless of the session's time zone."""
-    if pa.types.is_timestamp(column.type) and column.type.tz is not None:
-        column = column.cast(pa.timestamp("us", "UTC"))
-    return [tuple(each) if isinstance(each, list) else each for each in column.to_pylist()]
+def _collected(batches: Iterable[Any]) -> Iterator[Any]:
+    """Combine record batches into pyarrow Tables, since each costs a scan."""
+    import pyarrow as pa
+
+    held, n_rows, n_bytes = [], 0, 0
+    for batch in batches:
+        held.append(batch)
+        n_rows, n_bytes = n_rows + batch.num_rows, n_bytes + batch.nbytes
+        if n_rows >= BATCH_ROWS or n_bytes >= BATCH_BYTES:
+            yield pa.Table.from_batches(held)
+            held, n_rows, n_bytes = [], 0, 0
+    if n_rows:
+        yield pa.Table.from_batches(held)
 
 
-def _rows(statement: Any, wanted: list[Key], timeout_s: float | None) -> dict[Key, tuple[Any, ...]]:
-    """Query each distinct non-NULL key, and return the rows found by key."""
-    distinct = [key for key in dict.fromkeys(wanted) if None not in key]
-    found: dict[Key, tuple[Any, ...]] = {}
-    for start in range(0, len(distinct), WINDOW):
-        window = distinct[start : start + WINDOW]
-        try:
-            handles = statement.many(window)
-        except TypeMismatchError:
-            window = [key for key in window if _is_valid(statement, key)]
-            handles = statement.many(window)
-        for key, handle in zip(window, handles, strict=True):
-            for row in handle.result(timeout_s):
-                found[key] = row
-    return found
+def _udf_task(
+    matcher: Matcher, table: TableSchema, arrays: Sequence[Any], *, is_struct: bool, is_unique: bool
+) -> Any:
+    import pyarrow as pa
+    from pyspark.sql.pandas.types import from_arrow_type
 
-
-def _is_valid(statement: Any, key: Key) -> bool:
-    """Return whether a key is a value of the key columns' types; no row can have any other."""
-    try:
-        statement.bind(key)
-    except TypeMismatchError:
-        return False
-    return True
+    if len(arrays) != len(matcher.keys):
+        raise TypeMismatchError(
+            f"the lookup in table {table.name!r} needs one argument for each of {', '.join(matcher.keys)}, "
+            f"but got {len(arrays)}"
+        )
+    for number, (array, key) in enumerate(zip(arrays, matcher.keys, strict=True), 1):
+        _check_key(f"argument {number}", from_arrow_type(array.type, prefer_timestamp_ntz=True), table, key)
+    found, starts, counts = matcher.find(arrays)
+    columns = [each.combine_chunks() for each in found.columns]
+    values = pa.StructArray.from_arrays(columns, fields=list(found.schema)) if is_struct else columns[0]
+    if is_unique:
+        return values.take(pa.array(starts, mask=counts == 0))
+    bounds = np.append(0, np.cumsum(counts))
+    matches = np.repeat(starts - bounds[:-1], counts) + np.arange(bounds[-1])
+    return pa.ListArray.from_arrays(pa.array(bounds, pa.int32()), values.take(matches))

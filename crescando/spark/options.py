@@ -52,6 +52,8 @@ class ReadOptions:
         How long the snapshot is retained after a task last read from it.
     timeout_s : float or None
         The timeout for each step.
+    query : str or None
+        A query to read. `table` is then empty.
     """
 
     target: ConnectionInfo
@@ -60,6 +62,7 @@ class ReadOptions:
     columns: tuple[str, ...] | None = None
     lease_s: float = READ_LEASE_S
     timeout_s: float | None = None
+    query: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +103,9 @@ class WriteOptions:
     primary_key: tuple[str, ...] = ()
     partition_key: str | None = None
     partition: Partition | Choice | None = None
+    epoch: int | None = None
+    add_columns: bool = False
+    ignore_nulls: bool = False
 
 
 def _seconds(name: str, text: object) -> float:
@@ -110,6 +116,12 @@ def _seconds(name: str, text: object) -> float:
     if not 0 < seconds < float("inf"):
         raise SpecError(f"option {name} must be a positive number of seconds, not {text!r}")
     return seconds
+
+
+def _count(name: str, given: object) -> int:
+    if not re.fullmatch(r"[0-9]{1,19}", str(given).strip()):
+        raise SpecError(f"option {name} must be a non-negative integer, not {given!r}")
+    return int(str(given))
 
 
 def _names(name: str, given: object) -> tuple[str, ...]:
@@ -159,23 +171,24 @@ def _json_object(name: str, given: object) -> dict[str, Any]:
     return found
 
 
-_COMMON: dict[str, Callable[[str, object], Any]] = {
+_CONNECTION: dict[str, Callable[[str, object], Any]] = {
     "url": _string,
     "tls": _string,
     "client": _string,
-    "table": _string,
-    "columns": _names,
-    "lease_s": _seconds,
     "timeout_s": _seconds,
 }
-_READ = {**_COMMON, "where": _string}
+_COMMON = {**_CONNECTION, "table": _string, "columns": _names, "lease_s": _seconds}
+_READ = {**_COMMON, "where": _string, "query": _string}
 _STREAM_ONLY = {"changes": _boolean, "keep": _one_of(get_args(Keep)), "retain_s": _seconds}
-_STREAM = {name: check for name, check in _READ.items() if name != "lease_s"} | _STREAM_ONLY
+_STREAM = {name: check for name, check in _READ.items() if name not in ("lease_s", "query")} | _STREAM_ONLY
 _WRITE = {
     **_COMMON,
     "write": _one_of(get_args(Write)),
     "rule": _one_of(get_args(Rule)),
     "job": _string,
+    "epoch": _count,
+    "add_columns": _boolean,
+    "ignore_nulls": _boolean,
     "confirm_overwrite": _string,
     "create_table": _boolean,
     "primary_key": _names,
@@ -185,10 +198,21 @@ _WRITE = {
 }
 
 
+def connection_options(given: Mapping[str, object]) -> tuple[ConnectionInfo, float | None]:
+    """Validate options that name no table; return the cluster and the timeout."""
+    parsed = _parse(given, _CONNECTION, "a connection", {}, None)
+    return _connection_info(parsed), parsed.get("timeout_s")
+
+
 def read_options(given: Mapping[str, object], *, defaults: Mapping[str, str] | None = None) -> ReadOptions:
     """Validate the options of a batch read; `defaults` and errors are as for `write_options`."""
     parsed = _parse(given, _READ, "a read", _WRITE | _STREAM, defaults)
     return ReadOptions(_connection_info(parsed), **parsed)
+
+
+def names_source(given: Mapping[str, object]) -> bool:
+    """Return whether options say what to read. Those of a catalog table's scan usually do not."""
+    return "table" in given or "query" in given
 
 
 def is_stream(given: Mapping[str, object]) -> bool:
@@ -240,6 +264,10 @@ def write_options(
         raise SpecError(f"option confirm_overwrite applies only to an overwrite, not to write={write!r}")
     if write != "insert" and "rule" in parsed:
         raise SpecError(f"option rule applies only to write='insert', not to write={write!r}")
+    if write != "upsert" and parsed.get("ignore_nulls"):
+        raise SpecError(f"option ignore_nulls applies only to write='upsert', not to write={write!r}")
+    if "epoch" in parsed and "job" not in parsed:
+        raise SpecError("option epoch requires the option job: set a name that is the same for every epoch")
     has_key = "primary_key" in parsed or "partition_key" in parsed
     if has_key and "create_table" not in parsed:
         raise SpecError("options primary_key and partition_key describe a new table: set create_table=true")
@@ -285,8 +313,10 @@ def _parse(
         parsed[lower] = reader(lower, value)
     if _is_directory(parsed.get("url")):
         parsed["url"] = parsed["tls"] = os.path.abspath(os.path.expanduser(parsed["url"]))
+    if "query" in parsed and parsed.setdefault("table", ""):
+        raise SpecError("the options table and query exclude each other: set only one")
     for name in ("url", "tls", "table"):
-        if name not in parsed:
+        if name in known and name not in parsed:
             instead = f", or the driver's {ENVIRONMENT[name]}" if name in ENVIRONMENT else ""
             raise SpecError(f"{what} needs the option {name}{instead}")
     return parsed

@@ -1,32 +1,41 @@
-"""Snapshot reads for Spark: the driver pins a table, and each task reads one part of the pin.
+"""Read a `Selection` from a snapshot, at once or in partitions that tasks read.
 
-A pin is a log entry (RB13 §5.4), so all tasks see the rows at its log position regardless of later writes.
-Tasks return Arrow record batches in exactly the types that Spark expects.
+A table has a partition for each part of its key ranges. A view or a query has only one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from inspect import signature
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from math import ceil
+from typing import Any
 
+from crescando.catalog.constraints import quoted
 from crescando.client.bulk.pin import bind_read, decode_read, encode_read, read_part
-from crescando.client.data.arrow_results import result_array
+from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import checked_timeout
-from crescando.errors import SnapshotExpiredError, TypeMismatchError
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.statement.ranges import intersect
+from crescando.errors import CrescandoError, SpecError
 from crescando.expressions.binder.arguments import expr
-from crescando.expressions.expression import Expr, col
-from crescando.protocol.pins import PinnedPart, PinTicket
-from crescando.schema import TableSchema
+from crescando.expressions.binder.template import AggregateCall
+from crescando.expressions.draws import with_fixed_draws
+from crescando.expressions.expression import Expr, Ordering, col, connect
+from crescando.protocol.pins import PART_BYTES, PARTS_MAX, PinnedPart, PinnedRange, PinTicket
+from crescando.schema import DataType
+from crescando.spark.arrow import arrow_rows
 from crescando.spark.connections import ConnectionInfo, connected
-from crescando.spark.files import once
-from crescando.spark.options import ReadOptions
-from crescando.spark.types import check_read
+from crescando.spark.selection import Aggregate, Fragment, Selection
+from crescando.spark.snapshots import Snapshot, check_where, explained_expiry
+from crescando.spark.snapshots import fetch_schema as fetch_schema  # Earlier releases have it here.
+from crescando.types import KeyRange, Scope
 
-if TYPE_CHECKING:
-    from pyspark.sql.types import StructType
+TASK_BYTES_MIN = 4 << 20
+"""A read gets a task for each of Spark's cores only if each has this much to do."""
+
+BATCH_ROWS = 1 << 15
+"""The size of the batches in which a query's result reaches Spark."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,24 +51,38 @@ class ReadPartition:
     def batches(self, schema: Any) -> Iterator[Any]:
         """Read the part and yield record batches cast to the pyarrow `schema`."""
         ticket, part = PinTicket.decode(self.ticket), PinnedPart.decode(self.part)
-        try:
-            with connected(self.target, self.timeout_s) as store:
-                dispatcher = store._dispatcher
-                timeout_s = checked_timeout(self.timeout_s, dispatcher.timeout_s)
-                for answer in read_part(dispatcher, ticket, part, decode_read(self.read), timeout_s):
-                    if len(answer):
-                        yield from arrow_rows(answer._columns, schema).to_batches()
-        except SnapshotExpiredError as error:
-            raise SnapshotExpiredError(
-                f"{error.reason} (a DataFrame keeps its snapshot: call load() or extract() again for a "
-                "new one; the option lease_s sets the lease)"
-            ) from None
+        with explained_expiry(), connected(self.target, self.timeout_s) as store:
+            dispatcher = store._dispatcher
+            timeout_s = checked_timeout(self.timeout_s, dispatcher.timeout_s)
+            for answer in read_part(dispatcher, ticket, part, decode_read(self.read), timeout_s):
+                if len(answer):
+                    yield from arrow_rows(answer._columns, schema).to_batches()
 
 
-def fetch_schema(options: ReadOptions) -> TableSchema:
-    """Fetch the schema of the table to read. Raise `UnknownTableError` if it does not exist."""
-    with connected(options.target, options.timeout_s) as store:
-        return store.table_nowait(options.table).result(options.timeout_s).schema
+@dataclass(frozen=True, slots=True)
+class QueryPartition:
+    """A query of an encoded `Snapshot`, picklable."""
+
+    snapshot: bytes
+    sql: str
+    params: dict[str, object]
+
+    def answer(self) -> Answer:
+        """Run the query."""
+        snapshot = Snapshot.decode(self.snapshot)
+        with snapshot.opened() as pinned:
+            return snapshot.clock.run(
+                partial(pinned.sql, self.sql, self.params, timeout_s=snapshot.timeout_s)
+            )
+
+    def batches(self, schema: Any) -> Iterator[Any]:
+        """Run the query and yield record batches cast to the pyarrow `schema`."""
+        answer = self.answer()
+        for start in range(0, len(answer), BATCH_ROWS):
+            yield from arrow_rows(answer.slice(start, start + BATCH_ROWS)._columns, schema).to_batches()
+
+
+AnyPartition = ReadPartition | QueryPartition
 
 
 def parse_where(where: str | Expr | None) -> Expr | None:
@@ -67,65 +90,141 @@ def parse_where(where: str | Expr | None) -> Expr | None:
     return expr(where) if isinstance(where, str) else where
 
 
-def pin(
-    options: ReadOptions, columns: Iterable[str], where: Expr | None, n_parts: int | None = None
-) -> tuple[ReadPartition, ...]:
-    """Pin the table and return one `ReadPartition` per task. By default, their number depends on its size."""
-    with connected(options.target, options.timeout_s) as store, ExitStack() as undo:
-        # Spark does not report the end of a read, so the pin expires with its lease, which tasks renew.
-        pinned = store.pin(options.table, lease_s=options.lease_s, timeout_s=options.timeout_s)
-        undo.enter_context(pinned)
-        parts, ticket = pinned.parts(options.table, n_parts), pinned.ticket
-        # Bound once, so that every task of every action has the same now() and random().
-        request = bind_read(store._dispatcher, ticket.schema(options.table), list(map(col, columns)), where)
-        encoded, read = ticket.encode(), encode_read(request)
-        undo.pop_all()
-    return tuple(
-        ReadPartition(options.target, encoded, part.encode(), read, options.timeout_s) for part in parts
-    )
+def source_of(snapshot: Snapshot, where: str | Expr | None) -> TableSource | QuerySource:
+    """Return the rows of a snapshot that match the user's own predicate."""
+    return QuerySource(snapshot, where) if snapshot.schema.view else TableSource(snapshot, where)
 
 
-def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[ReadPartition, ...]:
-    """Pin the table when a frame is first planned, and return the same partitions for every later plan."""
+class TableSource:
+    """The rows of a table."""
 
-    def first_plan() -> list[list[bytes]]:
-        columns = check_read(schema, fetch_schema(options))
-        return [
-            [each.ticket, each.part, each.read] for each in pin(options, columns, parse_where(options.where))
-        ]
+    def __init__(self, snapshot: Snapshot, where: str | Expr | None) -> None:
+        self._snapshot, self._table, self.name = snapshot, snapshot.schema, snapshot.schema.name
+        self._ranges = snapshot.ranges[self._table.id]
+        self._n_rows = sum(each.n_rows[0] for each in self._ranges)
+        self._conditions = []
+        if (parsed := parse_where(where)) is not None:
+            row_key = self._table.primary_key or self._table.column_names
+            self._conditions.append(with_fixed_draws(parsed, snapshot.seed, row_key))
 
-    return tuple(
-        ReadPartition(options.target, ticket, part, read, options.timeout_s)
-        for ticket, part, read in once(f"frame-{frame_id}", first_plan)
-    )
+    def check(self, filters: Sequence[Fragment]) -> None:
+        """Raise `StatementError` unless the store accepts these filters."""
+        if (where := self._where(filters)) is not None:
+            check_where(self._table, where)
 
+    def row_bytes(self, columns: Sequence[str]) -> int:
+        """Estimate the size of a row with these columns. Any of them may hold all of the table's strings."""
+        n_bytes = 8 * len(columns)
+        if any(self._table.column(name).type.is_textual for name in columns):
+            stored = sum(each.n_bytes[0] for each in self._ranges) // max(self._n_rows, 1)
+            n_bytes += max(0, stored - sum(PHYSICAL[x.type].itemsize + 1 for x in self._table.columns))
+        return n_bytes
 
-def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:
-    """Return the columns of a result as a pyarrow Table with the given fields."""
-    import pyarrow as pa
-
-    def converted(column: Any, field: Any) -> Any:
-        wanted = {
-            column.type: field.type,
-            column.type.descriptor.element: getattr(field.type, "value_type", None),
-        }
-        array = result_array(field.name, column, lambda kind: wanted[kind] == pa.string())
+    def count(self, selection: Selection) -> int | None:
+        """Return about how many rows match; None if that is unknown."""
+        if not (self._conditions or selection.filters):
+            return self._n_rows
+        counting = Selection(selection.filters, aggregates=(Aggregate("count", None, DataType.INT64),))
         try:
-            return array.cast(field.type)
-        except pa.ArrowInvalid as error:
-            problem = (
-                f"a value does not fit {field.type} exactly; declare more digits, or read it as a string"
+            return int(self.read(counting).rows()[0][0])
+        except CrescandoError:  # The tasks report it, unless the engine just cannot query a pin.
+            return None
+
+    def read(self, selection: Selection) -> Answer:
+        """Read a whole result."""
+        snapshot = self._snapshot
+        with snapshot.opened() as pinned:
+            table = pinned.table(self.name)
+            if selection.columns:
+                read = partial(
+                    table.select, list(map(col, selection.columns)), order_by=self._order(selection)
+                )
+            else:
+                keys = [each.expression.alias(f"key{index}") for index, each in enumerate(selection.keys)]
+                calls: dict[str, Any] = {
+                    f"value{index}": AggregateCall(
+                        function, None if argument is None else argument.expression
+                    )
+                    for index, (function, argument, _) in enumerate(selection.aggregates)
+                }
+                if calls:
+                    read = partial(table.aggregate, group_by=keys or None, **calls)
+                else:
+                    read = partial(table.select, keys, distinct=True)
+            where = self._where(selection.filters)
+            return snapshot.clock.run(
+                partial(read, where=where, limit=selection.limit, timeout_s=snapshot.timeout_s)
             )
-            raise TypeMismatchError.of_value(field.name, None, problem, "22003") from error
 
-    schema = pa.schema(fields)
-    return pa.Table.from_arrays(list(map(converted, columns, schema)), schema=schema)
+    def partitions(
+        self, selection: Selection, n_rows: int | None = None, n_parts: int | None = None
+    ) -> list[AnyPartition]:
+        """Divide the key ranges that can have matching rows, by default according to the result's size."""
+        snapshot, columns = self._snapshot, list(map(col, selection.columns))
+        n_bytes = (self._n_rows if n_rows is None else n_rows) * self.row_bytes(selection.columns)
+        if n_parts is None and (n_cores := snapshot.parallelism):
+            n_waves = ceil(n_bytes / PART_BYTES / n_cores)
+            n_parts = max(1, min(n_waves * n_cores, n_bytes // TASK_BYTES_MIN, PARTS_MAX))
+        with snapshot.opened() as pinned:
+            where = self._where(selection.filters)
+            request = snapshot.clock.run(bind_read, pinned._dispatcher, self._table, columns, where)
+            pinned._ranges = {self._table.id: _narrowed(self._ranges, request.ranges) or self._ranges[:1]}
+            parts = pinned.parts(self.name, n_parts)
+        needed = [each for each in parts if intersect(request.ranges, (each.key_range,))] or parts[:1]
+        ticket, read = snapshot.ticket.encode(), encode_read(request)
+        return [ReadPartition(snapshot.target, ticket, x.encode(), read, snapshot.timeout_s) for x in needed]
+
+    def _where(self, filters: Sequence[Fragment]) -> Expr | None:
+        conditions = [*self._conditions, *(each.expression for each in filters)]
+        return connect("and", *conditions) if conditions else None
+
+    def _order(self, selection: Selection) -> list[Ordering] | None:
+        """Complete the order of a limited read, so that all actions of a frame get the same rows."""
+        if selection.limit is None:
+            return None
+        order = [Ordering(x.value.expression, x.is_descending, x.are_nulls_first) for x in selection.order]
+        return order + [col(name).asc() for name in self._table.primary_key] or None
 
 
-def arrow_schema(schema: StructType) -> Any:
-    """Return the Arrow schema that Spark expects for a Spark schema."""
-    from pyspark.sql.pandas.types import to_arrow_schema
+def _narrowed(ranges: Sequence[PinnedRange], scope: Scope) -> list[PinnedRange]:
+    """Return the stretch of each range that covers its share of a scope."""
+    return [
+        each._replace(key_range=KeyRange(common[0].low, common[-1].high))
+        for each in ranges
+        if (common := intersect(scope, (each.key_range,)))
+    ]
 
-    # Older Spark versions have no such parameter and always use UTC.
-    zone: dict[str, Any] = {"timezone": "UTC"} if "timezone" in signature(to_arrow_schema).parameters else {}
-    return to_arrow_schema(schema, **zone)
+
+class QuerySource:
+    """The result of a view or query. The methods are those of `TableSource`."""
+
+    def __init__(self, snapshot: Snapshot, where: str | Expr | None) -> None:
+        self._snapshot, view = snapshot, snapshot.schema
+        self.name = view.name
+        # A line break ends any comment.
+        self._relation = quoted(view.name) if view in snapshot.ticket.tables else f"({view.view}\n) AS query"
+        if isinstance(where, Expr):
+            raise SpecError(f"{view.name!r} is a view: pass the predicate as an SQL string")
+        if where is not None:
+            check_where(view, expr(where))
+            self._relation = f"(SELECT * FROM {self._relation} WHERE {where}\n) AS matching"
+
+    def check(self, filters: Sequence[Fragment]) -> None:
+        check_where(self._snapshot.schema, connect("and", *(each.expression for each in filters)))
+
+    def row_bytes(self, columns: Sequence[str]) -> int:
+        return 8 * len(columns)
+
+    def count(self, selection: Selection) -> int | None:
+        return None  # Counting would cost as much as the query.
+
+    def read(self, selection: Selection) -> Answer:
+        return self._partition(selection).answer()
+
+    def partitions(
+        self, selection: Selection, n_rows: int | None = None, n_parts: int | None = None
+    ) -> list[AnyPartition]:
+        return [self._partition(selection)]
+
+    def _partition(self, selection: Selection) -> QueryPartition:
+        return QueryPartition(self._snapshot.encode(), *selection.statement(self._relation))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
 from crescando.spark.environment import publish
-from crescando.spark.scan_rule import install
+from crescando.spark.pushdown.scan_rule import install
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -24,8 +24,9 @@ SETTINGS = {
 def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     """Apply the recommended settings to a Spark session builder.
 
-    In the session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``,
-    and, in Spark 4.3 and newer without Spark Connect, each scan of a catalog table can have its own options.
+    In the session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
+    In Spark 4.3 and newer without Spark Connect, it also pushes filters, columns, limits and aggregates to
+    the store, and each scan of a catalog table can have its own options.
 
     Parameters
     ----------

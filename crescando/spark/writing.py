@@ -27,10 +27,10 @@ from crescando.errors import (
     UnknownTableError,
     ValueTooLongError,
 )
-from crescando.schema import LENGTH_CHECK, TableSchema
+from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import WriteOptions
-from crescando.spark.types import check_write, resolve, table_schema
+from crescando.spark.types import check_write, data_type, resolve, table_schema
 from crescando.types import NAMELESS
 
 if TYPE_CHECKING:
@@ -67,7 +67,10 @@ def begin(
     `job` applies only if the options name none. `epoch` numbers the load within its job.
     """
     with connected(options.target, options.timeout_s) as store:
-        columns = check_write(frame, _target_schema(store, options, frame), options.write, options.columns)
+        table = _target_schema(store, options, frame)
+        if options.add_columns:
+            table = _add_columns(store, options, frame, table)
+        columns = check_write(frame, table, options.write, options.columns)
         return store.begin_load(
             options.table,
             job=options.job or job or f"{NAMELESS}spark-{uuid.uuid4()}",
@@ -75,6 +78,7 @@ def begin(
             write=options.write,
             rule=options.rule,
             columns=columns,
+            ignore_nulls=options.ignore_nulls,
             lease_s=options.lease_s,
             timeout_s=options.timeout_s,
         ).ticket
@@ -103,6 +107,29 @@ def _target_schema(store: Store[Any], options: WriteOptions, frame: StructType) 
         with suppress(UnknownTableError):
             return store.table_nowait(options.table).result(options.timeout_s).schema
         raise
+
+
+def _add_columns(
+    store: Store[Any], options: WriteOptions, frame: StructType, table: TableSchema
+) -> TableSchema:
+    """Add the columns that only the DataFrame has, and return the table's new schema."""
+    known = {name.lower() for name in table.column_names}
+    new = {each.name.lower(): each for each in frame.fields if each.name.strip().lower() not in known}
+    added = [ColumnDef(each.name, data_type(each.dataType, each.name)) for each in new.values()]
+    # A write that cannot start must not leave columns behind.
+    extended = msgspec.structs.replace(table, columns=(*table.columns, *added))
+    check_write(frame, extended, options.write, options.columns)
+    for column in added:
+        try:
+            store.table(table.name).add_column(column.name, column.type, timeout_s=options.timeout_s)
+        except (RefusedError, StatementError):
+            # A concurrent job may have added it.
+            if (
+                column.name
+                not in store.table_nowait(table.name).result(options.timeout_s).schema.column_names
+            ):
+                raise
+    return store.table_nowait(table.name).result(options.timeout_s).schema
 
 
 def stage(

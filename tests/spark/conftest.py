@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -143,3 +144,16 @@ def store(certs: Path) -> Iterator[Store[Cluster]]:
 def at(store: Store[Cluster], certs: Path) -> dict[str, str]:
     """The options that lead to the store, and give it the time that a busy machine takes."""
     return {"url": store.serve(tls=certs), "tls": str(certs), "timeout_s": str(PATIENCE_S)}
+
+
+@contextmanager
+def settings(spark, changed):
+    """Change settings of the session within a block."""
+    former = {name: spark.conf.get(name) for name in changed}
+    try:
+        for name, value in changed.items():
+            spark.conf.set(name, value)
+        yield
+    finally:
+        for name, value in former.items():
+            spark.conf.set(name, value)

@@ -6,7 +6,7 @@ from pyspark.sql.types import LongType, StructField, StructType
 
 from crescando.errors import SpecError
 from crescando.spark import catalog, configure
-from crescando.spark.scan_rule import is_spark_4_3
+from crescando.spark.catalog import is_spark_4_3
 from pyspark_crescando import DefaultSource
 from tests.scale import full_only, scaled
 from tests.spark.tables import fresh, keyed

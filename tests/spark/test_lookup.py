@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import random
+from decimal import Decimal
 from typing import TYPE_CHECKING
 
+import pyarrow as pa
 import pytest
 from pyspark.sql import functions as F  # noqa: N812
 
 from crescando import Store, TableSchema
 from crescando.cluster.embedded import Cluster
 from crescando.errors import TypeMismatchError, UnknownColumnError
+from crescando.expressions.expression import col, connect, param
 from crescando.schema import ColumnDef, DataType
-from crescando.spark import lookup
+from crescando.spark import lookup, lookup_udf, matching
+from crescando.spark.options import connection_options
+from tests.spark import programs
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows
 
 if TYPE_CHECKING:
@@ -96,8 +101,8 @@ def test_a_lookup_that_cannot_be_is_an_error_of_the_call(
     spark: SparkSession, at: dict[str, str], table: str
 ) -> None:
     frame = spark.createDataFrame([(1, "x", 1.5)], "id bigint, name string, x double")
-    with pytest.raises(TypeMismatchError, match=r"by the primary key of table .* \(id\), not by name"):
-        lookup(frame, table, "name", columns=["price"], **at)
+    with pytest.raises(TypeMismatchError, match="needs a column to match"):
+        lookup(frame, table, [], columns=["price"], **at)
     with pytest.raises(TypeMismatchError, match=r"already has a column 'name': rename it"):
         lookup(frame, table, "id", **at)
     with pytest.raises(UnknownColumnError, match="did you mean 'price'"):
@@ -106,3 +111,65 @@ def test_a_lookup_that_cannot_be_is_an_error_of_the_call(
         lookup(frame, table, "idd", columns=["price"], **at)
     with pytest.raises(TypeMismatchError, match=r"is float64, but key column 'id' .* is int64: cast it"):
         lookup(frame, table, {"x": "id"}, columns=["price"], **at)
+
+
+def test_any_column_matches_like_a_left_join(spark, at, table):
+    keys = spark.createDataFrame(
+        list(enumerate(["n\u00e4me 1", None, "", "none", "n\u00e4me 1"])), "n int, name string"
+    )
+    ids = [
+        [x["id"] for x in hard_rows() if name is not None and x["name"] == name] for _, name in keys.collect()
+    ]
+    found = lookup(keys, table, "name", columns=["id"], **at).select("n", "id").collect()
+    assert sorted(found) == [(n, each) for n, matches in enumerate(ids) for each in matches or [None]]
+    named = keys.withColumn("ids", lookup_udf(table, "name", columns="id", **at)("name"))
+    assert [sorted(row.ids) for row in named.collect()] == ids
+    spark.udf.register("row_of", lookup_udf(table, "id", columns={"tiny": "t", "flag": "f"}, **at))
+    assert spark.sql("SELECT row_of(1).t, row_of(2), row_of(99), row_of(NULL)").first() == (
+        127,
+        (None, None),
+        None,
+        None,
+    )
+
+
+@pytest.fixture(scope="module")
+def find(store, at):
+    with store.subsession(dialect="postgres") as postgres:
+        programs.create_table(postgres, "matched")
+
+    def matching_ids(names, keys):
+        fields = pa.schema([("id", pa.int64())])
+        matcher = matching.Matcher(
+            connection_options(at)[0], "matched", names, ("id",), fields, "snapshot", 60
+        )
+        found, starts, counts = matcher.find([pa.array(each) for each in zip(*keys, strict=True)])
+        return [sorted(found["id"][x : x + n].to_pylist()) for x, n in zip(starts, counts, strict=True)]
+
+    return matching_ids
+
+
+@pytest.mark.parametrize("first", programs.COLUMNS)
+def test_keys_of_every_type_match_as_in_a_query(store, find, first, monkeypatch):
+    rng = random.Random(first)
+    monkeypatch.setattr(matching, "KEY_BYTES_MAX", rng.choice([40, 4000]))
+    for names in [(first,), (first, rng.choice([x for x in programs.COLUMNS if x != first]))]:
+        keys = [[rng.choice([None, *programs.COLUMNS[name][1]]) for name in names] for _ in range(15)]
+        where = connect("and", *(col(name) == param(n) for n, name in enumerate(names)))
+        expected = [store.table("matched").select(["id"], where, key).column("id") for key in keys]
+        assert find(names, keys) == list(map(sorted, expected))
+
+
+@pytest.mark.parametrize(
+    ("name", "key"),
+    [
+        ("small", 2**16),
+        ("price", Decimal("0.101")),
+        ("wide", Decimal("1e-11")),
+        ("single", 0.1),
+        ("token", "x"),
+        ("mood", "x"),
+    ],
+)
+def test_a_key_that_no_row_can_have_matches_none(find, name, key):
+    assert find((name,), [(key,)]) == [[]]

@@ -11,8 +11,8 @@ from pyspark.sql.pandas import types as pandas_types
 
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DECIMALS, ColumnDef, DataType, TableSchema
+from crescando.spark.arrow import arrow_schema
 from crescando.spark.options import write_options
-from crescando.spark.reading import arrow_schema
 from crescando.spark.types import (
     check_read,
     check_write,

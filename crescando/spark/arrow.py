@@ -1,0 +1,68 @@
+"""Convert results to exactly the Arrow types that Spark expects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from inspect import signature
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from crescando.client.data.arrow_results import result_array
+from crescando.client.data.arrow_stored import stored_arrow
+from crescando.engine.statement.shape import Column
+from crescando.errors import TypeMismatchError
+from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from pyspark.sql.types import StructType
+
+
+def expanded_bytes(columns: Iterable[Column]) -> int:
+    """Return about the size of columns in Arrow, where equal strings are repeated."""
+    n_bytes = 0
+    for column in columns:
+        n_bytes += column.values.nbytes
+        if column.type.is_textual:
+            codes = column.values if column.valid is None else column.values[column.valid]
+            n_bytes += int(np.diff(column.strings.offsets)[codes].sum())
+    return n_bytes
+
+
+def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:
+    """Return the columns of a result as a pyarrow Table with the given fields."""
+    import pyarrow as pa
+
+    def converted(column: Any, field: Any) -> Any:
+        if column.type.is_textual and not column.type.is_packed and 0 < len(column.strings) < len(column):
+            # Arrow repeats strings much faster than NumPy, and a worker loads no compiled kernels.
+            entries = Column(column.type, np.arange(len(column.strings)), None, column.strings)
+            return converted(entries, field).take(stored_arrow(pa, _codes(column)))
+        wanted = {
+            column.type: field.type,
+            column.type.descriptor.element: getattr(field.type, "value_type", None),
+        }
+        array = result_array(field.name, column, lambda kind: wanted[kind] == pa.string())
+        try:
+            return array.cast(field.type)
+        except pa.ArrowInvalid as error:
+            problem = (
+                f"a value does not fit {field.type} exactly; declare more digits, or read it as a string"
+            )
+            raise TypeMismatchError.of_value(field.name, None, problem, "22003") from error
+
+    schema = pa.schema(fields)
+    return pa.Table.from_arrays(list(map(converted, columns, schema)), schema=schema)
+
+
+def _codes(column: Column) -> Column:
+    return Column(DataType.INT32, column.values, column.valid)
+
+
+def arrow_schema(schema: StructType) -> Any:
+    """Return the Arrow schema that Spark expects for a Spark schema."""
+    from pyspark.sql.pandas.types import to_arrow_schema
+
+    # Older Spark versions have no such parameter and always use UTC.
+    zone: dict[str, Any] = {"timezone": "UTC"} if "timezone" in signature(to_arrow_schema).parameters else {}
+    return to_arrow_schema(schema, **zone)

@@ -1,0 +1,84 @@
+"""Declare all tables and views of a store in Spark's catalog."""
+
+from __future__ import annotations
+
+import logging
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from crescando.spark.connections import connected
+from crescando.spark.options import CLIENT, connection_options
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+logger = logging.getLogger(__name__)
+
+
+def declare_tables(
+    spark: SparkSession,
+    *,
+    database: str | None = None,
+    url: str | None = None,
+    tls: Path | str | None = None,
+    client: str = CLIENT,
+    timeout_s: float | None = None,
+) -> dict[str, str]:
+    """Declare every table and view of a store in Spark's catalog, so that ``spark.sql`` can read them.
+
+    Call it again after a schema change: it replaces earlier declarations. If a table of another format or a
+    view has the name, it logs a warning and skips that table.
+
+    Parameters
+    ----------
+    spark : SparkSession
+        The session whose catalog receives the declarations.
+    database : str, optional
+        Spark's database for the store's default schema; the current one by default. Another schema gets the
+        database ``<schema>``, or ``<database>_<schema>`` if this is set. Missing databases are created.
+    url, tls, client, timeout_s
+        As for `load`.
+
+    Returns
+    -------
+    dict of str to str
+        Spark's name for each declared name of the store. It is in lower case, with an underscore for each
+        character that is not an ASCII letter or digit.
+    """
+    given = {"url": url, "tls": tls, "client": client, "timeout_s": timeout_s}
+    target, timeout_s = connection_options(given)
+    with connected(target, timeout_s) as store:
+        names = {*store.tables(timeout_s=timeout_s), *store.views(timeout_s=timeout_s)}
+        tables = [each for name, each in sorted(store.schemas().items()) if name in names]
+    options = {"url": target.url, "tls": target.tls}
+    options |= {name: str(value) for name, value in given.items() if value is not None}
+    declared: dict[str, str] = {}
+    for table in tables:
+        parts = filter(None, (database, table.namespace.prefix.rstrip(".")))
+        owner = _plain("_".join(parts) or spark.catalog.currentDatabase())
+        name, quoted = f"{owner}.{_plain(table.local_name)}", f"`{owner}`.`{_plain(table.local_name)}`"
+        if name in declared.values() or _is_foreign(spark, quoted):
+            logger.warning(
+                "table %r is not declared, because %s is taken; use CREATE TABLE", table.name, name
+            )
+            continue
+        spark.sql(f"CREATE DATABASE IF NOT EXISTS `{owner}`")
+        spark.sql(f"DROP TABLE IF EXISTS {quoted}")
+        spark.catalog.createTable(quoted, None, "crescando", None, None, **options, table=table.name)
+        declared[table.name] = name
+    return declared
+
+
+def _plain(name: str) -> str:
+    """Return a name that Spark's catalog accepts."""
+    return re.sub(r"[^a-z0-9]", "_", name.lower())
+
+
+def _is_foreign(spark: SparkSession, name: str) -> bool:
+    """Return whether a name belongs to anything but a declaration. Dropping that could delete data."""
+    if not spark.catalog.tableExists(name):
+        return False
+    details = {row[0]: row[1] for row in spark.sql(f"DESCRIBE TABLE EXTENDED {name}").collect()}
+    # Spark shows the format of a Python data source as its name.
+    return str(details.get("Provider", details.get("Name"))).lower() != "crescando"

@@ -1,0 +1,8 @@
+"""Let the store run the filters, projections, limits and aggregates of ordinary Spark code.
+
+Spark caches one plan for all scans of a Python data source, so such a source can push nothing safely. An
+optimizer rule therefore replaces it with a table that has Spark's Java interfaces for pushdown. That table
+decides nothing: it passes Spark's offers to the driver's Python process.
+
+Reading order: scan_rule, ScanRule.java, StoreTable.java, planner, translation.
+"""

@@ -1,0 +1,88 @@
+"""Generated programs return the same rows from the store as from Parquet."""
+
+import random
+from collections import Counter
+
+import pytest
+from pyspark.sql import functions as F  # noqa: N812
+
+from crescando.spark import extract
+from crescando.spark.pushdown import planner, translation
+from tests.scale import full_only, scaled
+from tests.spark.conftest import settings
+from tests.spark.programs import COLUMNS, NUMBERS, Program, column, create_table, rows_of
+
+BATCH = scaled(15, 50)
+ZONES = ["UTC", "America/New_York", "Asia/Kathmandu"]
+SOURCES = [{"table": "programs"}] * 3 + [
+    {"table": "programs_view"},
+    {"query": "SELECT * FROM programs; -- all"},
+]
+
+
+@pytest.fixture(scope="module")
+def parquet(spark, store, at, tmp_path_factory):
+    with store.subsession(dialect="postgres") as postgres:
+        create_table(postgres, "programs")
+        postgres.sql("CREATE VIEW programs_view AS SELECT * FROM programs")
+    path = str(tmp_path_factory.mktemp("programs") / "rows")
+    extract(spark, "programs", **at).coalesce(1).write.parquet(path)
+    return spark.read.parquet(path)
+
+
+def differences(spark, at, parquet, seeds, monkeypatch):
+    # Frames are reused, so that one program's pushdown could leak into the next.
+    frames = [spark.read.format("crescando").load(**at, **each) for each in SOURCES]
+    carried_bytes = planner.CARRIED_BYTES
+    for seed in seeds:
+        rng = random.Random(f"settings {seed}")
+        monkeypatch.setattr(planner, "CARRIED_BYTES", carried_bytes if rng.random() < 0.8 else 200)
+        chosen = {
+            "spark.sql.session.timeZone": rng.choice(ZONES),
+            "spark.sql.ansi.enabled": rng.random() < 0.7,
+            "spark.sql.parquet.filterPushdown": False,  # Parquet's statistics omit NaN.
+        }
+        with settings(spark, chosen):
+            frame = rng.choice(frames)
+            found, expected = Program(seed).run(frame), Program(seed).run(parquet)
+            if found != expected:
+                print(seed, chosen, list(found[1] - expected[1])[:3], list(expected[1] - found[1])[:3])
+                Program(seed).result(frame).explain()
+                yield seed
+
+
+@pytest.mark.parametrize("first", scaled([0], range(0, 500, BATCH)))
+def test_programs_agree(spark, at, parquet, first, monkeypatch, caplog):
+    pushed, describe = Counter(), planner._Scan._description
+
+    def counted(scan, selection, outcome):
+        pushed.update(each.partition(":")[0] for each in [*selection.explained(), outcome])
+        return describe(scan, selection, outcome)
+
+    monkeypatch.setattr(planner._Scan, "_description", counted)
+    caplog.set_level("INFO", planner.__name__)
+    assert list(differences(spark, at, parquet, range(first, first + BATCH), monkeypatch)) == []
+    print(dict(pushed), [each.getMessage()[:150] for each in caplog.records if each.name == planner.__name__])
+    assert {"PushedFilters", "Rows", "Tasks"} <= pushed.keys()
+
+
+@pytest.mark.parametrize(
+    "planted", scaled([{"<=": "<", ">": ">="}], [{"<=": "<"}, {"<>": "IS DISTINCT FROM"}])
+)
+def test_a_planted_translation_is_found(spark, at, parquet, planted, monkeypatch):
+    monkeypatch.setattr(translation, "COMPARISONS", translation.COMPARISONS | planted)
+    assert next(differences(spark, at, parquet, range(500), monkeypatch), None) is not None
+
+
+@full_only
+@pytest.mark.parametrize("source", [SOURCES[0], SOURCES[-1]])
+@pytest.mark.parametrize("name", COLUMNS)
+def test_every_aggregate_of_every_type_agrees(spark, at, parquet, name, source):
+    frame, value = spark.read.format("crescando").load(**at, **source), column(name)
+    totals = [F.min(value), F.max(value), F.count(value), *[F.sum(value)] * (name in NUMBERS)]
+    for query in (
+        lambda rows: rows.groupBy("small", "medium").agg(*totals),
+        lambda rows: rows.where("id < 0").agg(*totals),
+        lambda rows: rows.groupBy(value).agg(F.avg("single"), F.avg("large"), F.count_distinct(value)),
+    ):
+        assert rows_of(query(frame)) == rows_of(query(parquet))
