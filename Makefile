@@ -33,9 +33,9 @@ help: ## List the targets
 demo: $(VENV)/.demo ## Compare ad hoc queries on real flights with SQLite, then run a failure drill
 	$(BIN)/python -m crescando demo
 
-demo-spark: $(VENV)/.demo ## Load and extract the flights with Spark (requires Java 17)
+demo-spark: $(VENV)/.demo ## Load and query the flights with Spark (requires Java 17)
 	$(INSTALL) -e '.[demo,spark]'
-	$(BIN)/python -m examples.spark_flights
+	$(BIN)/python -m examples.spark_flights $(DEMO)
 
 demo-stream: $(VENV)/.demo ## Mirror a changing table with Spark across a restart (requires Java 17)
 	$(INSTALL) -e '.[demo,spark]'
@@ -254,7 +254,7 @@ bench-follow: kernels ## A follower's first copy, lag, backlog and statements, a
 bench-constraints: kernels ## Batches of inserts with UNIQUE and FOREIGN KEY against the same without them
 	$(BIN)/python -m benchmarks.constraints $(BENCH)
 
-bench-spark: $(READY) ## Spark loads and extracts against Parquet and PostgreSQL (requires Java 17)
+bench-spark: $(READY) ## Spark loads, extracts and queries against Parquet and PostgreSQL (requires Java 17)
 	$(INSTALL) -e '.[bench-spark]'
 	$(BIN)/python -m benchmarks.spark $(BENCH)
 

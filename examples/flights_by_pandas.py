@@ -108,6 +108,15 @@ def check(
     return told + [f"flights: {text}" for text in differences(made, got, KEY)]
 
 
+def check_report(extracted: Path, reported: Path) -> list[str]:
+    """Compare the summary of late flights with one of the extracted rows, which have the same snapshot."""
+    rows = read(extracted)
+    delays = rows[(rows["told_delay"] >= 15).fillna(False)].groupby("carrier")["told_delay"]
+    expected = {carrier: (len(each), each.sum()) for carrier, each in delays}
+    got = {row.carrier: (row.flights, row.minutes) for row in read(reported).itertuples()}
+    return [] if got == expected else [f"report: {got}, expected {expected}"]
+
+
 def read(folder: Path) -> pd.DataFrame:
     """Read Parquet with Arrow types, which keep NULL distinct from NaN."""
     return pq.read_table(folder).to_pandas(types_mapper=pd.ArrowDtype)

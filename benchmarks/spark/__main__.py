@@ -1,4 +1,4 @@
-"""Spark loads and extracts against Parquet files and PostgreSQL.
+"""Spark loads, extracts and queries against Parquet files and PostgreSQL.
 
 The method is described in docs/distributed-benchmarks.md.
 """
@@ -19,6 +19,7 @@ from benchmarks.peers.processes import memory_folder
 from benchmarks.report import markdown, progress
 from benchmarks.spark.parquet_side import Parquet
 from benchmarks.spark.postgres_side import DRIVER, Copy, Jdbc, postgres_unavailable
+from benchmarks.spark.reads import N_KEYS, READS, lookup_table, read_table
 from benchmarks.spark.session import spark_session
 from benchmarks.spark.side import TASKS, Side, checksum, drain
 from benchmarks.spark.store_side import Crescando
@@ -68,7 +69,7 @@ def cells(rows: int, trials: Sequence[tuple[float, float]]) -> list[str]:
 
 
 def main() -> None:
-    """Run the benchmark and print its table."""
+    """Run the benchmark and print its tables."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.spark", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="run one trial")
     parser.add_argument("--rows", type=int, help="the table size (default: 200,000, or 20,000 with --quick)")
@@ -91,7 +92,18 @@ def main() -> None:
             side.open()
         seconds = compete(frame, sides, 1 if options.quick else 3)
         progress(f"verified {rows:,} rows with Spark {spark.version}")
-    print(markdown(HEADER, [[name, *cells(rows, trials)] for name, trials in seconds.items()]))
+        print(markdown(HEADER, [[name, *cells(rows, trials)] for name, trials in seconds.items()]))
+        tables = {side.name: side.extract for side in sides if not isinstance(side, Copy)}
+        for side in (each for each in sides if type(each) is Jdbc):
+            side.prepare_reads()
+            tables["PostgreSQL, JDBC catalog"] = side.catalog_table
+        n_trials = 1 if options.quick else 5
+        print(f"\n{markdown(('Milliseconds', *READS), read_table(tables, n_trials))}")
+        for side in sides[1:]:
+            side.close()
+        n_sales = 100_000 if options.quick else 10_000_000
+        header = (f"{N_KEYS:,} keys in {n_sales:,} rows", "Milliseconds")
+        print(f"\n{markdown(header, lookup_table(spark, sides[0].target, n_sales, n_trials))}")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """PostgreSQL, over Spark's JDBC source and by COPY out of the tasks.
 
-Rules of the file: one server and one unlogged table without any index; loads have two
-connections, of two transactions, and extracts too, each of which scans one half of the
+Rules of the file: one server and one unlogged table without an index until `prepare_reads`;
+loads have two connections, of two transactions, and extracts too, each of which scans one half of the
 table's pages. Java's driver is Debian's.
 """
 
@@ -18,7 +18,7 @@ import pyarrow.csv
 
 from benchmarks.peers.databases.postgres_server import PostgresServer, unavailable
 from benchmarks.peers.processes import HOST, free_ports
-from benchmarks.spark.side import TASKS, Side
+from benchmarks.spark.side import KEY, TASKS, Side
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
@@ -28,6 +28,8 @@ DRIVER_PACKAGE = "libpostgresql-jdbc-java"
 ROOM_BYTES = 6 << 30
 ROWS_AT_ONCE = 10_000
 """Rows in one batch of inserts, and fetched at a time."""
+
+_CATALOG = "org.apache.spark.sql.execution.datasources.v2.jdbc.JDBCTableCatalog"
 
 _TYPES = {
     "boolean": "boolean",
@@ -74,6 +76,25 @@ class Jdbc(Side):
     def extract(self) -> DataFrame:
         properties = {"user": "bench", "driver": "org.postgresql.Driver", "fetchsize": str(ROWS_AT_ONCE)}
         return self.spark.read.jdbc(self._url(), "tickets", predicates=self.halves(), properties=properties)
+
+    def prepare_reads(self) -> None:
+        """Add the primary key and statistics, after the last load."""
+        self._link.execute(f"alter table tickets add primary key ({KEY})")
+        self._link.execute("vacuum analyze tickets")
+
+    def catalog_table(self) -> DataFrame:
+        """Return the table through Spark's JDBC catalog, which also pushes aggregates and limits down."""
+        name = f"postgres{self._port}"
+        if self.spark.conf.get(f"spark.sql.catalog.{name}", None) is None:
+            settings = {
+                "": _CATALOG,
+                ".url": self._url(),
+                ".user": "bench",
+                ".driver": "org.postgresql.Driver",
+            }
+            for suffix, value in settings.items():
+                self.spark.conf.set(f"spark.sql.catalog.{name}{suffix}", value)
+        return self.spark.table(f"{name}.public.tickets")
 
     def halves(self) -> list[str]:
         """Give the predicates that cut the table's pages into equal parts."""

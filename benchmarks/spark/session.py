@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from benchmarks.peers.processes import HOST, memory_folder
+from crescando.spark import configure
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -45,7 +46,7 @@ def spark_session(name: str, jars: Sequence[Path] = (), *, tasks: int = TASKS) -
     os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys(paths))
     os.environ.setdefault("SPARK_LOCAL_IP", HOST)
     with tempfile.TemporaryDirectory(prefix="bench-spark-", dir=memory_folder(1 << 30)) as scratch:
-        builder = SparkSession.builder.master(f"local[{tasks}]").appName(name)
+        builder = configure(SparkSession.builder.master(f"local[{tasks}]").appName(name))
         settings = {
             "spark.ui.enabled": "false",
             "spark.driver.host": HOST,
@@ -61,7 +62,6 @@ def spark_session(name: str, jars: Sequence[Path] = (), *, tasks: int = TASKS) -
         for key, value in settings.items():
             builder = builder.config(key, value)
         spark = builder.getOrCreate()
-        spark.sparkContext.setLogLevel("ERROR")
         try:
             yield spark
         finally:

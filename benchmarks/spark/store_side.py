@@ -46,7 +46,10 @@ class Crescando(Side):
         if cluster is not None:
             cluster.close()
 
+    @property
+    def target(self) -> dict[str, Any]:
+        """The options that lead to the cluster."""
+        return {"url": self._cluster.url, "tls": str(self._cluster.certificate), "timeout_s": TIMEOUT_S}
+
     def _options(self, either: Any) -> Any:
-        return either.format("crescando").options(
-            url=self._cluster.url, tls=str(self._cluster.certificate), table="tickets", timeout_s=TIMEOUT_S
-        )
+        return either.format("crescando").options(**self.target, table="tickets")

@@ -4,6 +4,7 @@ import pytest
 
 from benchmarks.spark.__main__ import cells, compete
 from benchmarks.spark.postgres_side import _lines
+from benchmarks.spark.reads import race
 
 
 def test_sides_take_turns_and_other_rows_invalidate_a_run(monkeypatch):
@@ -21,6 +22,12 @@ def test_sides_take_turns_and_other_rows_invalidate_a_run(monkeypatch):
     assert [len(trials) for trials in seconds.values()] == [2, 2]
     with pytest.raises(AssertionError, match="b has the row count and checksum 2, not 1"):
         compete(frame, [side("a", frame), side("b", SimpleNamespace(rows=2))], 1)
+
+
+def test_another_answer_invalidates_a_race():
+    assert race({"a": abs, "b": int}, 2).keys() == {"a", "b"}
+    with pytest.raises(AssertionError, match="another answer in trial 2"):
+        race({"a": abs, "b": bool}, 2)
 
 
 def test_cells_are_the_median_and_range_of_rates():
