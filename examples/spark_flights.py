@@ -64,6 +64,7 @@ def session(scratch: Path, master: str) -> SparkSession:
     # Workers are started as `python3` unless told otherwise, and must find what is imported here.
     os.environ["PYSPARK_PYTHON"] = sys.executable
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH")]))
+    os.environ.setdefault("SPARK_LOCAL_IP", "127.0.0.1")
     builder = configure(SparkSession.builder.master(master).appName("flights"))
     settings = {
         "spark.driver.host": "127.0.0.1",

@@ -25,6 +25,8 @@ IMPURE_MODULES = CLOCKS | NETWORK | PARALLEL | MACHINE | CHANCE
 ADDRESSING = "crescando/engine/kernels/program_columns.py", "ctypes"
 """The NumPy kernel of programs views the engine's own arrays by their addresses, as the compiled one does."""
 CODE_CARRYING_MODULES = frozenset({"_pickle", "cloudpickle", "dill", "joblib", "marshal", "pickle", "shelve"})
+SPARK_PLANNING = "crescando/spark/pushdown/planner.py", "pickle"
+"""Spark pickles a data source and its partitions between its own processes. None of that reaches a store."""
 CODE_CARRYING_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
 CLOCK_CALLS = frozenset({"now", "today", "utcnow"})
 
@@ -146,7 +148,7 @@ def _check_lazy(path: str, found: list[Import]) -> Iterator[Fault]:
 
 def _check_code_carrying(path: str, tree: ast.Module, found: list[Import]) -> Iterator[Fault]:
     for item in found:
-        if item.module.partition(".")[0] in CODE_CARRYING_MODULES:
+        if item.module.partition(".")[0] in CODE_CARRYING_MODULES and (path, item.module) != SPARK_PLANNING:
             yield Fault(path, item.line, "code", f"{item.module} carries code between processes")
         if item.module in {f"builtins.{call}" for call in CODE_CARRYING_CALLS}:
             yield Fault(path, item.line, "code", f"{item.module} runs text")

@@ -169,6 +169,12 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_pool.reset)
 
 
+def open_connection(target: ConnectionInfo) -> Store[RemoteCluster] | None:
+    """Return this process's connection to a cluster, if it has one. It may be closed at any time."""
+    found = _pool.pooled.get(target)
+    return None if found is None else found.store
+
+
 @cache
 def _freeze_modules() -> None:
     """Hide the modules from the garbage collection that a Spark worker runs between any two tasks."""

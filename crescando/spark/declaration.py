@@ -57,13 +57,14 @@ def declare_tables(
     for table in tables:
         parts = filter(None, (database, table.namespace.prefix.rstrip(".")))
         owner = _plain("_".join(parts) or spark.catalog.currentDatabase())
-        name, quoted = f"{owner}.{_plain(table.local_name)}", f"`{owner}`.`{_plain(table.local_name)}`"
-        if name in declared.values() or _is_foreign(spark, quoted):
+        local = _plain(table.local_name)
+        name, quoted = f"{owner}.{local}", f"`{owner}`.`{local}`"
+        spark.sql(f"CREATE DATABASE IF NOT EXISTS `{owner}`")
+        if name in declared.values() or _is_foreign(spark, owner, local):
             logger.warning(
                 "table %r is not declared, because %s is taken; use CREATE TABLE", table.name, name
             )
             continue
-        spark.sql(f"CREATE DATABASE IF NOT EXISTS `{owner}`")
         spark.sql(f"DROP TABLE IF EXISTS {quoted}")
         spark.catalog.createTable(quoted, None, "crescando", None, None, **options, table=table.name)
         declared[table.name] = name
@@ -75,10 +76,8 @@ def _plain(name: str) -> str:
     return re.sub(r"[^a-z0-9]", "_", name.lower())
 
 
-def _is_foreign(spark: SparkSession, name: str) -> bool:
+def _is_foreign(spark: SparkSession, database: str, name: str) -> bool:
     """Return whether a name belongs to anything but a declaration. Dropping that could delete data."""
-    if not spark.catalog.tableExists(name):
-        return False
-    details = {row[0]: row[1] for row in spark.sql(f"DESCRIBE TABLE EXTENDED {name}").collect()}
-    # Spark shows the format of a Python data source as its name.
-    return str(details.get("Provider", details.get("Name"))).lower() != "crescando"
+    found = spark.sql(f"SHOW TABLE EXTENDED IN `{database}` LIKE '{name}'").collect()
+    details = [row.information.lower() for row in found if not row.isTemporary]
+    return any(re.findall(r"(?m)^provider: (.*)", each) != ["crescando"] for each in details)

@@ -5,9 +5,8 @@ A pin is a log entry (RB13 §5.4), so they see the rows at its log position rega
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -19,10 +18,10 @@ from crescando.expressions.binder.arguments import expr, read_template
 from crescando.expressions.binder.template import Prepared
 from crescando.expressions.draws import new_seed
 from crescando.expressions.expression import Expr, col
-from crescando.protocol.pins import PinHolding, PinnedRange, PinTicket
+from crescando.protocol.pins import PinHolding, PinnedRange, PinTicket, ReleasePin
 from crescando.schema import TableSchema
 from crescando.session.pinned_snapshot import Pinned
-from crescando.spark.connections import ConnectionInfo, connected
+from crescando.spark.connections import ConnectionInfo, connected, open_connection
 from crescando.spark.files import forget, once
 from crescando.spark.options import ReadOptions
 from crescando.spark.types import check_read
@@ -81,9 +80,11 @@ class Snapshot(msgspec.Struct, frozen=True):
             raise
 
     def release(self) -> None:
-        """Release the pin. If that fails, its lease ends it."""
-        with suppress(CrescandoError), self.opened() as pinned:
-            pinned.close()
+        """Release the pin without connecting or waiting, since its cluster may be gone and it has a lease."""
+        if (store := open_connection(self.target)) is not None:
+            with suppress(CrescandoError):
+                for holder in self.ticket.holders:
+                    store._dispatcher.backend.ask_pinned(holder, ReleasePin(self.ticket.pin))
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)
@@ -167,17 +168,9 @@ def check_where(schema: TableSchema, where: Expr) -> None:
     Prepared(read_template([col(schema.columns[0].name)], where), schema).request(())
 
 
-def release_frames(frame_ids: Collection[str]) -> None:
-    """Release the snapshots of frames in the background, since their cluster may be gone."""
-    snapshots = [Snapshot.decode(found) for each in frame_ids if (found := forget(f"frame-{each}"))]
-    # The rule does not know the readers of a snapshot that was taken without it.
-    unused = [each for each in snapshots if each.parallelism is not None]
-
-    def release(target: ConnectionInfo) -> None:
-        with suppress(CrescandoError), connected(target):
-            for each in unused:
-                if each.target == target:
-                    each.release()
-
-    for target in {each.target for each in unused}:
-        threading.Thread(target=release, args=(target,), name="crescando-release", daemon=True).start()
+def release_frame(frame_id: str) -> None:
+    """Release the snapshot of a frame that the optimizer rule has seen disappear."""
+    if encoded := forget(f"frame-{frame_id}"):
+        snapshot = Snapshot.decode(encoded)
+        if snapshot.parallelism is not None:  # Otherwise it may have readers that the rule does not know.
+            snapshot.release()

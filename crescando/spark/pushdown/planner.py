@@ -26,7 +26,7 @@ from crescando.spark.arrow import arrow_rows, arrow_schema, expanded_bytes
 from crescando.spark.pushdown.translation import Term, Translator, UntranslatableError, shared_type
 from crescando.spark.reading import source_of
 from crescando.spark.selection import Fragment, Selection
-from crescando.spark.snapshots import frame_snapshot, release_frames
+from crescando.spark.snapshots import frame_snapshot, release_frame
 from crescando.spark.types import column_of, spark_type
 
 if TYPE_CHECKING:
@@ -85,7 +85,6 @@ class Planner:
     def apply(self, request: str) -> str:
         """Answer an `Offer`, in JSON."""
         offer = msgspec.json.decode(request, type=Offer)
-        release_frames(offer.finished)
         try:
             scan = _Scan(offer)
             reply: dict[str, object] = {"frame": scan.frame_id}
@@ -95,6 +94,8 @@ class Planner:
                 reply["scan"] = scan.groups() if offer.step == "groups" else scan.rows()
         except CrescandoError as error:
             reply = {"error": f"crescando.errors.{type(error).__name__}: {error}"}
+        for frame_id in offer.finished:
+            release_frame(frame_id)
         return msgspec.json.encode(reply).decode()
 
 
