@@ -338,7 +338,7 @@ def parts_of(
 ) -> tuple[PinnedPart, ...]:
     """Divide a pinned table into at least one part per key range, and more where there are more rows.
 
-    `ranges` must cover the ring in ascending order. The result has `n` parts unless there are more ranges
+    `ranges` must be in ascending order. The result has `n` parts unless there are more ranges
     than that. If `n` is None, the parts have about `PART_BYTES`.
 
     Raises

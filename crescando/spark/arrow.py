@@ -6,27 +6,12 @@ from collections.abc import Iterable
 from inspect import signature
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
-
 from crescando.client.data.arrow_results import result_array
-from crescando.client.data.arrow_stored import stored_arrow
-from crescando.engine.statement.shape import Column
+from crescando.client.data.arrow_stored import dictionary_parts
 from crescando.errors import TypeMismatchError
-from crescando.schema import DataType
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
-
-
-def expanded_bytes(columns: Iterable[Column]) -> int:
-    """Return about the size of columns in Arrow, where equal strings are repeated."""
-    n_bytes = 0
-    for column in columns:
-        n_bytes += column.values.nbytes
-        if column.type.is_textual:
-            codes = column.values if column.valid is None else column.values[column.valid]
-            n_bytes += int(np.diff(column.strings.offsets)[codes].sum())
-    return n_bytes
 
 
 def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:
@@ -36,8 +21,8 @@ def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:
     def converted(column: Any, field: Any) -> Any:
         if column.type.is_textual and not column.type.is_packed and 0 < len(column.strings) < len(column):
             # Arrow repeats strings much faster than NumPy, and a worker loads no compiled kernels.
-            entries = Column(column.type, np.arange(len(column.strings)), None, column.strings)
-            return converted(entries, field).take(stored_arrow(pa, _codes(column)))
+            entries, indices = dictionary_parts(pa, column)
+            return converted(entries, field).take(indices)
         wanted = {
             column.type: field.type,
             column.type.descriptor.element: getattr(field.type, "value_type", None),
@@ -53,10 +38,6 @@ def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:
 
     schema = pa.schema(fields)
     return pa.Table.from_arrays(list(map(converted, columns, schema)), schema=schema)
-
-
-def _codes(column: Column) -> Column:
-    return Column(DataType.INT32, column.values, column.valid)
 
 
 def arrow_schema(schema: StructType) -> Any:

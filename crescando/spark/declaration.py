@@ -27,8 +27,8 @@ def declare_tables(
 ) -> dict[str, str]:
     """Declare every table and view of a store in Spark's catalog, so that ``spark.sql`` can read them.
 
-    Call it again after a schema change: it replaces earlier declarations. If a table of another format or a
-    view has the name, it logs a warning and skips that table.
+    Call it again after a schema change: it replaces earlier declarations, but keeps those of dropped tables.
+    If a table of another format or a view has the name, it logs a warning and skips that table.
 
     Parameters
     ----------

@@ -1,6 +1,6 @@
 """Lookups, which add the matching rows of a table to a DataFrame.
 
-Spark performs no join, and only matching rows leave the cluster; see `matching`.
+Spark performs no join, and only matching rows leave the cluster; see `client.matching`.
 """
 
 from __future__ import annotations
@@ -8,15 +8,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from crescando.client.matching import Matcher
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.protocol.requests import Isolation
 from crescando.schema import TableSchema
-from crescando.spark.arrow import arrow_schema
-from crescando.spark.matching import Matcher
+from crescando.spark.arrow import arrow_rows, arrow_schema
+from crescando.spark.connections import connected
 from crescando.spark.options import CLIENT, ReadOptions, read_options
 from crescando.spark.snapshots import fetch_schema
 from crescando.spark.types import (
@@ -98,8 +99,8 @@ def lookup(
     found = spark_schema(schema, names)
     added = [StructField(f"added{index}", each.dataType, True) for index, each in enumerate(found.fields)]
     fields = arrow_schema(StructType(added))
-    matcher = Matcher(options.target, table, keys, tuple(names), fields, isolation, options.timeout_s)
-    task = partial(_lookup_task, matcher, positions)
+    finder = _Finder(options, Matcher(keys, tuple(names), isolation, options.timeout_s), fields)
+    task = partial(_lookup_task, finder, positions)
     # Columns are identified by position, since those of a join can share a name.
     source = numbered(df)
     return source.mapInArrow(task, StructType([*source.schema.fields, *added])).toDF(
@@ -148,13 +149,11 @@ def lookup_udf(
     names, struct = _names([], schema, keys, columns), StructType()
     for name, field in zip(names.values(), spark_schema(schema, names), strict=True):
         struct.add(name, field.dataType)
-    matcher = Matcher(
-        options.target, table, keys, tuple(names), arrow_schema(struct), isolation, options.timeout_s
-    )
+    finder = _Finder(options, Matcher(keys, tuple(names), isolation, options.timeout_s), arrow_schema(struct))
     is_struct = not isinstance(columns, str)
     is_unique = bool(schema.primary_key) and set(schema.primary_key) <= set(keys)
     match = struct if is_struct else struct[0].dataType
-    task = partial(_udf_task, matcher, schema, is_struct=is_struct, is_unique=is_unique)
+    task = partial(_udf_task, finder, schema, is_struct=is_struct, is_unique=is_unique)
     # Spark would interpret the annotations of a function.
     return arrow_udf(lambda *arrays: task(arrays), match if is_unique else ArrayType(match))  # type: ignore[call-overload]
 
@@ -226,12 +225,37 @@ def _names(
     return names
 
 
-def _lookup_task(matcher: Matcher, positions: Sequence[int], batches: Iterable[Any]) -> Iterator[Any]:
+class _Finder(NamedTuple):
+    """What a task needs for a lookup. `fields` is the pyarrow schema of a match."""
+
+    options: ReadOptions
+    matcher: Matcher
+    fields: Any
+
+    def find(self, arrays: Sequence[Any]) -> tuple[Any, Any, Any]:
+        """Like `Matcher.find`, with keys and rows in Arrow."""
+        options = self.options
+        with connected(options.target, options.timeout_s) as store:
+            table = store.table_nowait(options.table).result(options.timeout_s)
+            rows, starts, counts = self.matcher.find(table, list(map(_values, arrays)))
+        return arrow_rows(rows.columns.values(), self.fields), starts, counts
+
+
+def _values(array: Any) -> list[Any]:
+    """Return a key column as Python values, with timestamps in UTC regardless of the session's time zone."""
+    import pyarrow as pa
+
+    if pa.types.is_timestamp(array.type) and array.type.tz is not None:
+        array = array.cast(pa.timestamp("us", "UTC"))
+    return list(array.to_pylist())
+
+
+def _lookup_task(finder: _Finder, positions: Sequence[int], batches: Iterable[Any]) -> Iterator[Any]:
     """The ``mapInArrow`` task: append the looked-up columns to each row, once for each match."""
     import pyarrow as pa
 
     for given in _collected(batches):
-        found, starts, counts = matcher.find([given.column(each) for each in positions])
+        found, starts, counts = finder.find([given.column(each) for each in positions])
         bounds = np.append(0, np.cumsum(np.maximum(counts, 1)))
         schema = pa.schema([*given.schema, *found.schema])
         for first in range(0, bounds[-1], BATCH_ROWS):
@@ -258,19 +282,20 @@ def _collected(batches: Iterable[Any]) -> Iterator[Any]:
 
 
 def _udf_task(
-    matcher: Matcher, table: TableSchema, arrays: Sequence[Any], *, is_struct: bool, is_unique: bool
+    finder: _Finder, table: TableSchema, arrays: Sequence[Any], *, is_struct: bool, is_unique: bool
 ) -> Any:
     import pyarrow as pa
     from pyspark.sql.pandas.types import from_arrow_type
 
-    if len(arrays) != len(matcher.keys):
+    keys = finder.matcher.keys
+    if len(arrays) != len(keys):
         raise TypeMismatchError(
-            f"the lookup in table {table.name!r} needs one argument for each of {', '.join(matcher.keys)}, "
+            f"the lookup in table {table.name!r} needs one argument for each of {', '.join(keys)}, "
             f"but got {len(arrays)}"
         )
-    for number, (array, key) in enumerate(zip(arrays, matcher.keys, strict=True), 1):
+    for number, (array, key) in enumerate(zip(arrays, keys, strict=True), 1):
         _check_key(f"argument {number}", from_arrow_type(array.type, prefer_timestamp_ntz=True), table, key)
-    found, starts, counts = matcher.find(arrays)
+    found, starts, counts = finder.find(arrays)
     columns = [each.combine_chunks() for each in found.columns]
     values = pa.StructArray.from_arrays(columns, fields=list(found.schema)) if is_struct else columns[0]
     if is_unique:

@@ -15,21 +15,18 @@ from crescando.catalog.constraints import quoted
 from crescando.client.bulk.pin import bind_read, decode_read, encode_read, read_part
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import checked_timeout
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.ranges import intersect
 from crescando.errors import CrescandoError, SpecError
 from crescando.expressions.binder.arguments import expr
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.draws import with_fixed_draws
 from crescando.expressions.expression import Expr, Ordering, col, connect
-from crescando.protocol.pins import PART_BYTES, PARTS_MAX, PinnedPart, PinnedRange, PinTicket
+from crescando.protocol.pins import PART_BYTES, PARTS_MAX, PinnedPart, PinTicket
 from crescando.schema import DataType
 from crescando.spark.arrow import arrow_rows
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Snapshot, check_where, explained_expiry
 from crescando.spark.snapshots import fetch_schema as fetch_schema  # Earlier releases have it here.
-from crescando.types import KeyRange, Scope
 
 TASK_BYTES_MIN = 4 << 20
 """A read gets a task for each of Spark's cores only if each has this much to do."""
@@ -113,11 +110,10 @@ class TableSource:
             check_where(self._table, where)
 
     def row_bytes(self, columns: Sequence[str]) -> int:
-        """Estimate the size of a row with these columns. Any of them may hold all of the table's strings."""
+        """Estimate the size of a row with these columns. A string may take up most of a stored row."""
         n_bytes = 8 * len(columns)
         if any(self._table.column(name).type.is_textual for name in columns):
-            stored = sum(each.n_bytes[0] for each in self._ranges) // max(self._n_rows, 1)
-            n_bytes += max(0, stored - sum(PHYSICAL[x.type].itemsize + 1 for x in self._table.columns))
+            n_bytes += sum(each.n_bytes[0] for each in self._ranges) // max(self._n_rows, 1)
         return n_bytes
 
     def count(self, selection: Selection) -> int | None:
@@ -168,11 +164,9 @@ class TableSource:
         with snapshot.opened() as pinned:
             where = self._where(selection.filters)
             request = snapshot.clock.run(bind_read, pinned._dispatcher, self._table, columns, where)
-            pinned._ranges = {self._table.id: _narrowed(self._ranges, request.ranges) or self._ranges[:1]}
-            parts = pinned.parts(self.name, n_parts)
-        needed = [each for each in parts if intersect(request.ranges, (each.key_range,))] or parts[:1]
+            parts = pinned._parts_within(self.name, n_parts, request.ranges)
         ticket, read = snapshot.ticket.encode(), encode_read(request)
-        return [ReadPartition(snapshot.target, ticket, x.encode(), read, snapshot.timeout_s) for x in needed]
+        return [ReadPartition(snapshot.target, ticket, x.encode(), read, snapshot.timeout_s) for x in parts]
 
     def _where(self, filters: Sequence[Fragment]) -> Expr | None:
         conditions = [*self._conditions, *(each.expression for each in filters)]
@@ -184,15 +178,6 @@ class TableSource:
             return None
         order = [Ordering(x.value.expression, x.is_descending, x.are_nulls_first) for x in selection.order]
         return order + [col(name).asc() for name in self._table.primary_key] or None
-
-
-def _narrowed(ranges: Sequence[PinnedRange], scope: Scope) -> list[PinnedRange]:
-    """Return the stretch of each range that covers its share of a scope."""
-    return [
-        each._replace(key_range=KeyRange(common[0].low, common[-1].high))
-        for each in ranges
-        if (common := intersect(scope, (each.key_range,)))
-    ]
 
 
 class QuerySource:

@@ -68,8 +68,14 @@ def begin(
     """
     with connected(options.target, options.timeout_s) as store:
         table = _target_schema(store, options, frame)
-        if options.add_columns:
-            table = _add_columns(store, options, frame, table)
+        if options.add_columns and (added := _new_columns(options, frame, table)):
+            if options.job:  # A run that is skipped must not add columns either.
+                with store.begin_load(
+                    table.name, job=options.job, epoch=epoch, timeout_s=options.timeout_s
+                ) as probe:
+                    if probe.ticket.is_committed:
+                        return probe.ticket
+            table = _add_columns(store, table.name, added, options.timeout_s)
         columns = check_write(frame, table, options.write, options.columns)
         return store.begin_load(
             options.table,
@@ -109,27 +115,29 @@ def _target_schema(store: Store[Any], options: WriteOptions, frame: StructType) 
         raise
 
 
-def _add_columns(
-    store: Store[Any], options: WriteOptions, frame: StructType, table: TableSchema
-) -> TableSchema:
-    """Add the columns that only the DataFrame has, and return the table's new schema."""
+def _new_columns(options: WriteOptions, frame: StructType, table: TableSchema) -> list[ColumnDef]:
+    """Return the columns that only the DataFrame has."""
     known = {name.lower() for name in table.column_names}
     new = {each.name.lower(): each for each in frame.fields if each.name.strip().lower() not in known}
     added = [ColumnDef(each.name, data_type(each.dataType, each.name)) for each in new.values()]
     # A write that cannot start must not leave columns behind.
     extended = msgspec.structs.replace(table, columns=(*table.columns, *added))
     check_write(frame, extended, options.write, options.columns)
+    return added
+
+
+def _add_columns(
+    store: Store[Any], table: str, added: list[ColumnDef], timeout_s: float | None
+) -> TableSchema:
+    """Add columns, and return the table's new schema."""
     for column in added:
         try:
-            store.table(table.name).add_column(column.name, column.type, timeout_s=options.timeout_s)
+            store.table(table).add_column(column.name, column.type, timeout_s=timeout_s)
         except (RefusedError, StatementError):
             # A concurrent job may have added it.
-            if (
-                column.name
-                not in store.table_nowait(table.name).result(options.timeout_s).schema.column_names
-            ):
+            if column.name not in store.table_nowait(table).result(timeout_s).schema.column_names:
                 raise
-    return store.table_nowait(table.name).result(options.timeout_s).schema
+    return store.table_nowait(table).result(timeout_s).schema
 
 
 def stage(

@@ -6,17 +6,16 @@ import random
 from decimal import Decimal
 from typing import TYPE_CHECKING
 
-import pyarrow as pa
 import pytest
 from pyspark.sql import functions as F  # noqa: N812
 
 from crescando import Store, TableSchema
+from crescando.client import matching
 from crescando.cluster.embedded import Cluster
 from crescando.errors import TypeMismatchError, UnknownColumnError
 from crescando.expressions.expression import col, connect, param
 from crescando.schema import ColumnDef, DataType
-from crescando.spark import lookup, lookup_udf, matching
-from crescando.spark.options import connection_options
+from crescando.spark import lookup, lookup_udf
 from tests.spark import programs
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows
 
@@ -134,17 +133,15 @@ def test_any_column_matches_like_a_left_join(spark, at, table):
 
 
 @pytest.fixture(scope="module")
-def find(store, at):
+def find(store):
     with store.subsession(dialect="postgres") as postgres:
         programs.create_table(postgres, "matched")
 
     def matching_ids(names, keys):
-        fields = pa.schema([("id", pa.int64())])
-        matcher = matching.Matcher(
-            connection_options(at)[0], "matched", names, ("id",), fields, "snapshot", 60
-        )
-        found, starts, counts = matcher.find([pa.array(each) for each in zip(*keys, strict=True)])
-        return [sorted(found["id"][x : x + n].to_pylist()) for x, n in zip(starts, counts, strict=True)]
+        matcher = matching.Matcher(names, ("id",), "snapshot", None)
+        found, starts, counts = matcher.find(store.table("matched"), list(map(list, zip(*keys, strict=True))))
+        ids = found.columns["id"].to_list()
+        return [sorted(ids[start : start + n]) for start, n in zip(starts, counts, strict=True)]
 
     return matching_ids
 

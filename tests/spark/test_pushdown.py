@@ -12,7 +12,7 @@ from pyspark.sql import functions as F  # noqa: N812
 import crescando
 from crescando.certificates import Authority
 from crescando.errors import SnapshotExpiredError, SpecError, StatementError
-from crescando.spark import declare_tables, extract, files, snapshots
+from crescando.spark import declare_tables, extract, files, load, snapshots
 from crescando.spark.options import read_options
 from crescando.spark.pushdown import planner, scan_rule
 from tests.nodes.clusters import until
@@ -151,6 +151,16 @@ def test_a_session_without_the_rule_is_right_and_warns_once(spark, at, table, ca
     assert [each.args for each in caplog.records if each.name == scan_rule.__name__] == [("configure",)]
 
 
+def test_later_sessions_get_the_rule_too(spark, at, table):
+    sessions = [spark.newSession(), spark.newSession()]
+    for each in sessions:
+        scan_rule.install(each)
+    for each in sessions:
+        assert "Rows: 1" in plan_of(
+            each.read.format("crescando").load(**at, table=table.name).where("id = 1")
+        )
+
+
 def test_a_query_joins_in_the_store_at_one_position(read, store, table):
     kinds = store.create_table(fresh("kinds"), like={"kind": [0], "label": [""]}, primary_key="kind")
     kinds.insert([(1, "one"), (2, "two")]).result()
@@ -207,13 +217,16 @@ def test_all_tables_are_declared(spark, tmp_path, caplog):
         assert rows(extract(spark, "sales.late", "id < 5", **at)) == [(2,)]
 
 
-def test_a_write_adds_columns_ignores_nulls_and_skips_old_epochs(spark, at, table):
+def test_a_write_adds_columns_ignores_nulls_and_skips_old_epochs(spark, at, store, table):
     options = {**at, "table": table.name, "write": "upsert", "columns": "id,note,score", "job": table.name}
     options |= {"add_columns": True, "ignore_nulls": True}
     for epoch, note, score in [(1, "NULL", 5), (2, "'new'", "NULL"), (2, "'repeated'", 0)]:
         frame = spark.sql(f"SELECT 7L AS id, CAST({note} AS string) AS note, CAST({score} AS int) AS score")
         frame.write.save(format="crescando", mode="append", epoch=epoch, **options)
     assert table.select(["kind", "note", "score"], "id = 7").rows() == [(3, "new", 5)]
+    late = frame.withColumnRenamed("score", "late")
+    assert load(late, table.name, write="update", add_columns=True, job=table.name, epoch=1, **at).is_repeat
+    assert "late" not in store.table_nowait(table.name).result().schema.column_names
 
 
 @full_only

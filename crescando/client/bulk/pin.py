@@ -65,7 +65,7 @@ from crescando.protocol.pins import (
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
-from crescando.types import FULL_RING, KeyRange, ProcessId
+from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
 T = TypeVar("T")
 
@@ -132,16 +132,26 @@ class Pinned:
         StatementError
             If `table` is a view.
         """
+        return self._parts_within(table, n, (FULL_RING,))
+
+    def _parts_within(self, table: str, n: int | None, scope: Scope) -> tuple[PinnedPart, ...]:
+        """Like `parts`, but divide only what covers `scope`. There is always at least one part."""
         if self.ticket.schema(table).view:
             raise StatementError(
                 f"{table!r} is a view and stores no rows; query it with SQL", sqlstate="42809"
             )
         table_id = self.ticket.schema(table).id
         avoided = {process for process, holding in self._holdings.items() if table_id in holding.avoided}
+        narrowed = [
+            each._replace(key_range=KeyRange(common[0].low, common[-1].high))
+            for each in self._ranges[table_id]
+            if (common := intersect(scope, (each.key_range,)))
+        ]
+        parts = parts_of(self.ticket, narrowed or self._ranges[table_id], table, n)
+        needed = [each for each in parts if intersect(scope, (each.key_range,))] or parts[:1]
         # The replicas to which a routing plug-in sends no reads are the last resort.
         return tuple(
-            replace(part, owners=tuple(sorted(part.owners, key=avoided.__contains__)))
-            for part in parts_of(self.ticket, self._ranges[table_id], table, n)
+            replace(part, owners=tuple(sorted(part.owners, key=avoided.__contains__))) for part in needed
         )
 
     def sizes(self) -> dict[str, tuple[int, int]]:

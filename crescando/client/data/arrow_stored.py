@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import numpy as np
@@ -27,6 +28,23 @@ def stored_arrow(pa: Any, column: Column) -> Any:
     plain = pa.from_numpy_dtype(values.dtype)
     array = pa.Array.from_buffers(plain, len(values), [present, pa.py_buffer(data)])
     return array.cast(column.type.descriptor.arrow(pa))
+
+
+def expanded_bytes(columns: Iterable[Column]) -> int:
+    """Return about the size of columns in Arrow, where equal strings are repeated."""
+    n_bytes = 0
+    for column in columns:
+        n_bytes += column.values.nbytes
+        if column.type.is_textual:
+            codes = column.values if column.valid is None else column.values[column.valid]
+            n_bytes += int(np.diff(column.strings.offsets)[codes].sum())
+    return n_bytes
+
+
+def dictionary_parts(pa: Any, column: Column) -> tuple[Column, Any]:
+    """Return the dictionary of a textual column, and an Arrow array with each row's index in it."""
+    entries = Column(column.type, np.arange(len(column.strings)), None, column.strings)
+    return entries, stored_arrow(pa, Column(DataType.INT32, column.values, column.valid))
 
 
 def large_type(pa: Any, kind: DataType) -> Any:

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Any, Literal
 import msgspec
 
 from crescando.client.data.answer import Answer
+from crescando.client.data.arrow_stored import expanded_bytes
 from crescando.errors import CrescandoError, StatementError
-from crescando.spark.arrow import arrow_rows, arrow_schema, expanded_bytes
+from crescando.spark.arrow import arrow_rows, arrow_schema
 from crescando.spark.pushdown.translation import Term, Translator, UntranslatableError, shared_type
 from crescando.spark.reading import source_of
 from crescando.spark.selection import Fragment, Selection

@@ -7,6 +7,7 @@ generics nor lambdas. The classes exist only in the driver, so no task may refer
 from __future__ import annotations
 
 import logging
+from functools import cache
 from importlib.resources import files
 from typing import Any
 
@@ -34,19 +35,27 @@ def install(session: Any) -> None:
     if _RULE in rules.mkString():
         return
     try:
-        loader = experimental.getClass().getClassLoader()
-        for name in _CLASSES:
-            compiler = session._jvm.org.codehaus.janino.SimpleCompiler()
-            compiler.setParentClassLoader(loader)
-            compiler.cook(f"{name}.java", files(__package__).joinpath(f"{name}.java").read_text("utf-8"))
-            loader = compiler.getClassLoader()
-        rule = loader.loadClass(_RULE).newInstance()
-        ensure_callback_server_started(session.sparkContext._gateway)  # type: ignore[no-untyped-call]
+        gateway = session.sparkContext._gateway
+        rule = _rule_class(gateway).newInstance()
+        ensure_callback_server_started(gateway)  # type: ignore[no-untyped-call]
         rule.connect(Planner())
     except Py4JError as error:
-        warn_once(f"use Spark 4.3, since the optimizer rule fails in Spark {session.version}: {error}")
+        cause = " ".join(str(error).splitlines()[:2])
+        warn_once(f"use Apache Spark 4.3; the optimizer rule does not load in this build ({cause})")
         return
     getattr(experimental, "extraOptimizations_$eq")(getattr(rules, "$colon$colon")(rule))
+
+
+@cache
+def _rule_class(gateway: Any) -> Any:
+    """Compile the rule once for each JVM. Py4J would confuse two classes with one name."""
+    loader = gateway.jvm.org.apache.spark.util.Utils.getSparkClassLoader()
+    for name in _CLASSES:
+        compiler = gateway.jvm.org.codehaus.janino.SimpleCompiler()
+        compiler.setParentClassLoader(loader)
+        compiler.cook(f"{name}.java", files(__package__).joinpath(f"{name}.java").read_text("utf-8"))
+        loader = compiler.getClassLoader()
+    return loader.loadClass(_RULE)
 
 
 def warn_once(remedy: str) -> None:

@@ -10,6 +10,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.bulk.rows import Rows
+from crescando.client.data.arrow_stored import expanded_bytes
 from crescando.client.table import Table
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import as_value
@@ -24,8 +25,6 @@ from crescando.expressions.values.fitting import normalised_column
 from crescando.expressions.values.spellings import canonical_column
 from crescando.protocol.requests import Isolation
 from crescando.schema import ColumnDef, DataType
-from crescando.spark.arrow import arrow_rows, expanded_bytes
-from crescando.spark.connections import ConnectionInfo, connected
 from crescando.sql.column_input import precision_of
 
 KEY_BYTES_MAX = 8 << 20
@@ -33,37 +32,32 @@ KEY_BYTES_MAX = 8 << 20
 
 
 class Matches(NamedTuple):
-    """The matches of each key: `counts` consecutive `rows` of a pyarrow Table, from `starts`."""
+    """The matches of each key: `counts` consecutive `rows`, from `starts`."""
 
-    rows: Any
+    rows: Rows
     starts: I64
     counts: I64
 
 
 @dataclass(frozen=True, slots=True)
 class Matcher:
-    """Looks up `columns` by `keys`; picklable. `fields` is the pyarrow schema of the former."""
+    """Looks up `columns` by `keys`."""
 
-    target: ConnectionInfo
-    table: str
     keys: tuple[str, ...]
     columns: tuple[str, ...]
-    fields: Any
     isolation: Isolation
     timeout_s: float | None
 
-    def find(self, arrays: Sequence[Any]) -> Matches:
-        """Return the matches of keys that are given as one pyarrow array for each column."""
-        with connected(self.target, self.timeout_s) as store:
-            table = store.table_nowait(self.table).result(self.timeout_s)
-            pairs = zip(self.keys, arrays, strict=True)
-            wanted = Rows({name: _key_column(_values(x), table.schema.column(name)) for name, x in pairs})
-            distinct = wanted.without_nulls()
-            distinct = distinct.distinct() if len(distinct) else distinct
-            found, numbers = self._read(table, distinct)
+    def find(self, table: Table, values: Sequence[list[Any]]) -> Matches:
+        """Return the matches of keys that are given as one list for each column."""
+        pairs = zip(self.keys, values, strict=True)
+        wanted = Rows({name: _key_column(each, table.schema.column(name)) for name, each in pairs})
+        distinct = wanted.without_nulls()
+        distinct = distinct.distinct() if len(distinct) else distinct
+        found, numbers = self._read(table, distinct)
         # A NULL key has the number -1, and so gets the last count, which is 0.
         counts, wanted_numbers = np.bincount(numbers, minlength=len(distinct) + 1), wanted.find_in(distinct)
-        rows = arrow_rows(found.columns.values(), self.fields).take(np.argsort(numbers, kind="stable"))
+        rows = found.take(np.argsort(numbers, kind="stable"))
         return Matches(rows, (np.cumsum(counts) - counts)[wanted_numbers], counts[wanted_numbers])
 
     def _read(self, table: Table, keys: Rows) -> tuple[Rows, I64]:
@@ -104,15 +98,6 @@ def _predicate(keys: Rows) -> tuple[Expr, list[object]]:
             hash_rows([as_value([0], DataType.INT64), *map(from_column, hashed.values())]).data.tolist()
         )
     return connect("and", *(term.isin(param(index)) for index, term in enumerate(terms))), lists
-
-
-def _values(array: Any) -> list[Any]:
-    """Return a key column as Python values, with timestamps in UTC regardless of the session's time zone."""
-    import pyarrow as pa
-
-    if pa.types.is_timestamp(array.type) and array.type.tz is not None:
-        array = array.cast(pa.timestamp("us", "UTC"))
-    return list(array.to_pylist())
 
 
 def _key_column(values: list[Any], definition: ColumnDef) -> Column:
