@@ -291,7 +291,7 @@ class PinHeld(msgspec.Struct, frozen=True, array_like=True, tag="kept"):
 
 
 class PinnedRows(msgspec.Struct, frozen=True, array_like=True, tag="fetched"):
-    """The reply to `FetchPinned`: rows, and the strip and offset at which to continue."""
+    """The reply to `FetchPinned`: rows (see `narrowing`), and the strip and offset at which to continue."""
 
     names: tuple[str, ...]
     columns: tuple[Column, ...]

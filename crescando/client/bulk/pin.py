@@ -44,6 +44,7 @@ from crescando.errors import (
 )
 from crescando.expressions.binder.arguments import Columns, Where, read_template
 from crescando.expressions.binder.template import Params, Prepared
+from crescando.protocol.narrowing import widened
 from crescando.protocol.pins import (
     LEASE_S_MAX,
     FetchPinned,
@@ -495,8 +496,9 @@ class _PartReader:
             if strip < self._part.n_strips:
                 # Prefetch while the caller consumes this page.
                 fetch = self._fetch(strip, offset)
-            buffered.append(Answer.of(self._ticket.position, answer.names, answer.columns))
-            n_buffered += sum(map(column_bytes, answer.columns))
+            columns = tuple(map(widened, answer.columns))
+            buffered.append(Answer.of(self._ticket.position, answer.names, columns))
+            n_buffered += sum(map(column_bytes, columns))
             is_streaming = bool(offset) and (is_streaming or n_buffered > BUFFER_BYTES)
             if not offset or is_streaming:
                 for page in buffered:

@@ -30,6 +30,7 @@ from crescando.engine.base import (
 from crescando.engine.statement.operations import DataEntry, Entry, last_position
 from crescando.engine.statement.shape import Shape
 from crescando.errors import StatementError
+from crescando.protocol.narrowing import narrowed
 from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.types import ProcessId, Scope
@@ -228,7 +229,7 @@ class PinWorker:
                     return PinFault("read", page.text, page.key)
                 if page.strip >= fetch.n_strips:
                     del self._reads[key]
-                return PinnedRows(*page)
+                return PinnedRows(page.names, tuple(map(narrowed, page.columns)), page.strip, page.offset)
         return None
 
     def _read(self, key: _ReadKey, job: FetchJob) -> PinnedRead:

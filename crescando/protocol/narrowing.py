@@ -1,0 +1,43 @@
+"""Send a column in the narrowest array type that holds its values exactly.
+
+Checksums, encryption and copies cost much more for each byte than this does.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+from numpy.typing import NDArray
+
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.statement.shape import Column
+
+ROWS_MIN = 1024
+"""A shorter column does not repay the calls."""
+
+_INTEGERS = tuple(np.iinfo(each) for each in (np.int8, np.int16, np.int32))
+
+
+def narrowed(column: Column) -> Column:
+    """Return a column that only `widened` may read."""
+    return column if len(column) < ROWS_MIN else replace(column, values=_narrowest(column.values))
+
+
+def widened(column: Column) -> Column:
+    """Return a column in the array type of its column type."""
+    return replace(column, values=column.values.astype(PHYSICAL[column.type], copy=False))
+
+
+def _narrowest(values: NDArray[Any]) -> NDArray[Any]:
+    if values.dtype == np.float64:
+        with np.errstate(all="ignore"):
+            singles = values.astype(np.float32)
+            return singles if (singles == values).all() else values
+    if values.dtype.kind == "i":
+        low, high = values.min(), values.max()
+        for limits in _INTEGERS:
+            if limits.min <= low and high <= limits.max:
+                return values.astype(limits.dtype, copy=False)
+    return values
