@@ -31,8 +31,8 @@ from crescando.spark.snapshots import fetch_schema as fetch_schema  # Earlier re
 TASK_BYTES_MIN = 4 << 20
 """A read gets a task for each of Spark's cores only if each has this much to do."""
 
-BATCH_ROWS = 1 << 15
-"""The size of the batches in which a query's result reaches Spark."""
+BATCH_ROWS = 1 << 13
+"""The size of the batches in which rows reach Spark. Larger ones burden the JVM's garbage collector."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class ReadPartition:
             timeout_s = checked_timeout(self.timeout_s, dispatcher.timeout_s)
             for answer in read_part(dispatcher, ticket, part, decode_read(self.read), timeout_s):
                 if len(answer):
-                    yield from arrow_rows(answer._columns, schema).to_batches()
+                    yield from arrow_rows(answer._columns, schema).to_batches(BATCH_ROWS)
 
 
 @dataclass(frozen=True, slots=True)

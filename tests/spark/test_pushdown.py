@@ -73,6 +73,7 @@ def test_a_partition_key_limits_the_tasks(read, table, monkeypatch):
     assert "Tasks: 3" in plan_of(frame.where("kind = 3"))
     one = frame.where("id = 7").select("note")
     assert "Tasks: 1" in plan_of(one)
+    assert "Project" not in plan_of(frame)
     assert rows(one) == [("n7",)]
 
 

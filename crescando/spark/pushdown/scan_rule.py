@@ -17,7 +17,7 @@ from crescando.spark.pushdown.planner import Planner
 
 logger = logging.getLogger(__name__)
 
-_CLASSES = ("Terms", "Planner", "StoreScan", "StoreTable", "ScanRule")
+_CLASSES = ("Terms", "Planner", "StoreScan", "StoreTable", "ScanRule", "ScanStrategy")
 """Each can use those before it."""
 
 _RULE = "crescando.ScanRule"
@@ -36,26 +36,28 @@ def install(session: Any) -> None:
         return
     try:
         gateway = session.sparkContext._gateway
-        rule = _rule_class(gateway).newInstance()
+        rule = _class_loader(gateway).loadClass(_RULE).newInstance()
+        strategy = _class_loader(gateway).loadClass("crescando.ScanStrategy").newInstance()
         ensure_callback_server_started(gateway)  # type: ignore[no-untyped-call]
         rule.connect(Planner())
     except Py4JError as error:
         cause = " ".join(str(error).splitlines()[:2])
         warn_once(f"use Apache Spark 4.3; the optimizer rule does not load in this build ({cause})")
         return
-    getattr(experimental, "extraOptimizations_$eq")(getattr(rules, "$colon$colon")(rule))
+    getattr(experimental, "extraOptimizations_$eq")(rules.prepended(rule))
+    getattr(experimental, "extraStrategies_$eq")(experimental.extraStrategies().appended(strategy))
 
 
 @cache
-def _rule_class(gateway: Any) -> Any:
-    """Compile the rule once for each JVM. Py4J would confuse two classes with one name."""
+def _class_loader(gateway: Any) -> Any:
+    """Compile the classes once for each JVM. Py4J would confuse two classes with one name."""
     loader = gateway.jvm.org.apache.spark.util.Utils.getSparkClassLoader()
     for name in _CLASSES:
         compiler = gateway.jvm.org.codehaus.janino.SimpleCompiler()
         compiler.setParentClassLoader(loader)
         compiler.cook(f"{name}.java", files(__package__).joinpath(f"{name}.java").read_text("utf-8"))
         loader = compiler.getClassLoader()
-    return loader.loadClass(_RULE)
+    return loader
 
 
 def warn_once(remedy: str) -> None:
