@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from crescando.catalog.names import resolve_name
+from crescando.client.bulk.pin import keep_alive
 from crescando.errors import CrescandoError, SnapshotExpiredError, SpecError
 from crescando.expressions.binder.arguments import expr, read_template
 from crescando.expressions.binder.template import Prepared
@@ -66,6 +67,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     def opened(self) -> Iterator[Pinned]:
         """Yield the pin on this process's connection."""
         with explained_expiry(), connected(self.target, self.timeout_s) as store:
+            keep_alive(store._dispatcher, self.ticket)
             pinned = Pinned(store._dispatcher, self.ticket, self.ranges, dict(self.holdings))
             pinned._entries = self.entries
             yield pinned

@@ -420,6 +420,14 @@ def read_part(
     return _PartReader(dispatcher, ticket, part, request.shape, request.parameters, timeout_s).pages()
 
 
+def keep_alive(dispatcher: Dispatcher, ticket: PinTicket) -> None:
+    """Renew the lease, if due, on all holders, so that parts that are still unread do not expire."""
+    if dispatcher.renewals.is_due(ticket.pin, ticket.lease_s):
+        for holder in ticket.holders:
+            # Replies are ignored: a read reports a lost pin anyway.
+            dispatcher.backend.ask_pinned(holder, RenewPin(ticket.pin, ticket.lease_s))
+
+
 class _PartReader:
     """One read of one part, with failover. The first of `_owners` is the replica in use."""
 
@@ -447,18 +455,10 @@ class _PartReader:
         self._members: Future[tuple[ProcessId, ...]] | None = None
 
     def _fetch(self, strip: int, offset: int) -> Future[PinResponse]:
-        self._keep_alive()
+        keep_alive(self._dispatcher, self._ticket)
         part = self._part
         fetch = FetchPinned(self._ticket.pin, *self._encoded, part.key_range, part.n_strips, strip, offset)
         return self._dispatcher.backend.ask_pinned(self._owners[0], fetch)
-
-    def _keep_alive(self) -> None:
-        """Renew the lease, if due, on all holders, so that parts that are still unread do not expire."""
-        ticket = self._ticket
-        if self._dispatcher.renewals.is_due(ticket.pin, ticket.lease_s):
-            for holder in ticket.holders:
-                # Replies are ignored: a fetch reports a lost pin anyway.
-                self._dispatcher.backend.ask_pinned(holder, RenewPin(ticket.pin, ticket.lease_s))
 
     def pages(self) -> Iterator[Answer]:
         """Yield the rows in pages of bounded size, or one empty page if there are none."""
@@ -547,7 +547,7 @@ class _PartReader:
             is_stranded = backend.is_silent(self._owners[0]) and not all(map(backend.is_silent, others))
             if is_stranded or not deadline.left_s() or (others and not patience.left_s()):
                 return False
-            self._keep_alive()
+            keep_alive(self._dispatcher, self._ticket)
         return True
 
     def _has_departed(self, owner: ProcessId) -> bool:
