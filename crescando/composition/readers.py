@@ -210,7 +210,12 @@ class Readers:
     """
 
     def __init__(
-        self, n_threads: int, workers: Workers, on_fault: Callable[[Exception], None], *, has_clients: bool
+        self,
+        n_threads: int,
+        workers: Workers,
+        on_fault: Callable[[Exception], None],
+        *,
+        has_clients: bool = True,
     ) -> None:
         self.n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
         self._has_clients = has_clients

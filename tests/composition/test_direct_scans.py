@@ -358,3 +358,12 @@ def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
     assert (threads.is_crowded(shape), threads.is_crowded(object())) == (True, False)
     prepared.n_apart = 1
     assert not threads.is_crowded(shape)
+
+
+@pytest.mark.parametrize("has_clients", [True, False])
+def test_readers_yield_only_to_clients_of_their_own_process(monkeypatch, has_clients):
+    threads, lowered = readers.Readers(1, SERIAL, pytest.fail, has_clients=has_clients), []
+    monkeypatch.setattr(readers, "lower_priority", lambda: lowered.append(True))
+    threads.close(0)
+    threads._work()
+    assert bool(lowered) is has_clients
