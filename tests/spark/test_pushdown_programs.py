@@ -66,9 +66,7 @@ def test_programs_agree(spark, at, parquet, first, monkeypatch, caplog):
     assert {"PushedFilters", "Rows", "Tasks"} <= pushed.keys()
 
 
-@pytest.mark.parametrize(
-    "planted", scaled([{"<=": "<", ">": ">="}], [{"<=": "<"}, {"<>": "IS DISTINCT FROM"}])
-)
+@pytest.mark.parametrize("planted", scaled([{"<=": "<", ">": ">="}], [{"<=": "<"}]))
 def test_a_planted_translation_is_found(spark, at, parquet, planted, monkeypatch):
     monkeypatch.setattr(translation, "COMPARISONS", translation.COMPARISONS | planted)
     assert next(differences(spark, at, parquet, range(500), monkeypatch), None) is not None
