@@ -16,6 +16,8 @@ from crescando.errors import TypeMismatchError, UnknownColumnError
 from crescando.expressions.expression import col, connect, param
 from crescando.schema import ColumnDef, DataType
 from crescando.spark import lookup, lookup_udf
+from crescando.spark.lookup import BATCH_ROWS
+from tests.scale import full_only
 from tests.spark import programs
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows
 
@@ -170,3 +172,16 @@ def test_keys_of_every_type_match_as_in_a_query(store, find, first, monkeypatch)
 )
 def test_a_key_that_no_row_can_have_matches_none(find, name, key):
     assert find((name,), [(key,)]) == [[]]
+
+
+@full_only
+def test_keys_matches_and_query_results_span_batches(spark, store, at):
+    n = BATCH_ROWS + 20_000
+    rows = {"id": list(range(n)), "kind": [0] * n}
+    large = store.create_table(fresh("large"), like=rows, primary_key="id")
+    large.insert(rows).result()
+    many_keys = lookup(spark.range(n + 5, numPartitions=1), large.name, "id", **at).where("kind = 0")
+    many_matches = lookup(spark.range(2).toDF("kind"), large.name, "kind", **at)
+    queried = spark.read.format("crescando").load(**at, query=f"SELECT id FROM {large.name}")
+    for frame in (many_keys, many_matches, queried):
+        assert sorted(row.id for row in frame.collect() if row.id is not None) == rows["id"]
