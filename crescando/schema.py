@@ -46,7 +46,7 @@ from crescando.datatypes import TYPES
 from crescando.datatypes import DataType as DataType
 from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
 from crescando.datatypes.strings import StringType as StringType
-from crescando.errors import PluginError, SpecError, UnknownColumnError
+from crescando.errors import PluginError, SpecError, StatementError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
 
@@ -289,8 +289,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     columns : tuple of ColumnDef
         Between 1 and 4,096 columns.
     partition_key : str
-        The NOT NULL column that determines where a row is stored. A table without a primary key may pass
-        an empty string; its rows are then distributed at random.
+        The column that determines where a row is stored. Rows with NULL in it are stored together. A table
+        without a primary key may pass an empty string; its rows are then distributed at random.
     primary_key : tuple of str
         NOT NULL columns that identify a row, including the partition key. If empty, rows have only a
         hidden key.
@@ -332,6 +332,9 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Set by the PostgreSQL server: the OID of the role that owns the object, or 0 for the main login.
     acls : tuple
         Set by ``GRANT``: the kind and the name of a part, and its access control list.
+    global_key : tuple of str
+        Replaces a `primary_key` that would lack the partition key. Equal keys do not meet in one partition
+        then, so it is enforced like a `Unique` constraint.
     """
 
     name: str
@@ -358,6 +361,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     options: tuple[tuple[str, str], ...] = ()
     owner: int = 0
     acls: tuple[tuple[str, str, tuple[tuple[int, str], ...]], ...] = ()
+    global_key: tuple[str, ...] = ()
 
     @property
     def stable_id(self) -> int:
@@ -377,10 +381,32 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return type(self.partition) is ReferencePartition
 
     @property
+    def declared_key(self) -> tuple[str, ...]:
+        """The columns of its PRIMARY KEY clause: `primary_key` or `global_key`."""
+        return self.primary_key or self.global_key
+
+    def keyed_by(self, key: tuple[str, ...]) -> TableSchema:
+        """Return the schema with this `declared_key`, in the form that its partition key allows."""
+        if self.partition_key and self.partition_key not in key:
+            return msgspec.structs.replace(self, primary_key=(), global_key=key)
+        return msgspec.structs.replace(self, primary_key=key, global_key=())
+
+    def require_primary_key(self, verb: str) -> None:
+        """Raise `StatementError` unless storage can find the row that a new one replaces."""
+        if self.global_key:
+            raise StatementError(
+                f"cannot {verb} by the primary key of table {self.name!r}, which lacks the partition key "
+                f"{self.partition_key!r}; use SQL, such as INSERT ... ON CONFLICT, or partition the table "
+                f"by {self.global_key[0]!r}"
+            )
+        if not self.primary_key:
+            raise StatementError(f"table {self.name!r} has no primary key to {verb} by; use insert")
+
+    @property
     def unique_key(self) -> tuple[str, ...]:
-        """The columns that identify a row: `primary_key`, without a partition key that a follower added."""
+        """The columns that identify a row: `declared_key`, without a partition key that a follower added."""
         is_extended = self.options and EXTENDED_KEY in dict(self.options)
-        return self.primary_key[:-1] if is_extended else self.primary_key
+        return self.primary_key[:-1] if is_extended else self.primary_key or self.global_key
 
     @property
     def placement(self) -> str:
@@ -445,9 +471,19 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return frozenset({self.partition_key, *self.primary_key} - {""})
 
     @property
+    def required_keys(self) -> frozenset[str]:
+        """The `key_columns` that every new row must supply: all but a nullable partition key."""
+        if not self.primary_key and self.partition_key and self.column(self.partition_key).nullable:
+            return frozenset()
+        return self.key_columns
+
+    @property
     def enforced(self) -> tuple[Constraint, ...]:
-        """The constraints that are enforced."""
-        return tuple(each for each in self.constraints if each.is_enforced)
+        """The constraints that are enforced, including a `global_key` that no source enforces."""
+        found = tuple(each for each in self.constraints if each.is_enforced)
+        if self.global_key and not self.followed:
+            return Unique(self.global_key, self.key_name), *found
+        return found
 
     @property
     def is_hidden(self) -> bool:
@@ -483,7 +519,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     @property
     def key_name(self) -> str:
         """The name of the primary key constraint; empty if there is none."""
-        return (self.primary_key_name or f"{self.local_name}_pkey") if self.primary_key else ""
+        return (self.primary_key_name or f"{self.local_name}_pkey") if self.declared_key else ""
 
     @property
     def constraint_names(self) -> tuple[str, ...]:
@@ -511,6 +547,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             ),
             partition_key=names.get(self.partition_key, self.partition_key),
             primary_key=tuple(names.get(name, name) for name in self.primary_key),
+            global_key=tuple(names.get(name, name) for name in self.global_key),
             constraints=tuple(with_columns_renamed(each, names) for each in self.constraints),
             indexes=tuple(with_columns_renamed(each, names) for each in self.indexes),
             comments=tuple(
@@ -541,7 +578,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             for x in self.enforced
             if isinstance(x, ForeignKey) or (isinstance(x, Unique) and x.is_on_columns)
         )
-        keys = self.key_columns.union(*(each.columns for each in plain))
+        keys = self.key_columns.union(self.global_key, *(each.columns for each in plain))
         flags = (x.name in keys and _has_redundant_digits(x.type) for x in self.columns)
         columns = tuple(
             x if x.is_canonical == flag else msgspec.structs.replace(x, is_canonical=flag)
@@ -634,24 +671,29 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             if name in known:
                 raise SpecError(f"column {name!r} is declared twice", sqlstate="42701")
             known.add(name)
-        if len(set(self.primary_key)) < len(self.primary_key):
+        if len(set(self.declared_key)) < len(self.declared_key):
             raise SpecError(
-                f"the primary key {self.primary_key!r:.200} names a column twice", sqlstate="42701"
+                f"the primary key {self.declared_key!r:.200} names a column twice", sqlstate="42701"
             )
         is_keyless = self.partition_key == ""
-        needs_key = self.primary_key or not isinstance(self.partition, HashPartition | ReferencePartition)
+        needs_key = self.declared_key or not isinstance(self.partition, HashPartition | ReferencePartition)
         if is_keyless and needs_key:
             raise SpecError(
                 f"table {self.name!r} has a primary key or a partition function; name its partition key"
             )
-        for key in () if is_keyless else (self.partition_key, *self.primary_key):
+        if not is_keyless:
+            self.column(self.partition_key)
+        if self.global_key and (self.primary_key or self.partition_key in self.global_key):
+            raise SpecError(f"table {self.name!r} needs no global_key; pass only primary_key")
+        for key in self.declared_key:
             column = self.column(key)
             if column.nullable:
                 raise SpecError(f"key column {key!r} must be declared nullable=False")
         if self.primary_key and self.partition_key not in self.primary_key:
             raise SpecError(
                 f"the primary key {self.primary_key!r} must contain the partition key "
-                f"{self.partition_key!r}, so that equal keys are stored in the same partition"
+                f"{self.partition_key!r}, so that equal keys are stored in the same partition; "
+                "add that column, or pass the key as global_key"
             )
         if not isinstance(self.partition, Partition):
             raise SpecError(f"{self.partition!r} is not a partition function; wrap it in select_partition()")

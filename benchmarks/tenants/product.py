@@ -14,12 +14,12 @@ from benchmarks.dashboards.shop import DAYS, define_macros
 
 COLUMNS = {
     "accounts": "id uuid NOT NULL, name text NOT NULL, plan text NOT NULL",
-    "members": "id uuid NOT NULL, account_id uuid NOT NULL, name text NOT NULL, role text NOT NULL, "
+    "members": "id uuid NOT NULL, account_id uuid, name text NOT NULL, role text NOT NULL, "
     "seen_at timestamptz",
-    "projects": "id uuid NOT NULL, account_id uuid NOT NULL, name text NOT NULL, archived boolean NOT NULL",
-    "invoices": "id uuid NOT NULL, account_id uuid NOT NULL, status text NOT NULL, "
+    "projects": "id uuid NOT NULL, account_id uuid, name text NOT NULL, archived boolean NOT NULL",
+    "invoices": "id uuid NOT NULL, account_id uuid, status text NOT NULL, "
     "amount numeric(10,2) NOT NULL, issued_at timestamptz NOT NULL",
-    "events": "id uuid NOT NULL, account_id uuid NOT NULL, member_id uuid NOT NULL, project_id uuid, "
+    "events": "id uuid NOT NULL, account_id uuid, member_id uuid, project_id uuid, "
     "kind text NOT NULL, millis integer, cost numeric(8,4) NOT NULL, props jsonb, "
     "created_at timestamptz NOT NULL",
 }

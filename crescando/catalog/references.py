@@ -76,7 +76,7 @@ def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list
                 continue
             if (target := by_name.get(key.table)) is not None:
                 if not key.references:
-                    key = replace(key, references=target.primary_key)
+                    key = replace(key, references=target.declared_key)
                     constraints = (*constraints[:index], key, *constraints[index + 1 :])
                 if key.is_enforced:
                     if is_new or old.get(key.table) is not target:
@@ -97,7 +97,7 @@ def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list
 def is_unique_key(table: TableSchema, columns: Sequence[str]) -> bool:
     """Return whether a foreign key can reference these columns."""
     keys = [
-        table.primary_key,
+        table.declared_key,
         *(
             each.columns
             for each in table.enforced

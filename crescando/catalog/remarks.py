@@ -15,7 +15,7 @@ from crescando.schema import TableSchema
 def parts_of(entry: TableSchema) -> set[tuple[str, str]]:
     """Return the kind and name of whatever can have a comment. Both are empty for the entry itself."""
     found = {("", ""), *(("column", each) for each in entry.column_names)}
-    found |= {(kind, entry.key_name) for kind in ("constraint", "index") if entry.primary_key}
+    found |= {(kind, entry.key_name) for kind in ("constraint", "index") if entry.declared_key}
     found |= {("sequence", each.name) for each in entry.columns if each.identity}
     found |= {("index", each.name) for each in entry.indexes}
     for each in (*entry.constraints, *getattr(entry.defined_type, "checks", ())):

@@ -270,8 +270,7 @@ class Table:
         Arguments, result and errors are those of `insert`. The table needs a primary key, and all rows
         must supply the same columns. If a key occurs more than once, the last row wins.
         """
-        if not self.schema.primary_key:
-            raise StatementError(f"table {self.name!r} has no primary key to upsert by; use insert")
+        self.schema.require_primary_key("upsert")
         return self._submit_rows(Kind.UPSERT, rows, nan_is_null, returning)
 
     def update(

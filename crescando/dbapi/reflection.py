@@ -97,7 +97,7 @@ class ReflectingDialect(default.DefaultDialect):
         self, connection: Any, table_name: str, schema: str | None = None, **kw: Any
     ) -> Any:
         table = self._table(connection, table_name, schema, kw)
-        return {"name": table.key_name or None, "constrained_columns": list(table.primary_key)}
+        return {"name": table.key_name or None, "constrained_columns": list(table.declared_key)}
 
     def get_foreign_keys(self, connection: Any, table_name: str, schema: str | None = None, **kw: Any) -> Any:
         keys = _constraints(self._table(connection, table_name, schema, kw), ForeignKey)

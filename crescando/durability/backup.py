@@ -335,7 +335,7 @@ def _definition(schema: TableSchema) -> object:
     """Return what an existing table must share with that of the backup."""
     columns = [(x.name, x.type, x.nullable, x.enum, x.domain) for x in schema.columns]
     access = schema.options if schema.kind == "roles" else (schema.owner, schema.acls)
-    return columns, schema.primary_key, schema.partition_key, schema.partition, schema.view, access
+    return columns, schema.declared_key, schema.partition_key, schema.partition, schema.view, access
 
 
 def _exists(table: str) -> SpecError:

@@ -151,6 +151,7 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
         originals=schema.originals,
         owner=schema.owner,
         acls=schema.acls,
+        global_key=schema.global_key,
     )
 
 
@@ -190,6 +191,7 @@ def _schema(table: stored.Table) -> TableSchema:
         originals=table.originals,
         owner=table.owner,
         acls=table.acls,
+        global_key=table.global_key,
     ).without_length_checks()
 
 

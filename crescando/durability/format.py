@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
-VERSION = 6
+VERSION = 7
 
 MARKER = "store.json"
 
@@ -254,6 +254,7 @@ class Table(Struct, frozen=True, omit_defaults=True):
     originals: tuple[tuple[str, str, str], ...] = ()
     owner: int = 0
     acls: tuple[tuple[str, str, tuple[tuple[int, str], ...]], ...] = ()
+    global_key: tuple[str, ...] = ()
 
 
 class Counter(Struct, frozen=True, array_like=True):

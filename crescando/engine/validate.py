@@ -333,7 +333,7 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
             raise StaleShape(f"column {column_id} does not exist")
         supplied.add(column.name)
     name, write = f"table {schema.name!r}", begin.write
-    missing = schema.key_columns - supplied
+    missing = schema.required_keys - supplied
     if missing:
         raise StatementError(f"key column {min(missing)!r} of {name} is missing")
     if not schema.primary_key and write not in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
@@ -432,7 +432,7 @@ class _ShapeValidator:
         if len(set(shape.columns)) != len(shape.columns):
             raise StatementError("a column is specified twice")
         names = {self._column(column_id).name for column_id in shape.columns}
-        missing = self.schema.key_columns - names
+        missing = self.schema.required_keys - names
         if missing:
             raise StatementError(f"key column {min(missing)!r} is missing")
         if shape.kind is Kind.UPSERT and not self.schema.primary_key:

@@ -86,8 +86,8 @@ class Columns:
         if self.existing is None:
             columns = tuple(ColumnDef(name, kind, name not in key) for name, kind in types.items())
             return TableSchema(self.table, columns, key[0] if key else "", key)
-        if key and set(key) != set(self.existing.primary_key):
-            current = ", ".join(self.existing.primary_key) or "none"
+        if key and set(key) != set(self.existing.declared_key):
+            current = ", ".join(self.existing.declared_key) or "none"
             raise FileError(f"table {self.table!r} exists with another primary key ({current}); omit --key")
         for name in self.missing():
             if not self.existing.column(name).nullable:

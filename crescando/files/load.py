@@ -228,7 +228,7 @@ def load_file(
     except (SpecError, StatementError) as error:
         raise FileError(str(error)) from None
     existing = _find_table(store, table)
-    if on_conflict != "fail" and not (existing.primary_key if existing else options.key):
+    if on_conflict != "fail" and not (existing.declared_key if existing else options.key):
         raise FileError(f"--on-conflict needs a primary key, and table {table!r} has none; see --key")
     findings, columns = Findings({"format": ""}), Columns(table, existing, options)
     try:

@@ -44,7 +44,7 @@ def redefinition(
     options: Mapping[str, str],
 ) -> list[TableSchema]:
     """Return a table or view with a new name, columns and options, and the entries that follow it."""
-    renamed = replace(old, name=name, primary_key_name=old.key_name if old.primary_key else "")
+    renamed = replace(old, name=name, primary_key_name=old.key_name if old.declared_key else "")
     changed = [(x.name, y.name) for x, y in zip(old.columns, columns, strict=True) if x.name != y.name]
     # Two columns may exchange their names.
     for number, (before, _) in enumerate(changed):

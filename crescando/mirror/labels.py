@@ -36,7 +36,7 @@ def relabelling(
 
 
 def _update(link: Link, table: TableSchema, name: str, old: EnumType, new: EnumType, label: str) -> Request:
-    if name in table.primary_key:
+    if name in table.key_columns:
         raise RefusedError(f"enum {old.name!r} is part of the key of table {table.name!r}")
     layout = layout_of(link.dispatcher, table)
     stored = layout.refs[table.column_names.index(name)]

@@ -224,7 +224,7 @@ class Mirror:
         catalog = self._link.backend.catalog()
         for schema in schemas:
             schema.validate()
-            if schema.with_references(()).has_rules and not schema.view:
+            if replace(schema, global_key=()).with_references(()).has_rules and not schema.view:
                 raise SpecError(
                     f"followed table {schema.name!r} cannot have constraints or defaults; omit them"
                 )
@@ -384,7 +384,8 @@ class Mirror:
         old = replace(old, owner=granted.owner, acls=granted.acls)
         for name in set(old.column_names) - set(new.column_names):
             old = old.without_column(name)
-        layout = {x: getattr(new, x) for x in ("columns", "primary_key", "partition_key", "partition")}
+        fields = "columns", "primary_key", "global_key", "partition_key", "partition"
+        layout = {each: getattr(new, each) for each in fields}
         return replace(old, id=copy.stored.id, first_id=old.stable_id, options=options, **layout)
 
     # Commits.

@@ -61,8 +61,9 @@ class Writes:
         self._schema = replace(stored, columns=stored.columns + added) if added else stored
         self._stored, self._layout = (layout_of(link.dispatcher, x) for x in (stored, self._schema))
         key = changes.schema.unique_key
-        self._is_extended = key != changes.schema.primary_key
-        if self._is_extended:
+        self._can_move = key != changes.schema.primary_key
+        self._row_kind = Kind.UPSERT if stored.primary_key else Kind.INSERT
+        if self._can_move:
             # The source names a row without its partition key, and an update can change that.
             self._stored = TableLayout(replace(stored, primary_key=key, partition_key=""))
             self._layout = TableLayout(replace(self._schema, primary_key=key, partition_key=""))
@@ -110,12 +111,12 @@ class Writes:
         kept: dict[tuple[int, ...], list[RawRow]] = {}
         moved: dict[tuple[int, ...], list[tuple[RawRow, RawRow]]] = {}
         for key, row in changes.rows.items():
-            if row is None or (self._is_extended and key in changes.replaced):
+            if row is None or (self._can_move and key in changes.replaced):
                 deleted.append(key)
             if row is None:
                 continue
             omitted = tuple([at for at, x in enumerate(row) if x is UNCHANGED]) if UNCHANGED in row else ()
-            if omitted and (key in changes.origins or self._is_extended):
+            if omitted and (key in changes.origins or self._can_move):
                 moved.setdefault(omitted, []).append((changes.origins.get(key, key), row))
             else:
                 kept.setdefault(omitted, []).append(row)
@@ -124,7 +125,7 @@ class Writes:
             keys = dict.fromkeys(self._keys(deleted))
             yield self._layout.delete(*self._layout.key_predicate(keys, self._reader.seed()))
         for rows in kept.values():
-            yield from self._write(Kind.UPSERT, self._supplied(rows))
+            yield from self._write(self._row_kind, self._supplied(rows))
         for omitted, pairs in moved.items():
             yield from self._moved(omitted, iter(pairs))
 
@@ -140,7 +141,7 @@ class Writes:
                 raise diverged(self._changes.schema)
             for at in omitted:
                 columns[at] = column_of(layout.types[at], [found[key][at] for key in keys])
-            yield from self._write(Kind.UPSERT, columns)
+            yield from self._write(self._row_kind, columns)
             n_rows = min(4 * n_rows, ROWS_MAX, 1 + PART_BYTES * n_rows // bytes_of_all(columns.values()))
 
     def _keyless(self, changes: KeylessChanges) -> Iterator[Request]:

@@ -44,6 +44,7 @@ def _renamed(view: TableSchema, catalog: Catalog, old: TableSchema, new: TableSc
         name=new.name,
         columns=tuple(replace(each, name=names.get(each.name, each.name)) for each in kept.columns),
         primary_key=tuple(names.get(each, each) for each in old.primary_key),
+        global_key=tuple(names.get(each, each) for each in old.global_key),
     )
     return with_source_renamed(view, catalog, kept, renamed)
 

@@ -126,7 +126,7 @@ def define_view(
 
 def _still_serves(before: TableSchema, after: TableSchema | None) -> bool:
     """Return whether a query that was valid on a table still is, and no change is under way."""
-    if after is None or after.locked_by or after.primary_key != before.primary_key:
+    if after is None or after.locked_by or after.declared_key != before.declared_key:
         return False
     return {(x.name, x.type) for x in before.columns} <= {(x.name, x.type) for x in after.columns}
 

@@ -252,7 +252,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         return self._replacing(replace(table, columns=(*table.columns, column)))
 
     def _without_column(self, table: TableSchema, message: DropColumn) -> list[TableSchema]:
-        if message.column in table.key_columns:
+        if message.column in table.key_columns or message.column in table.global_key:
             raise Refusal(
                 f"column {message.column!r} is part of a key of table {table.name!r} and cannot be dropped"
             )

@@ -175,7 +175,7 @@ def table_schema(
     name : str
         The table name.
     frame : DataFrame or StructType
-        The source of column names and types. All non-key columns are nullable.
+        The source of column names and types. Columns outside the primary key are nullable.
     primary_key : str or iterable of str
         The primary key columns.
     partition_key : str, optional
@@ -203,17 +203,15 @@ def table_schema(
         tuple(resolve(key, names, name) for key in keys),
         partition_key and resolve(partition_key, names, name),
     )
-    required = {partition_key, *keys}
     made = TableSchema(
         name,
         tuple(
-            ColumnDef(field.name, data_type(field.dataType, field.name), field.name not in required)
+            ColumnDef(field.name, data_type(field.dataType, field.name), field.name not in keys)
             for field in fields
         ),
         partition_key=partition_key,
-        primary_key=keys,
         partition=select_partition(partition),
-    )
+    ).keyed_by(keys)
     made.validate()
     return made
 
@@ -321,6 +319,8 @@ def check_write(
     keys = table.primary_key
     optional = {each.name for each in table.columns if each.default or each.identity or each.generated}
     if write in ("upsert", "update", "delete") and not table.primary_key:
+        if table.global_key:
+            table.require_primary_key(write)
         raise TypeMismatchError(
             f"table {table.name!r} has no primary key, which {write} requires; use insert or overwrite"
         )
@@ -332,7 +332,7 @@ def check_write(
         wanted = tuple(name for name in table.column_names if name in names or name in keys)
     else:
         wanted = tuple(name for name in table.column_names if name in names or name not in optional)
-    required = set(table.key_columns)
+    required = set(table.required_keys)
     if write in ("insert", "overwrite"):
         required = (required | {each.name for each in table.columns if not each.nullable}) - optional
     for name in table.column_names:

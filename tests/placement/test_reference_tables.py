@@ -245,6 +245,9 @@ def test_a_placement_that_does_not_fit_is_refused_before_rows_move():
 
         with pytest.raises(MemoryFullError, match=r"reference table 't' needs .* has room for"):
             store.sql("ALTER TABLE t SET (placement = reference)")
+        store.sql("ALTER TABLE t ADD tenant int")
+        with pytest.raises(MemoryFullError, match=r"partitioned by tenant, needs .* has room for"):
+            store.sql("ALTER TABLE t SET (partition_key = tenant)")
         with pytest.raises(CrescandoError, match=r"would receive .* has room for"):
             store.cluster.replicate(4).result(60)
         assert sum(shop.counted(store, "rows").values()) == store.table("t").count() == 32_000
@@ -256,7 +259,6 @@ def test_a_placement_that_does_not_fit_is_refused_before_rows_move():
         ("CREATE TABLE u (a int) WITH (placement = everywhere)", "placement 'everywhere'"),
         ("CREATE TABLE u (a int) WITH (placement = reference, partition_key = a)", "with a partition key"),
         ("CREATE TABLE u (a int) WITH (partition_key = b)", "'b'|\"b\""),
-        ("ALTER TABLE t SET (partition_key = b)", "must contain the partition key"),
         ("ALTER TABLE t SET (placement = )", "syntax error"),
     ],
 )

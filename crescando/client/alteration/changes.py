@@ -88,7 +88,7 @@ def apply_alteration(
         renamed = tuple(replace(each, name=names.get(each.name, each.name)) for each in old.columns)
         if new != replace(old, name=new.name, columns=renamed, comments=new.comments):
             require_table(old)  # A view can only get new names.
-        if new.name != old.name and new.primary_key:
+        if new.name != old.name and new.declared_key:
             new = replace(new, primary_key_name=new.primary_key_name or old.key_name)
         alteration = with_fields(alteration, table=new)
         require_readable_views(dispatcher, alteration.remaining(catalog), old, new)
@@ -146,8 +146,8 @@ def prepared_rows(
         return replace(new, version=old.version)
     copy = create_copy(statement, old, new)
     with statement.pin([old.name]) as pinned:
-        if new.is_reference:
-            require_room(statement, old.name, pinned.sizes()[old.name][1])
+        if new.is_reference or new.placement != old.placement:
+            require_room(statement, pinned, old, new)
         has_rows = fill(statement, pinned, old, alteration, copy)
     extremes = _validate(statement, held, needed, copy, on_copy(needed.table, copy)) if has_rows else {}
     if extremes or alteration.restarts:

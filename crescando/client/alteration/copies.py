@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import chain
 
@@ -16,6 +17,7 @@ from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.locks import result_steps
 from crescando.client.futures.waiting import wait
 from crescando.client.integrity.generated import with_generated_page
@@ -32,7 +34,7 @@ from crescando.expressions.expression import Expr, col
 from crescando.expressions.values.fitting import checked_column, normalised_column
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.clock import current_time
-from crescando.types import HIDDEN, NAMELESS, ProcessId
+from crescando.types import HIDDEN, NAMELESS, KeyRange, ProcessId
 
 LEASE_S = 600.0
 
@@ -51,14 +53,45 @@ def rooms(change: SchemaChange) -> dict[ProcessId, int]:
     return {process: room for process, room in found.items() if room is not None}
 
 
-def require_room(change: SchemaChange, table: str, n_bytes: int) -> None:
-    """Raise `MemoryFullError` unless every storage process can hold the copy of a reference table."""
-    for process, room in rooms(change).items():
-        if room < n_bytes:
+def require_room(change: SchemaChange, pinned: Pinned, old: TableSchema, new: TableSchema) -> None:
+    """Raise `MemoryFullError` unless each storage process can hold its part of a table's new placement."""
+    n_bytes = pinned.sizes()[old.name][1]
+    tight = {process: room for process, room in rooms(change).items() if room < n_bytes}
+    if not tight:
+        return
+    shares = dict.fromkeys(tight, 1.0) if new.is_reference else _shares(change, pinned, old, new)
+    for process, room in tight.items():
+        if room < (needed := n_bytes * shares.get(process, 0)):
+            size = f"{needed / 2**20:,.1f} MiB"
+            if new.is_reference:
+                problem = f"reference table {old.name!r} needs {size} on every storage process, and {process}"
+                fix = "partition it"
+            else:
+                problem = f"table {old.name!r}, {new.placement}, needs {size} on {process}, which"
+                fix = "choose a column whose values are spread more evenly"
             raise MemoryFullError(
-                f"reference table {table!r} needs {n_bytes / 2**20:,.1f} MiB on every storage process, and "
-                f"{process} has room for {room / 2**20:,.1f} MiB; raise storage.memory_bytes, or partition it"
+                f"{problem} has room for {room / 2**20:,.1f} MiB; raise storage.memory_bytes, or {fix}"
             )
+
+
+def _shares(
+    change: SchemaChange, pinned: Pinned, old: TableSchema, new: TableSchema
+) -> dict[ProcessId, float]:
+    """Return the share of a table's rows that each process would hold, unless their keys are yet unknown."""
+    key = new.column(new.partition_key) if new.partition_key else old.columns[0]
+    stored = old.column_by_id(key.id)
+    if stored is None or stored.type is not key.type:
+        return {}
+    lows = sorted({0, *change.backend.borders()})
+    counts = np.zeros(len(lows), np.int64)
+    for page in _pages(change, pinned, old, {key.name: col(stored.name)}):
+        ranges = np.searchsorted(np.array(lows, np.uint64), place_rows(new, [key.name], page), "right") - 1
+        counts += np.bincount(ranges, minlength=len(lows))
+    shares: dict[ProcessId, float] = defaultdict(float)
+    for low, share in zip(lows, (counts / max(counts.sum(), 1)).tolist(), strict=True):
+        for process in change.result(change.backend.ring_members((KeyRange(low, low),))):
+            shares[process] += share
+    return shares
 
 
 def on_copy(new: TableSchema, copy: TableSchema) -> TableSchema:

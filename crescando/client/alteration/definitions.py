@@ -61,9 +61,9 @@ def _stored(check: Constraint, schema: TableSchema) -> Constraint:
 def without_constraint(schema: TableSchema, name: str) -> TableSchema:
     """Return a definition without one constraint, which may be the primary key."""
     if name and name == schema.key_name:
-        is_default = schema.partition_key == schema.primary_key[0] and schema.partition == HashPartition()
+        is_default = schema.partition_key == schema.declared_key[0] and schema.partition == HashPartition()
         placed_by = "" if is_default or schema.is_reference else schema.partition_key
-        return replace(schema, primary_key=(), primary_key_name="", partition_key=placed_by)
+        return replace(schema.keyed_by(()), primary_key_name="", partition_key=placed_by)
     if name in schema.length_checks:
         columns = (replace(x, max_length=0) if LENGTH_CHECK + x.name == name else x for x in schema.columns)
         return replace(schema, columns=tuple(columns))
@@ -180,6 +180,7 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     empty = {each.name for each in added} - filled
 
     known = {_meaning(x, old) for x in retargeted([old], old, new)[0].enforced if _is_valid(x)}
+    known.add(_meaning(Unique(old.primary_key), old))
     constraints: list[tuple[TableSchema, Constraint]] = [
         (new, each)
         for each in new.enforced

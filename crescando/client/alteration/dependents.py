@@ -102,12 +102,12 @@ def _grouping_views(
 ) -> list[TableSchema]:
     """Return the views that group by the old primary key, and select columns that only it determines."""
     names = {each.id: each.name for each in old.columns}
-    key = tuple(names.get(new.column(name).id, "") for name in new.primary_key)
-    if not old.primary_key or key == old.primary_key:
+    key = tuple(names.get(new.column(name).id, "") for name in new.declared_key)
+    if not old.declared_key or key == old.declared_key:
         return []
     views = [each for each in dependent_views(catalog.values(), old.name) if "group" in each.view.lower()]
     if not views:
         return []
     is_readable = dispatcher.root.view_planner.is_readable
-    after = {**catalog, old.name: replace(old, primary_key=key if all(key) else ())}
+    after = {**catalog, old.name: old.keyed_by(key if all(key) else ())}
     return [x for x in views if not is_readable(dispatcher, after, x) and is_readable(dispatcher, catalog, x)]

@@ -86,7 +86,9 @@ def verify_not_null(table: TableSchema, columns: Sequence[ColumnDef], page: Sequ
     for column, values in zip(columns, page, strict=True):
         if not (column.nullable or values.valid is None or values.valid.all()):
             name = (
-                table.key_name if column.name in table.primary_key else f"{table.name}_{column.name}_not_null"
+                table.key_name
+                if column.name in table.declared_key
+                else f"{table.name}_{column.name}_not_null"
             )
             raise ConstraintError(
                 "not null", table.name, name, (column.name,), (None,), "occurs in an existing row"

@@ -217,8 +217,8 @@ def make_begin(
         raise StatementError(f"rule applies only to write='insert'; omit it for write={write!r}")
     if isinstance(lease_s, bool) or not isinstance(lease_s, (int, float)) or not 0 < lease_s <= LEASE_S_MAX:
         raise StatementError(f"lease_s must be between 0 and {LEASE_S_MAX:.0f}, not {lease_s!r}")
-    if write not in ("insert", "overwrite") and not schema.primary_key:
-        raise StatementError(f"table {schema.name!r} has no primary key to {write} by")
+    if write not in ("insert", "overwrite"):
+        schema.require_primary_key(write)
     names = _columns_of(schema, write, columns)
     if write == "update" and set(names) == schema.key_columns:
         raise StatementError(f"an update of table {schema.name!r} needs a column besides the key; add one")
@@ -242,7 +242,7 @@ def make_begin(
 
 def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) -> tuple[str, ...]:
     """Validate `columns` and return them, or their default, in table order."""
-    keys = set(schema.key_columns)
+    keys = set(schema.required_keys)
     if columns is None:
         return tuple(name for name in schema.column_names if write != "delete" or name in keys)
     if isinstance(columns, str):

@@ -91,12 +91,10 @@ def schema_from(
             )
         partition_key = keys[0]
     raw = sample_columns(frame)
-    required = {partition_key, *keys}
     columns = tuple(
-        ColumnDef(column, infer_type(column, values), column not in required)
-        for column, values in raw.items()
+        ColumnDef(column, infer_type(column, values), column not in keys) for column, values in raw.items()
     )
-    schema = TableSchema(name, columns, partition_key, keys, select_partition(partition))
+    schema = TableSchema(name, columns, partition_key, partition=select_partition(partition)).keyed_by(keys)
     schema.validate()
     return schema
 

@@ -71,7 +71,7 @@ def convert_rows(
             # itertuples() adds the index, and renames columns that are not identifiers to _1, _2, ...
             hint = _ITERTUPLES if re.fullmatch(r"_[0-9]+|Index", name) else ""
             raise UnknownColumnError(name, schema.name, names, hint)
-    required = schema.key_columns
+    required = schema.required_keys
     if fills_missing:
         required |= {column.name for column in schema.columns if not column.nullable}
     missing = [
@@ -135,6 +135,8 @@ def _check_partition_key(
     for definition, column in zip(definitions, columns, strict=True):
         if definition.name == schema.partition_key and definition.type.is_float:
             nans = np.isnan(column.values)
+            if column.valid is not None:
+                nans &= column.valid
             if nans.any():
                 row = int(nans.argmax())
                 error = TypeMismatchError(

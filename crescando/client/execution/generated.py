@@ -120,7 +120,7 @@ def with_generated(insert: Request) -> Request:
             values[each.column.id] = value = each.of_row(values)
             if type(value) is Cause:
                 raise each.error(value)
-        if key and values[key.id] is not None:
+        if key:
             ranges = (KeyRange(position := position_of(schema, values[key.id]), position),)
         return replace(
             insert, parameters=Row(row.types, (*values.values(), *row.values[len(ids) :])), ranges=ranges

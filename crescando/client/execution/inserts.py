@@ -34,6 +34,7 @@ from crescando.datatypes.precisions import with_precision
 from crescando.engine.statement.partition import (
     carries_positions,
     position_function,
+    position_of,
     reference_positions,
     ring_positions,
     with_positions,
@@ -213,7 +214,7 @@ class RowPlan:
             values.append(position - (position >> 63 << 64))  # The same bits as a signed integer.
         else:
             key = values[self._key]
-            position = 0 if key is None else self._position(key)
+            position = position_of(self._schema, None) if key is None else self._position(key)
         return Request(
             self._shape, Row(self._types, tuple(values)), (KeyRange(position, position),), schema=self._schema
         )
@@ -230,12 +231,10 @@ def row_plan(
 
     The values at the indexes `generated` are physical and valid, or None for an identity column.
     """
-    source = _InsertSource(shape.kind, (schema,), columns, (), False)
-    return (
-        None
-        if isinstance(schema.partition, CustomPartition)
-        else RowPlan(source, shape, bytes_max, generated)
-    )
+    omits_key = schema.partition_key and all(each.name != schema.partition_key for each in columns)
+    if omits_key or isinstance(schema.partition, CustomPartition):
+        return None
+    return RowPlan(_InsertSource(shape.kind, (schema,), columns, (), False), shape, bytes_max, generated)
 
 
 def insert_shape(
@@ -252,6 +251,8 @@ def place_rows(schema: TableSchema, names: Sequence[str], columns: Sequence[Colu
         return reference_positions(columns[0].values)
     if not schema.partition_key:
         return np.random.default_rng().integers(1 << 64, size=len(columns[0]), dtype=np.uint64)
+    if schema.partition_key not in names:
+        return np.full(len(columns[0]), position_of(schema, None), np.uint64)
     return ring_positions(schema, columns[names.index(schema.partition_key)])
 
 

@@ -54,7 +54,7 @@ _GOLDEN = 0x9E37_79B9_7F4A_7C15
 def ring_positions(schema: TableSchema, column: Column) -> U64:
     """Return the ring position of each value in a partition key column.
 
-    NULL maps to 0, whose owners reject the row. Raises `SpecError` for an unknown function version.
+    NULL maps to 0. Raises `SpecError` for an unknown function version.
     """
     partition = schema.partition
     if partition.version != PARTITION_VERSION:
@@ -93,7 +93,9 @@ def row_positions(schema: TableSchema, column_ids: Sequence[int], *received: Seq
     """Return the concatenated ring positions of the rows of inserts or load chunks. Never runs a plug-in."""
     if carries_positions(schema):
         return np.concatenate([columns[-1].values for columns in received], dtype=np.int64).view(np.uint64)
-    index = column_ids.index(schema.column(schema.partition_key).id)
+    if (key := schema.column(schema.partition_key).id) not in column_ids:
+        return np.full(sum(len(columns[0]) for columns in received), position_of(schema, None), np.uint64)
+    index = column_ids.index(key)
     return ring_positions(schema, Column.join([columns[index] for columns in received]))
 
 
@@ -111,14 +113,14 @@ def position_rule(schema: TableSchema) -> PositionRule | None:
     if carries_positions(schema) or (key := schema.column(schema.partition_key)).type.is_textual:
         return None
     if isinstance(schema.partition, ReferencePartition):
-        return PositionRule(key.id, reference_positions)
+        return PositionRule(key.id, reference_positions, REFERENCE_POSITION)
     assert not isinstance(schema.partition, CustomPartition)
     return PositionRule(key.id, partial(_number_positions, schema.partition, key.type))
 
 
 def position_of(schema: TableSchema, value: Scalar) -> int:
     """Return the ring position of one partition key value, which must fit the key's type."""
-    return 0 if value is None else position_function(schema)(value)
+    return 0 if value is None and not schema.is_reference else position_function(schema)(value)
 
 
 def position_function(schema: TableSchema) -> Callable[[Any], int]:

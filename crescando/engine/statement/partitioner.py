@@ -47,7 +47,7 @@ class CheckedPartitioner:
         self._partitioner = plugin.call()
 
     def positions(self, column: Column) -> NDArray[np.uint64]:
-        """Return the position of each key. NULL and NaN are placed at 0, whose owners reject them."""
+        """Return the position of each key. NULL is placed at 0, as is NaN, which its owners reject."""
         present = column.values == column.values
         if column.valid is not None:
             present &= column.valid

@@ -340,10 +340,7 @@ class Segment(SegmentData):
         target = slice(self.n_rows, self.n_rows + n)
         if self._positions is not None:
             if positions is None:
-                assert self._position_rule is not None
-                self._positions[target] = self._position_rule.positions(
-                    self.data[self._position_rule.column_id][target]
-                )
+                self._positions[target] = self._derived_positions()[target]
             else:
                 self._positions[target] = positions
         self.n_rows += n

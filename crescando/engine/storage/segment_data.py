@@ -47,8 +47,15 @@ class SegmentData:
         """The ring position of each row, either stored or derived from the partition key on access."""
         if self._positions is not None:
             return self._positions
-        assert self._position_rule is not None
-        return DerivedPositions(self.data[self._position_rule.column_id], self._position_rule.positions)
+        return self._derived_positions()
+
+    def _derived_positions(self) -> DerivedPositions:
+        rule = self._position_rule
+        assert rule is not None
+        if rule.column_id not in self.data:  # A load has omitted a nullable key.
+            constant = rule._replace(positions=lambda rows: np.full(len(rows), rule.of_null, np.uint64))
+            return DerivedPositions(next(iter(self.data.values())), None, constant)
+        return DerivedPositions(self.data[rule.column_id], self.valid.get(rule.column_id), rule)
 
     def live_rows(self) -> Mask:
         """Return a mask of the rows that are not deleted; shape (n_rows,)."""

@@ -220,7 +220,7 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
 def without_column(schema: TableSchema, name: Node) -> TableSchema:
     """Drop a column with its constraints and indexes."""
     dropped = changes.find_column(schema, name_of(name)).name
-    if dropped in schema.key_columns:
+    if dropped in schema.key_columns or dropped in schema.global_key:
         raise RefusedError(
             f"column {dropped!r} is part of a key of table {schema.name!r} and cannot be dropped"
         )

@@ -66,7 +66,7 @@ def with_column_changed(schema: TableSchema, name: str, **fields: Any) -> TableS
     """Replace fields of one column."""
     old = schema.column(name)
     new = replace(old, **fields)
-    if new.nullable and (new.name in schema.key_columns or new.identity):
+    if new.nullable and (new.name in schema.declared_key or new.identity):
         role = "an identity column" if new.identity else "part of a key"
         raise RefusedError(
             f"column {new.name!r} of table {schema.name!r} is {role} and must be NOT NULL",
@@ -160,7 +160,7 @@ def with_referenced_widths(schema: TableSchema, catalog: Catalog, known: Collect
             continue
         if parent := schema if key.table == schema.name else catalog.get(key.table):
             targets = {x.name: x.type for x in parent.columns}
-            for name, other in zip(key.columns, key.references or parent.primary_key, strict=False):
+            for name, other in zip(key.columns, key.references or parent.declared_key, strict=False):
                 own = schema.column(name).type
                 narrow, wide = sorted((own, targets.get(other, own)), key=lambda kind: kind.precision)
                 if narrow.is_exact and wide.precision > DIGITS_MAX and narrow.scale == wide.scale:

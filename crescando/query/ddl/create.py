@@ -111,7 +111,7 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
         key = changes.find_column(schema, changes.name_of(partition.this))
         bounds: list[Any] = [to_stored(x, key.type) if isinstance(x, str) else x for x in partition.value]
         schema = structs.replace(
-            changes.with_column_changed(schema, key.name, nullable=False),
+            schema,
             partition_key=key.name,
             partition=RangePartition(*bounds) if bounds else HashPartition(),
         )
@@ -136,7 +136,7 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
     ]
     constraints = list(schema.constraints)
     for at, unique in enumerate(keys):
-        others = [schema.primary_key, *(x.columns for n, x in enumerate(keys) if n < at or x.name)]
+        others = [schema.declared_key, *(x.columns for n, x in enumerate(keys) if n < at or x.name)]
         if not unique.name and unique.columns in others:
             constraints = [each for each in constraints if each is not unique]
     return prepared_schema(structs.replace(schema, constraints=tuple(constraints)).with_domain_rules())

@@ -76,16 +76,14 @@ def with_constraints(schema: TableSchema, nodes: Iterable[Node], catalog: Catalo
 
 def _with_primary_key(schema: TableSchema, key: tuple[str, ...], name: str) -> TableSchema:
     """The first column of the key becomes the partition key of a table that has none."""
-    if schema.primary_key:
+    if schema.declared_key:
         raise SpecError(
             f"table {schema.name!r} already has a primary key; write PRIMARY KEY (a, b) for several columns"
         )
     for each in key:
         schema = changes.with_column_changed(schema, each, nullable=False)
     name = "" if name == f"{schema.local_name}_pkey" and schema.id < 0 else name
-    return replace(
-        schema, primary_key=key, primary_key_name=name, partition_key=schema.partition_key or key[0]
-    )
+    return replace(schema, primary_key_name=name, partition_key=schema.partition_key or key[0]).keyed_by(key)
 
 
 def _with_check(schema: TableSchema, check: Check) -> TableSchema:

@@ -50,7 +50,9 @@ class Draft:
             if not set(columns_in(each.generated)) <= set(table.column_names):
                 if behavior != "cascade":
                     raise in_use(part, self.old, f"generated column {each.name!r}")
-                table = without_constraint(table, table.key_name) if each.name in table.primary_key else table
+                table = (
+                    without_constraint(table, table.key_name) if each.name in table.declared_key else table
+                )
                 table = table.without_column(each.name)
         before, self.table = self.table, table
         if not behavior:

@@ -29,9 +29,9 @@ def create_table_statement(schema: TableSchema) -> str:
     What SQL cannot declare is a comment.
     """
     table, lines = quote_name(schema.name), list(map(_column, schema.columns))
-    if schema.primary_key:
+    if schema.declared_key:
         label = schema.primary_key_name and f"CONSTRAINT {quote_name(schema.primary_key_name)} "
-        lines.append(f"{label}PRIMARY KEY {_names(schema.primary_key)}")
+        lines.append(f"{label}PRIMARY KEY {_names(schema.declared_key)}")
     indexes = []
     # A referenced key must exist as soon as its table does.
     referenced = [set(each.key.references) for each in schema.referenced_by]

@@ -74,7 +74,7 @@ class _Table:
         self.required = {each.name for each in schema.columns if not each.nullable}
         self.serials = {each.name for each in schema.columns if each.is_serial}
         self.identities = {each.name for each in schema.columns if each.identity} - self.serials
-        self.key = schema.primary_key
+        self.key = schema.declared_key
         self.checks = [each for each in schema.enforced if isinstance(each, Check)]
 
     def declare(self, column: Node) -> None:

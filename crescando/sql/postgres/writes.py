@@ -193,7 +193,7 @@ class StatementBinder(SelectBinder):
             key = [_column(schema, each.name).name for each in keys]
         if name := node.text("constraint"):
             unique = (x for x in schema.constraints if isinstance(x, Unique) and x.name == name)
-            key = list(next((x.columns if x.is_on_columns else () for x in unique), schema.primary_key))
+            key = list(next((x.columns if x.is_on_columns else () for x in unique), schema.declared_key))
         if not node.expressions:
             return clause
         if not (keys or name):

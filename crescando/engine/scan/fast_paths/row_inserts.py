@@ -10,7 +10,12 @@ from crescando.engine.kernels.rows import ROW_BITS
 from crescando.engine.scan.fast_paths.key_lists import picker
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.owned_ranges import containing
-from crescando.engine.statement.partition import carries_positions, position_function, position_rule
+from crescando.engine.statement.partition import (
+    carries_positions,
+    position_function,
+    position_of,
+    position_rule,
+)
 from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.row_access import RowReader, RowWriter, Values
 from crescando.engine.storage.segment import Segment
@@ -38,10 +43,11 @@ class RowInsert:
 
     @staticmethod
     def of(table: ScanTable, shape: Shape) -> RowInsert | None:
-        """Return None for shapes that return replaced rows, or omit a required column."""
+        """Return None for shapes that return replaced rows, or omit a required column or a key."""
         if shape.returning and shape.kind is Kind.UPSERT:
             return None
-        is_complete = all(x.nullable or x.id in shape.columns for x in table.schema.columns)
+        omitted = [each for each in table.schema.columns if each.id not in shape.columns]
+        is_complete = all(each.nullable and each.name != table.schema.partition_key for each in omitted)
         return RowInsert(table, shape) if is_complete else None
 
     def __init__(self, table: ScanTable, shape: Shape) -> None:
@@ -140,7 +146,8 @@ class RowInsert:
                 if self._position is None or self._partition is None:
                     position = row[-1] & RING_MAX
                 elif needs_positions:
-                    position = self._position(row[self._partition])
+                    value = row[self._partition]
+                    position = position_of(self._schema, None) if value is None else self._position(value)
                 if (range_index := 0 if has_one_range else containing(ranges, position)) < 0:
                     continue
                 if range_index not in new:

@@ -101,7 +101,8 @@ def prepare_inserts(group: ShapeGroup, table: ScanTable, ranges: Sequence[KeyRan
     if all(type(row) is Row for row in rows) and not carries_positions(schema):
         scalars = dict(zip(shape.columns, zip(*[row.values for row in rows], strict=True), strict=True))
         key = schema.column(schema.partition_key)
-        position = ring_positions(schema, *Row.join([Row((key.type,), (each,)) for each in scalars[key.id]]))
+        keys = scalars.get(key.id) or [None] * len(rows)
+        position = ring_positions(schema, *Row.join([Row((key.type,), (each,)) for each in keys]))
     else:
         rows = [
             columns
@@ -219,7 +220,8 @@ def row_errors(table: ScanTable, values: dict[int, Value], n_rows: int, missing:
             outside = np.where(value.valid, outside, np.uint8(0))
         error = merge_errors(error, outside)
         if column.name == table.schema.partition_key and column.type.is_float:
-            error = merge_errors(error, errors_where(np.isnan(value.data), Cause.NAN_KEY))
+            is_nan = np.isnan(value.data) if value.valid is None else np.isnan(value.data) & value.valid
+            error = merge_errors(error, errors_where(is_nan, Cause.NAN_KEY))
     if missing:
         error = merge_errors(error, np.full(n_rows, Cause.NULL_VALUE, np.uint8))
     return np.zeros(n_rows, np.uint8) if error is None else error

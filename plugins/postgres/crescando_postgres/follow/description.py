@@ -75,6 +75,7 @@ def as_described(stored: TableSchema, catalog: Mapping[str, TableSchema]) -> Tab
     return replace(
         shown,
         primary_key=primary.columns,
+        global_key=(),
         primary_key_name=primary.name,
         constraints=(*identity, *(each for each in stored.constraints if each is not primary)),
         options=tuple(each for each in stored.options if each[0] != EXTENDED_KEY),

@@ -49,18 +49,15 @@ class Advice:
                 raise FollowError(
                     f"--partition-by {name} names no published column; write COLUMN or SCHEMA.TABLE.COLUMN"
                 )
-            if not any(_can_partition(table, column) for table, column in named):
-                raise FollowError(
-                    f"--partition-by {name} names a column that can be NULL or is a float; "
-                    "run ALTER TABLE ... SET NOT NULL on the source, or name another column"
-                )
+            if not any(_can_partition(column) for _, column in named):
+                raise FollowError(f"--partition-by {name} names a column of floats; name another column")
 
     def _is_reference(self, table: Table) -> bool:
         return not self.references.isdisjoint(table.qualified_names)
 
     def _key(self, table: Table, *, is_large: bool) -> str | None:
         """Return the partition key that is asked for, if any."""
-        usable = [each.name for each in table.columns if _can_partition(table, each)]
+        usable = [each.name for each in table.columns if _can_partition(each)]
         own = (name for wanted in self.columns for name in usable if _is_named(table, name, wanted))
         general = (name for name in self.columns if is_large and name in usable)
         return next(own, None) or next(general, None)
@@ -70,11 +67,11 @@ class Advice:
         key = self._key(table, is_large=not is_small)
         if self._is_reference(table) or (is_small and key is None):
             return replace(schema, partition=ReferencePartition())
-        key = key or next(
-            (x.name for x in table.columns if x.name == default and _can_partition(table, x)), None
-        )
+        key = key or next((x.name for x in table.columns if x.name == default and _can_partition(x)), None)
         if key is None:
             return schema
+        if not _is_required(table, key):
+            return replace(schema, partition_key=key).keyed_by(schema.primary_key)
         columns = tuple(replace(x, nullable=False) if x.name == key else x for x in schema.columns)
         schema = replace(schema, columns=columns, partition_key=key)
         if schema.primary_key and key not in schema.primary_key:
@@ -86,18 +83,23 @@ class Advice:
         """Return whether a followed table can keep its placement. Its size alone never changes that."""
         if self._is_reference(table):
             return stored.is_reference
-        if (key := self._key(table, is_large=not stored.is_reference)) is not None:
-            return not stored.is_reference and key == stored.partition_key
-        column = next((each for each in table.columns if each.name == stored.partition_key), None)
-        return column is None or column.is_required or column.name in table.key
+        key = self._key(table, is_large=not stored.is_reference)
+        if key is not None and (stored.is_reference or key != stored.partition_key):
+            return False
+        remaining = stored.required_keys.intersection(each.name for each in table.columns)
+        return stored.partition_key not in remaining or _is_required(table, stored.partition_key)
 
 
 def _is_named(table: Table, column: str, wanted: str) -> bool:
     return wanted.endswith(f".{column}") and wanted.removesuffix(f".{column}") in table.qualified_names
 
 
-def _can_partition(table: Table, column: Column) -> bool:
-    return (column.is_required or column.name in table.key) and column.base.name not in ("float4", "float8")
+def _is_required(table: Table, name: str) -> bool:
+    return name in table.key or any(each.name == name and each.is_required for each in table.columns)
+
+
+def _can_partition(column: Column) -> bool:
+    return column.base.name not in ("float4", "float8")
 
 
 def small_tables(sizes: Mapping[int, int], room: int | None) -> set[int]:

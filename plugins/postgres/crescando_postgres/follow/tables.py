@@ -288,7 +288,7 @@ class Tables:
             dropped = [
                 Dropped(number, name, x.oid, x.modifier) for at, (number, name, x) in facts if at not in kept
             ]
-            if any(each.name in stored.key_columns for each in dropped):
+            if any(each.name in (*stored.key_columns, *stored.global_key) for each in dropped):
                 continue
             pairs = zip(kept, table.columns, strict=False)
             columns = [as_published(stored.columns[at], table, each, self._mapper) for at, each in pairs]
