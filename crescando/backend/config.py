@@ -20,7 +20,7 @@ from crescando.routing.control import Follow, Pin, SetLock, encode_message
 from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig, decode_config
-from crescando.types import FULL_RING, ProcessId, Scope
+from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
 POLL_INTERVAL_S = 0.02
 """Pause before another lookup of a configuration that does not show a change yet."""
@@ -116,7 +116,9 @@ class ConfigRequests(ClientDriver):
 
         def on_reply(reply: Completion) -> None:
             if isinstance(reply.outcome, ConfigState):
-                on_config(reply.outcome.position, _decoded(reply.outcome.config))
+                config = _decoded(reply.outcome.config)
+                self.is_partitioned = config.holders((KeyRange(0, 0),)) != config.holders((FULL_RING,))
+                on_config(reply.outcome.position, config)
             else:
                 fail(done, reply.error or ClosedError("no response was received"))
 

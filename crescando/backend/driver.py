@@ -18,25 +18,26 @@ from functools import partial
 from itertools import repeat
 from operator import attrgetter
 from time import perf_counter
-from typing import Any
+from typing import Any, cast
 
 from crescando._signals import refuse_reentry
 from crescando.backend.queue import SubmissionQueue
 from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
+from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
-from crescando.protocol.requests import Request, RequestBatch
+from crescando.protocol.requests import GroupsPage, MultiPartRead, ReadOutcome, Request, RequestBatch
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch, TokenBatch
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.transport.base import Transport
-from crescando.types import ProcessId
+from crescando.types import FULL_RING, ProcessId
 
 Callback = Callable[[Completion], None]
 """Receives the end of a control request, that is, any request other than a data operation."""
@@ -107,6 +108,8 @@ class ClientDriver:
         self.scan_directly: Callable[[Reads], DirectScan | None] | None = None
         """Its `SoleReplica.scan`."""
         self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
+        self.is_partitioned = False
+        self.placements = PlacementWatch()
         self._on_closed = ended
         self._loop = loop
         self._transport = transport
@@ -172,6 +175,8 @@ class ClientDriver:
         for index, pending in enumerate(pendings):
             if (common or requests[index].shape).kind is _READ:
                 pending.read_since_s = now_s
+        if self.is_partitioned and pendings and pendings[-1].read_since_s:
+            self.placements.observe(requests[-1])
         if (observed := OBSERVED_READS.get()) is not None:
             observed += pendings
         caller_loop = _get_running_loop() if may_defer else None
@@ -327,12 +332,22 @@ class ClientDriver:
             core, self._transport, self._loop.scheduler, after_turn=after_turn, stopped=self._on_stopped
         )
 
+    def _note_scopes(self, read: ReadOutcome) -> None:
+        """Clients receive no configuration messages, but results show when the ring has changed."""
+        if parts := read.groups or read.pages:
+            if parts[0].scope != parts[-1].scope:
+                self.is_partitioned = True
+            elif parts[0].scope == (FULL_RING,):
+                self.is_partitioned = False
+
     def _after_turn(self, core: Client) -> None:
         """Deliver what the core has reported."""
         settled: list[Pending] = []
         for event in core.take_events():
             if isinstance(event, ExecutedBatch):
                 settled += self._operations.settle(event)
+                if event.outcomes and type(last := event.outcomes[-1]) in (MultiPartRead, GroupsPage):
+                    self._note_scopes(cast(ReadOutcome, last))
             elif isinstance(event, StableBatch):
                 if min(event.tokens) <= self._last_write:  # Read handles do not report stability.
                     self._operations.settle_stable(event.tokens)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -10,6 +11,8 @@ from msgspec.structs import replace
 from crescando.engine.join_rules import all_of, column_pairs, equalities, guarding, with_late_tests
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.ranges import key_ranges, union
 from crescando.engine.statement.relations import (
     RELATIONS_MAX,
     Grouped,
@@ -33,6 +36,7 @@ from crescando.engine.statement.shape import (
 from crescando.engine.validate import StaleShape, columns_of, parameters_in, terms_of, validate_shape
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.types import Scope
 
 Types = dict[int, DataType]
 """The columns that a term can use."""
@@ -72,6 +76,10 @@ class JoinPlan:
         By table, the ids of the columns that the join reads.
     guarding : set of int
         See `join_rules.guarding`.
+    remote_partitions : list of Relation
+        The partitioned tables that are not joined in place.
+    can_be_pruned : bool
+        Whether storage, which runs no partitioner plug-in, can compute `remote_ranges`.
     """
 
     def __init__(self, shape: JoinShape, schemas: Mapping[int, TableSchema]) -> None:
@@ -105,6 +113,19 @@ class JoinPlan:
                 self._plan_filter(each)
         self.guarding = guarding(relations, self.visible)
         self.placement = Placement(self.root, self.schemas)
+        remote = [x for x in relations if x.number in tables and x.number not in self.placement.in_place]
+        self.remote_partitions = [each for each in remote if not self.schemas[each.table].is_reference]
+        self.can_be_pruned = not any(carries_positions(self.schemas[x.table]) for x in self.remote_partitions)
+
+    def remote_ranges(self, parameters: tuple[Any, ...]) -> Scope:
+        """Return where the rows of `remote_partitions` that one execution needs can be."""
+        found: Scope = ()
+        for each in self.remote_partitions:
+            own = self.filters.get(each.number)
+            found = union(
+                found, key_ranges(self.schemas[each.table], own.shape.where if own else None, parameters)
+            )
+        return found
 
     def _check(self, relation: Relation) -> Types:
         types = self._source(relation)

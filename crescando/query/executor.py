@@ -808,9 +808,10 @@ class Executor:
         planned_for: PlannedFor | None,
     ) -> StatementHandle:
         workers, shared = self._workers, plan.shared if isinstance(plan, _LiftedPlan) else plan
+        cut = shared.cut if isinstance(shared, SharedJoin) else shared
         if is_urgent(params, planned_for):
             pool = WorkerPool(1, "crescando-sql-urgent", is_daemon=True)
-        elif isinstance(shared, CutPlan) and shared.has_only_fragments:
+        elif isinstance(cut, CutPlan) and cut.has_only_fragments:
             pool = workers.waiters
         else:
             pool = workers.readers

@@ -53,6 +53,8 @@ class Explain(SqlPlan):
         # Results are kept by shape, so the plan must have the shapes of an ordinary execution.
         context = PlanContext(run.dispatcher.home, self._parsed, run.catalog(), self.is_exact)
         plan = self._planner(context).guard_names()
+        if isinstance(plan, SharedJoin) and plan.prefers_cut(params):
+            plan = cast(CutPlan, plan.cut)
         reads: list[Pending] = []
         token = EXPLAINING.set(self._parsed)
         observing = OBSERVED_READS.set(reads if self._parsed.is_analyze else None)

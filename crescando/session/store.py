@@ -41,6 +41,7 @@ from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party, ViewPlanner
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
+from crescando.client.execution.placement_advice import Advice
 from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
 from crescando.client.execution.temporary import drop_temporary
@@ -441,6 +442,15 @@ class Session:
         """
         native = self._executors.native
         return self._visible.of((self._dispatcher if native is None else native.dispatcher).catalog())
+
+    def placement_advice(self) -> list[Advice]:
+        """Return the tables whose recent queries through this store would suit another partition key.
+
+        Each entry has the ``table``, the ``column``, and the ``problem`` and its ``fix`` in words.
+        """
+        backend = self._dispatcher.backend
+        found = backend.placements.advice.copy() if backend.is_partitioned else {}
+        return [found[x.id]._replace(table=x) for x in self.schemas().values() if x.id in found]
 
     def schemas_nowait(self) -> ControlHandle[Mapping[str, TableSchema]]:
         """Fetch the current definitions from the cluster, and return a handle for the new `schemas`."""

@@ -57,6 +57,8 @@ class EngineBackend:
         Each owns two arcs.
     """
 
+    is_partitioned = False
+
     def __init__(self, n_engines: int = 2) -> None:
         n_arcs = 2 * n_engines
         cuts = [(RING_MAX + 1) * n // n_arcs for n in range(n_arcs + 1)]

@@ -53,6 +53,7 @@ _REWRITES_SUBQUERY = _if_changed(lambda subquery: subquery.query.root)
 _REWRITES_BELOW = _if_changed(lambda query: [each.root for each in walk.queries(query)])
 
 _OBSERVED_DIRECTLY = {
+    "anti_joins.make_anti_joins": _REWRITES,
     "branches.skip_branches_beyond_limit": _REWRITES,
     "first_rows.rows_wanted": _RETURNS,
     "flattening._remove_nested_joins": _REWRITES,
@@ -94,6 +95,7 @@ _OBSERVED_ELSEWHERE = {
         lambda _, division: division.upper_joins and not division.is_left_joined
     ),
     "flattening.flatten": ("rewrite.flattening._flattened", _RETURNS),
+    "late_keys.LateKeys": ("cut.cutter.Cutter._defer_keys", _RETURNS),
     "pages.page_below": ("cut.cutter.Cutter._take_page", _RETURNS),
     "pruning.prune": ("rewrite.pruning._keep_outputs", _REWRITES),
     "pushdown.push_filters": ("rewrite.pushdown._push", _RETURNS),

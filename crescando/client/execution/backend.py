@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from typing import Any, Protocol
 
 from crescando.client.execution.direct import DirectScan, Reads
+from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -47,6 +48,11 @@ class Backend(Protocol):
 
     timeout_s: float
     """How long unsent work waits for a lost connection."""
+
+    is_partitioned: bool
+    """Whether a read of a whole table recently needed several storage processes. It only guides plans."""
+
+    placements: PlacementWatch
 
     catalog_changes: set[Future[Any]]
     """The requests to create, alter or drop a table that have not completed."""

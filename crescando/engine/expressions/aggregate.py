@@ -575,19 +575,20 @@ def merge_states(states: Sequence[States], numbers: Sequence[I64]) -> States:
     """
     if not states:
         raise ValueError("merging requires at least one partial state")
-    accumulator = Accumulator(states[0].function, states[0].type)
-    for partial, number in zip(states, numbers, strict=True):
-        accumulator.add_states(
-            States(
-                partial.function,
-                partial.type,
-                number[partial.group],
-                partial.limb,
-                partial.digit,
-                partial.values,
-            ),
-            0,
-        )
+    function, kind = states[0].function, states[0].type
+    accumulator = Accumulator(function, kind)
+    if any(each.function != function or each.type is not kind for each in states):
+        raise ValueError("cannot merge partial states of different aggregates")
+    parts = [
+        States(function, kind, number[each.group], each.limb, each.digit, each.values)
+        for each, number in zip(states, numbers, strict=True)
+    ]
+    values = [each.values for each in parts if each.values is not None]
+    if kind.is_textual and values[1:] and not is_holistic(function):  # Their strings are hashed only once.
+        groups = np.concatenate([each.group for each in parts])
+        parts = [States(function, kind, groups, _NO_LIMBS, _NO_DIGITS, Column.join(values))]
+    for each in parts:
+        accumulator.add_states(each, 0)
     return accumulator.states()
 
 

@@ -211,13 +211,8 @@ def merge_groups(
     first = partials[0][1]
     if first:
         filled = [index for index, length in enumerate(lengths) if length] or [0]
-        keys = [
-            concatenate(
-                [from_column(partials[index][1][key]) for index in filled],
-                [lengths[index] for index in filled],
-            )
-            for key in range(len(first))
-        ]
+        by_key = zip(*[partials[index][1] for index in filled], strict=True)
+        keys = [from_column(Column.join(columns)) for columns in by_key]
         rows, numbers = factorise([word for key in keys for word in equality_keys(key)])
         keys = [key.take(rows) for key in keys]
         n_groups = len(rows)

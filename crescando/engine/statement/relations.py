@@ -172,6 +172,9 @@ class Placement:
         The reference tables among them, which need no copies.
     in_place : set of int
         The other stored relations, which are partitioned by their join keys. The driving table is one.
+    gathers : bool
+        Whether a process would need all rows of a partitioned table only to group them, or to find the
+        matches of their parents. That is cheaper where those rows are, with a merge of the results.
     """
 
     def __init__(self, relation: Relation, schemas: Mapping[int, TableSchema]) -> None:
@@ -179,6 +182,7 @@ class Placement:
         self.remote: set[int] = set()
         self.in_place: set[int] = set()
         self.is_divisible = self._is_divisible(relation)
+        self.gathers = not (self.is_divisible or schemas[relation.table].is_reference)
         self._visit(relation, self.is_divisible)
         self.references = {table for table in self.remote if schemas[table].is_reference}
 
@@ -223,7 +227,20 @@ class Placement:
             self.remote.add(relation.source.table)
         aligned = self._aligned(relation) if is_local else set()
         for join in relation.joins:
-            self._visit(join.relation, self._is_in_place(relation, aligned, join))
+            is_in_place = self._is_in_place(relation, aligned, join)
+            self._visit(join.relation, is_in_place)
+            if is_local and not is_in_place and self._finds_children(relation, join):
+                self.gathers = True
+
+    def _finds_children(self, relation: Relation, join: RelationJoin) -> bool:
+        """Return whether a join leads to a partitioned table that is probably larger, but cannot drive."""
+        is_partitioned = not self._schemas[join.relation.table].is_reference
+        if not is_partitioned or (join.kind == "inner" and isinstance(join.relation.source, Stored)):
+            return False
+        parent = self._schemas[relation.table]
+        key = {column_id(relation.number, parent.column(name).id) for name in parent.unique_key}
+        probed = {each.column for each in join.probes if type(each) is ColumnRef}
+        return parent.is_reference or (isinstance(relation.source, Stored) and set() < key <= probed)
 
 
 def encode_copy(column_ids: Sequence[int], columns: Sequence[Column]) -> bytes:

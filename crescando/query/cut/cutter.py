@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import islice
+from typing import NamedTuple
 
 from crescando.errors import StatementError
 from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.cut.fragments import Fragment, read_of, reduces
+from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.merging import UnmergeableError
-from crescando.query.execute.plans import PlanContext
+from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import used_tables
 from crescando.query.logical.determinism import is_deterministic
@@ -27,6 +30,7 @@ from crescando.query.rewrite import pages, pushdown, splits
 from crescando.query.rewrite.divisions import Division, divisions
 from crescando.query.rewrite.first_rows import RowsWanted, correlated_keys, rows_wanted
 from crescando.query.rewrite.join_order import avoid_products
+from crescando.query.rewrite.late_keys import LateKeys
 from crescando.query.typer import Typing
 from crescando.schema import DataType
 
@@ -38,8 +42,19 @@ FRAGMENTS_MAX = 256
 _DECLINED = UnmergeableError, UnshareableError, splits.UnsplittableError, StatementError
 
 
+class Conditions(NamedTuple):
+    """What a cut depends on besides its query."""
+
+    may_join: bool
+    """Otherwise each fragment reads one table."""
+    is_partitioned: bool
+    """Whether no storage process has all rows, so that a fragment must not gather them."""
+    defers_keys: bool
+    """Whether rankings look up their wide keys last."""
+
+
 class Cutter:
-    """Cuts a simplified plan in place. Unless it `may_join`, each fragment reads one table.
+    """Cuts a simplified plan in place.
 
     Attributes
     ----------
@@ -49,8 +64,10 @@ class Cutter:
         The queries that the client runs, as keys.
     """
 
-    def __init__(self, context: PlanContext, root: plan.Query, typing: Typing, *, may_join: bool) -> None:
-        self._context, self._root, self._typing, self._may_join = context, root, typing, may_join
+    def __init__(
+        self, context: PlanContext, root: plan.Query, typing: Typing, conditions: Conditions
+    ) -> None:
+        self._context, self._root, self._typing, self._conditions = context, root, typing, conditions
         self.fragments: dict[plan.Query, Fragment] = {}
         self.remainder: dict[plan.Query, None] = {}
         self._settled: set[plan.Query] = set()
@@ -71,7 +88,9 @@ class Cutter:
         if query in self.fragments or query in self.remainder:
             return
         self._reason = reason
-        if query.pipeline.project and not query.outer:
+        if self._conditions.defers_keys and self._defer_keys(query):
+            self._reason = "it ranks many groups with wide keys"
+        elif query.pipeline.project and not query.outer:
             try:
                 self._add({query: self._fragment(query)})
                 return
@@ -141,7 +160,12 @@ class Cutter:
     def _table_fragment(self, query: plan.Query, wanted: RowsWanted | None = None) -> Fragment:
         if len(self.fragments) >= FRAGMENTS_MAX:
             raise UnshareableError(f"it has more than {FRAGMENTS_MAX} reads")
-        read, clauses = read_of(self._context, query, self._typing, wanted, may_join=self._may_join)
+        read, clauses = read_of(
+            self._context, query, self._typing, wanted, may_join=self._conditions.may_join
+        )
+        values = ParamValues(self._typing.values)
+        if self._conditions.is_partitioned and isinstance(read, JoinTemplate) and read.gathers(values):
+            raise UnshareableError("its rows are in several partitions")
         columns = self._typing.columns(query)
         return Fragment(query, read, columns, wanted, reduces(read, clauses), self._reason)
 
@@ -155,6 +179,18 @@ class Cutter:
                 self._replace(query, page.upper)
                 self._settled.add(page.lower)
                 return True
+        return False
+
+    def _defer_keys(self, query: plan.Query) -> bool:
+        """Apply `LateKeys`, and return whether that is possible."""
+        if query.pipeline.aggregate and is_regular(query) and not is_volatile(query):
+            for division in islice(divisions(query, self._settled), 1):
+                with suppress(*_DECLINED):
+                    split = LateKeys(query, division, partial(self._type_of, query))
+                    if self._types(split.upper) == self._types(query) and is_regular(split.lower):
+                        self._replace(query, split.upper)
+                        self._settled.update((query, split.lower))
+                        return True
         return False
 
     def _replace(self, query: plan.Query, upper: plan.Query) -> None:

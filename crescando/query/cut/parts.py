@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import PLANS_MAX
-from crescando.query.cut.cutter import Cutter
+from crescando.query.cut.cutter import Conditions, Cutter
 from crescando.query.cut.fragments import Fragment, Read, read_of
 from crescando.query.cut.key_filters import KeyTest, key_tests
 from crescando.query.cut.remainder import Remainder
@@ -42,12 +42,12 @@ class Parts:
     """
 
     def __init__(
-        self, context: PlanContext, query: plan.Query, values: ParamValues, *, may_join: bool
+        self, context: PlanContext, query: plan.Query, values: ParamValues, conditions: Conditions
     ) -> None:
-        self.context, self._may_join, typing = context, may_join, Typing(ParamValues(values))
+        self.context, self.conditions, typing = context, conditions, Typing(ParamValues(values))
         self.root = root = simplified(query, typing)
         self._omits_columns = _stored_columns(root) < _stored_columns(query)
-        cutter = Cutter(context, root, typing, may_join=may_join)
+        cutter = Cutter(context, root, typing, conditions)
         self.fragments = cutter.fragments
         tests = key_tests(list(cutter.remainder), self.fragments, typing)
         staged = _staged(root, self.fragments, tests)
@@ -90,7 +90,7 @@ class Parts:
             query, read = fragment.query.with_root(walk.with_row_filter(fragment.query, conditions)), None
             with suppress(UnmergeableError, UnshareableError, StatementError):
                 read, _ = read_of(
-                    self.context, query, Typing(values), fragment.wanted, may_join=self._may_join
+                    self.context, query, Typing(values), fragment.wanted, may_join=self.conditions.may_join
                 )
             known = self._restricted if len(self._restricted) < PLANS_MAX + len(self.filters) else {}
             self._restricted = {**known, key: read}

@@ -22,6 +22,7 @@ from crescando.expressions.parameters import NOW
 from crescando.protocol.requests import ReadOutcome
 from crescando.query.cut.batches import BoundRead, direct_form
 from crescando.query.cut.constant_calls import ConstantCalls
+from crescando.query.cut.cutter import Conditions
 from crescando.query.cut.description import described
 from crescando.query.cut.parts import Parts
 from crescando.query.cut.reading import Reading
@@ -57,6 +58,8 @@ _REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
 
 _DECLINED = (*FALLBACK_ERRORS, UnmergeableError, RecursionError)
 
+_DIRECT = Conditions(may_join=True, is_partitioned=False, defers_keys=False)
+
 
 def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) -> SqlPlan:
     """Plan a statement, or a bound part of it, as one read, as a shared join, or else with a remainder."""
@@ -71,7 +74,7 @@ def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) 
     with suppress(UnshareableError, UnmergeableError, StatementError):
         template = JoinTemplate(JoinQuery(whole.logical))
         if template.is_connected() or not has_duckdb():
-            return SharedJoin(context, template, whole, cut.run_without_joins if cut else None)
+            return SharedJoin(context, template, whole, cut)
     return cut or whole
 
 
@@ -115,9 +118,9 @@ class _Cut:
     """The parts of a query, with what its recent executions have learned."""
 
     def __init__(
-        self, context: PlanContext, query: plan.Query, values: ParamValues, *, may_join: bool
+        self, context: PlanContext, query: plan.Query, values: ParamValues, conditions: Conditions
     ) -> None:
-        self.parts = Parts(context, query, values, may_join=may_join)
+        self.parts = Parts(context, query, values, conditions)
         self.reveals_ddl = _reveals_ddl(query, self.parts)
         self.schedule: Schedule | None = None
 
@@ -192,10 +195,29 @@ class CutPlan(SqlPlan):
         self._statistics = JoinStatistics.of(context.dispatcher)
         limits = [each.pipeline.limit for each in walk.queries(uncut.logical)]
         self._limits = walk.parameters([term for each in limits if each for term in each.terms()])
+        self._joins: tuple[JoinTemplate, ...] = ()
+        """Those that run the query or its parts with all their keys."""
 
-    def _key(self, values: ParamValues, may_join: bool) -> Hashable:
+    def _conditions(self, may_join: bool) -> Conditions:
+        is_partitioned = self._context.dispatcher.backend.is_partitioned
+        defers_keys = is_partitioned and any(each.merges_wide_keys for each in self._joins)
+        return Conditions(may_join, is_partitioned, defers_keys)
+
+    def divides(self, join: JoinTemplate, params: Params) -> bool:
+        """Return whether its fragments are smaller than `join`, which is the whole query."""
+        self._joins = (join,)
+        with suppress(*_DECLINED):
+            parts = self._cut(self._values(params), may_join=True).parts
+            return parts.root not in parts.fragments
+        return False
+
+    def _key(self, values: ParamValues, conditions: Conditions) -> Hashable:
         """A cut depends on the types of the parameters, and on which subqueries have at most one row."""
-        return may_join, *map(_type_key, values.values()), *[values[each] in (0, 1) for each in self._limits]
+        return (
+            conditions,
+            *map(_type_key, values.values()),
+            *[values[each] in (0, 1) for each in self._limits],
+        )
 
     def _values(self, params: Params) -> ParamValues:
         values = ParamValues({**self.values(params), NOW.key: current_time()})
@@ -209,7 +231,7 @@ class CutPlan(SqlPlan):
         if not clock.start_s:
             return clock.started().run(self.direct_reads, dispatcher, params)
         values = self._values(params)
-        cut = self._cuts.get(self._key(values, True))
+        cut = self._cuts.get(self._key(values, _DIRECT))
         if not (isinstance(cut, _Cut) and cut.is_direct):
             return None
         bound = direct_form(
@@ -280,10 +302,14 @@ class CutPlan(SqlPlan):
 
     def _cut(self, values: ParamValues, *, may_join: bool) -> _Cut:
         """Return the cut for some parameters, or raise one of `_DECLINED`."""
-        key = self._key(values, may_join)
+        conditions = self._conditions(may_join)
+        key = self._key(values, conditions)
         if (cut := self._cuts.get(key)) is None:
             try:
-                cut = _Cut(self._context, self._constants.root, values, may_join=may_join)
+                cut = _Cut(self._context, self._constants.root, values, conditions)
+                if may_join and not conditions.defers_keys:
+                    reads = (each.read for each in cut.parts.fragments.values())
+                    self._joins = tuple(each for each in reads if isinstance(each, JoinTemplate))
             except (UnshareableError, UnmergeableError) as error:
                 cut = _reason(error)
             if isinstance(cut, _Cut) and not (cut.parts.fragments and cut.parts.reduces):

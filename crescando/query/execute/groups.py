@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import NamedTuple
 
 import numpy as np
@@ -27,7 +29,7 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import canonical_column
-from crescando.memory.pool import POOL
+from crescando.memory.pool import POOL, SMALL_BYTES
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultPage
 from crescando.protocol.result_block import TupleBlock
 from crescando.query.execute.bounds import row_bounds
@@ -37,6 +39,12 @@ from crescando.query.logical.laziness import may_fail
 from crescando.schema import DataType
 
 _CLAUSE = "SELECT, HAVING or ORDER BY"
+
+WIDE_KEY_BYTES = 1 << 20
+"""Merging groups of this size for a ranking costs more than a second round of reads, on a snapshot."""
+
+WIDE_KEYS_S = 60.0
+"""How long later executions rely on such a merge."""
 
 
 class _SortKey(NamedTuple):
@@ -88,6 +96,12 @@ class GroupClauses:
         self.is_ranked = self._ranking is not None
         """Whether a limit keeps the first groups in the order of a key or an aggregate."""
         self._shapes: tuple[Shape, Shape] | None = None
+        self._wide_until_s = 0.0
+
+    @property
+    def merges_wide_keys(self) -> bool:
+        """Whether a recent execution has received far more keys than its limit has kept."""
+        return time.monotonic() < self._wide_until_s
 
     def _as_output(self, term: Expr) -> Expr:
         """Return the output that has the same value as a sort key, or else the key."""
@@ -186,7 +200,10 @@ class GroupClauses:
         if type(outcome) is GroupsPage:
             columns = self.apply(values, offset, limit, merged_groups(outcome))
         else:
-            with POOL.finishing(2 * sum([each.block.partials.n_bytes for each in outcome.groups])):
+            n_bytes = sum([each.block.partials.n_bytes for each in outcome.groups])
+            if limit is not None and n_bytes > WIDE_KEY_BYTES:
+                self._wide_until_s = time.monotonic() + WIDE_KEYS_S
+            with POOL.finishing(2 * n_bytes) if n_bytes > SMALL_BYTES else nullcontext():
                 columns = self.apply(values, offset, limit, merged_groups(outcome))
         return Answer.of(outcome.position, self.names, columns, outcome.latest)
 

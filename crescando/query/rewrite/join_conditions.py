@@ -15,7 +15,7 @@ _STRICT = {*COMPARISON_SYMBOLS, "like", "ilike"}
 """Tests that are not true if an operand is NULL."""
 
 
-def _required(conditions: Iterable[Expr]) -> set[plan.Field | None]:
+def required_fields(conditions: Iterable[Expr]) -> set[plan.Field | None]:
     """Return the columns that are not NULL in a row that satisfies the conditions."""
     return {walk.as_field(operand) for test in conditions for operand in _strict_operands(test)}
 
@@ -47,7 +47,7 @@ def make_joins_inner(operator: plan.Unary) -> plan.Unary:
     """
     if not any(isinstance(each, plan.Join) and each.side == "LEFT" for each in plan.operators(operator)):
         return operator
-    return replace(operator, input=_inner(operator.input, _required(_own_conditions(operator))))
+    return replace(operator, input=_inner(operator.input, required_fields(_own_conditions(operator))))
 
 
 def _inner(join: plan.Operator, required: set[plan.Field | None]) -> plan.Operator:
@@ -55,7 +55,7 @@ def _inner(join: plan.Operator, required: set[plan.Field | None]) -> plan.Operat
         return join
     if join.side == "LEFT" and required.isdisjoint(join.right.columns()):
         return replace(join, left=_inner(join.left, required))
-    required = required | _required(walk.tests_of(join))
+    required = required | required_fields(walk.tests_of(join))
     side = "INNER" if join.side == "LEFT" else join.side
     return plan.Join(_inner(join.left, required), _inner(join.right, required), side, join.on)
 

@@ -17,6 +17,7 @@ from crescando.query.logical.features import (
 from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh, used_fields
+from crescando.query.rewrite.anti_joins import make_anti_joins
 from crescando.query.rewrite.flattening import flatten
 from crescando.query.rewrite.normalize import normalize_joins, unwrapped
 from crescando.query.rewrite.pruning import prune
@@ -42,6 +43,7 @@ def simplified(query: plan.Query, typing: Typing) -> plan.Query:
     for each in reversed(evaluated_queries(root)):
         if _is_ordinary_select(each):
             normalize_joins(each)
+            make_anti_joins(each)
             push_filters(each, typing)
     prune(root, typing)
     typing.forget_queries()

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
 from crescando.errors import SpecError
+from crescando.warming import warm_kernels
 from crescando_postgres import auth
 from crescando_postgres.activity import signals  # noqa: F401  # Registers its functions.
 from crescando_postgres.activity.monitor import Monitor
@@ -70,6 +71,7 @@ class Server:
         limits: Limits | None = None,
     ) -> None:
         self.store = store
+        warm_kernels()  # The client of a cluster also merges and encodes results with them.
         self.endpoint = Endpoint(listen) if isinstance(listen, str) else listen
         self.password = auth.generate_password() if password is None else password
         self.logins = auth.Logins(self.password, read_only_password)

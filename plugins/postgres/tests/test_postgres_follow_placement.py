@@ -9,9 +9,10 @@ from crescando_postgres.follow import FollowError, follower, placement, replicat
 from postgres_pair import Pair, rows, warnings_of
 
 import crescando
+from crescando.client.execution import placement_advice
 from crescando.mirror import Mirror
 from crescando.query.execute.joins import copies
-from tests.scale import full_only, quick_cases
+from tests.scale import full_only
 
 SCRIPT = """
     CREATE TABLE plans (id int PRIMARY KEY, name text);
@@ -53,12 +54,11 @@ def test_the_reference_tables_fit_into_the_fullest_process():
     assert placement.small_tables(sizes, 300 << 20) == {1}
 
 
-@quick_cases(every=2)
-@pytest.mark.parametrize("seed", range(2))
-def test_rows_follow_a_partition_key_outside_their_identity(pair, seed):
-    pair.start(SCRIPT, partition_by="tenant")
+@pytest.mark.parametrize("is_nullable", [False, True])
+def test_rows_follow_a_partition_key_outside_their_identity(pair, is_nullable):
+    pair.start(SCRIPT.replace(" NOT NULL", "") if is_nullable else SCRIPT, partition_by="tenant")
     pair.check("plans")
-    rng = Random(seed)
+    rng = Random(is_nullable)
     for _ in range(6):
         changes = [
             rng.choice(
@@ -69,8 +69,10 @@ def test_rows_follow_a_partition_key_outside_their_identity(pair, seed):
                     "DELETE FROM events WHERE id = {0}",
                     "INSERT INTO events VALUES ({0}, 99, 1, 'new') ON CONFLICT DO NOTHING",
                     "UPDATE visits SET tenant = tenant + 2 WHERE event = {0}",
+                    "UPDATE events SET tenant = {1} WHERE id BETWEEN {0} AND {0} + 3",
+                    "UPDATE visits SET tenant = {1} WHERE event BETWEEN {0} AND {0} + 3",
                 ]
-            ).format(rng.randrange(40))
+            ).format(rng.randrange(40), rng.choice([4, "NULL" if is_nullable else 5]))
             for _ in range(12)
         ]
         assert pair.change("; ".join(changes), "events", "visits") == 0
@@ -97,14 +99,13 @@ def test_new_options_and_a_nullable_key_place_a_table_again(pair):
     pair.change(
         "ALTER TABLE events ALTER tenant DROP NOT NULL; UPDATE events SET tenant = NULL WHERE id = 5", *TABLES
     )
-    assert pair.follower.status.placements["events"] == "partitioned by id"
+    assert pair.follower.status.placements["events"] == "partitioned by tenant"
 
 
 @pytest.mark.parametrize(
     ("options", "message"),
     [
         ({"partition_by": "tennant"}, "names no published column"),
-        ({"partition_by": "public.events.plan"}, "can be NULL"),
         ({"reference": "plans"}, "names no published table; write SCHEMA.TABLE"),
     ],
 )
@@ -143,6 +144,43 @@ def test_references_on_the_source_choose_the_partition_keys(pair):
     assert [pair.follower.status.placements[each] for each in ("orders", "items", "clicks")] == [
         f"partitioned by {each}" for each in ("id", "sale", "account_id")
     ]
+
+
+def test_tenants_are_found_by_indexes_and_names_alone(pair, monkeypatch):
+    monkeypatch.setattr(placement, "REFERENCE_SHARE", 0)
+    pair.start("""
+        CREATE TABLE "Site" (id int PRIMARY KEY); INSERT INTO "Site" SELECT generate_series(1, 200);
+        CREATE TABLE hits (id int PRIMARY KEY, "siteId" int); CREATE INDEX ON hits ("siteId", id);
+        CREATE TABLE jobs (id int PRIMARY KEY, hit_id int, tenant_id int);
+        CREATE INDEX ON jobs (hit_id); CREATE INDEX ON jobs (tenant_id);
+        CREATE TABLE logs (id int PRIMARY KEY, org_id int, account_id int);
+        CREATE INDEX ON logs (org_id, id); CREATE INDEX ON logs (account_id, id);
+        CREATE TABLE lines (id int PRIMARY KEY, log_id int); CREATE INDEX ON lines (log_id);
+        INSERT INTO hits SELECT g, nullif(g % 200, 0) FROM generate_series(1, 9000) g;
+        INSERT INTO jobs SELECT id, id, nullif(id % 30, 0) FROM hits;
+        INSERT INTO logs SELECT id, 1, CASE WHEN id < 900 THEN id END FROM hits;
+        INSERT INTO lines SELECT id, id FROM hits;
+        ANALYZE""")
+    keys = {"hits": "siteId", "jobs": "tenant_id", "logs": "id", "lines": "log_id"}
+    pair.check(*keys)
+
+    assert {x: pair.store.table(x).schema.partition_key for x in keys} == keys
+
+
+def test_the_server_reports_a_placement_that_sends_queries_everywhere(pair, caplog):
+    def advice_after_queries():
+        for n in range(placement_advice.WINDOW_READS):
+            joined = "JOIN plans p ON p.id = plan" * (n % 2)
+            pair.store.sql(f"SELECT count(*) FROM events {joined} WHERE plan = 1 AND tenant = {n % 17}")
+        return rows(pair.server.url, "SELECT tablename, fix FROM crescando_placement_advice")[1]
+
+    pair.start(SCRIPT)
+    pair.check("plans")
+    assert [*map(tuple, advice_after_queries())] == [(b"events", b"--partition-by public.events.tenant")]
+    assert "read every partition for one value of 'tenant'" in caplog.text
+    pair.start(partition_by="public.events.tenant")
+    pair.check("plans")
+    assert not advice_after_queries()
 
 
 @full_only

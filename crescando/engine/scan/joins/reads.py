@@ -101,7 +101,7 @@ class JoinReads:
             references = plan.placement.references
             if missing & references and coverage(ranges, REFERENCE_RANGE) != WHOLE:
                 raise JoinRefusedError(NOT_SHARED)
-            if missing - references:
+            if missing - references and not _holds_rows(plan, own, ranges):
                 raise JoinRefusedError(NOT_LOCAL)
         triples = zip(shape.copies, sent[::2], sent[1::2], strict=True)
         copies = [self._copy(operation.sender, plan.schemas[x], token, data) for x, token, data in triples]
@@ -135,6 +135,11 @@ class JoinReads:
             return None
         self._copies.move_to_end(key)
         return self._copies[key][0]
+
+
+def _holds_rows(plan: JoinPlan, parameters: tuple[Any, ...], ranges: tuple[KeyRange, ...]) -> bool:
+    """Return whether the filters of a join keep it within a process's ranges, as those of one tenant do."""
+    return plan.can_be_pruned and all(coverage(ranges, x) == WHOLE for x in plan.remote_ranges(parameters))
 
 
 def read_stamp(read: Operation, schemas: Mapping[int, TableSchema], stamps: dict[int, list[int]]) -> Rows:

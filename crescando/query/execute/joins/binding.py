@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import Finish, rows_answer
 from crescando.engine.join_plan import JoinPlan
+from crescando.engine.statement.ranges import union
 from crescando.engine.statement.relations import (
     FirstRows,
     Grouped,
@@ -35,6 +36,7 @@ from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.select import rows_needed
 from crescando.schema import ReferencePartition, TableSchema
+from crescando.types import REFERENCE_RANGE
 
 _LIMIT = Placeholder("\0limit")
 
@@ -122,6 +124,18 @@ class BoundJoin:
         """Return the key ranges from which the result of one execution can come."""
         return self._resolver.fixed_ranges or self._resolver.ranges_of(parameters)
 
+    def local_ranges(self, parameters: tuple[Any, ...]) -> Ranges:
+        """Return ranges that send an execution to the one process with all its rows, if its filters name one.
+
+        Otherwise, or if the join needs no copies anyway, the result is empty.
+        """
+        if not (self.plan.remote_partitions and self.plan.can_be_pruned):
+            return ()
+        point, *others = self.plan.remote_ranges(parameters)
+        own = self.ranges(parameters)
+        is_local = point.low == point.high and not others and own in ((point,), (REFERENCE_RANGE,))
+        return union((point,), own) if is_local else ()
+
     @cached_property
     def _resolver(self) -> RangeResolver:
         plan = self.plan
@@ -157,6 +171,7 @@ class JoinTemplate:
         self.query = query
         self.schemas = {x.source.id: x.source for x in query.all_tables if isinstance(x.source, TableSchema)}
         self._bound: dict[Hashable, BoundJoin] = {}
+        self._gathers: bool | None = None
         self._groups = groups = GroupClauses(query) if query.is_grouped or query.is_distinct else None
         self._outputs = [term for _, term in query.items]
         self._order: list[tuple[int, bool]] = []
@@ -196,6 +211,19 @@ class JoinTemplate:
                 ).expands:
                     return False
         return True
+
+    def gathers(self, values: ParamValues) -> bool:
+        """See `Placement.gathers`. Reference tables count as the smaller ones, and `values` as typical."""
+        if self._gathers is None:
+            sizes = {x: ASSUMED_ROWS // (4 if y.is_reference else 1) for x, y in self.schemas.items()}
+            bound, parameters, _ = self.bind(ParamValues(values), sizes)
+            self._gathers = bound.plan.placement.gathers and not bound.local_ranges(parameters)
+        return self._gathers
+
+    @property
+    def merges_wide_keys(self) -> bool:
+        """See `GroupClauses.merges_wide_keys`."""
+        return self._groups is not None and self._groups.merges_wide_keys
 
     def _add_sort_keys(self) -> None:
         known = list(map(identity_of, self._outputs))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
-from typing import Any
+from typing import Any, Protocol
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -62,6 +62,16 @@ FALLBACK_ERRORS = (
 """Errors after which DuckDB runs the query. It reports them in the user's terms, or skips the row."""
 
 
+class Cut(Protocol):
+    """The same query as several reads and a remainder; see `CutPlan`."""
+
+    def divides(self, join: JoinTemplate, params: Params) -> bool: ...
+
+    def run(self, run: StatementRun, params: Params) -> Answer: ...
+
+    def run_without_joins(self, run: StatementRun, params: Params) -> Answer | None: ...
+
+
 class SharedJoin(SqlPlan):
     """A query that a `JoinScheduler` can execute. Its own `run` is the fallback."""
 
@@ -75,10 +85,10 @@ class SharedJoin(SqlPlan):
         context: PlanContext,
         template: JoinTemplate,
         fallback: SqlPlan,
-        without_joins: Callable[[StatementRun, Params], Answer | None] | None = None,
+        cut: Cut | None = None,
     ) -> None:
         super().__init__(context)
-        self._without_joins = without_joins
+        self.cut = cut
         self.template, self.query = template, template.query
         self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
@@ -96,7 +106,7 @@ class SharedJoin(SqlPlan):
     def uncut(self) -> SharedJoin:
         """A plan whose `run` sends all its reads at once."""
         plan = copy(self)
-        plan._without_joins = None
+        plan.cut = None
         return plan
 
     def values(self, params: Params | ParamValues) -> ParamValues:
@@ -112,6 +122,16 @@ class SharedJoin(SqlPlan):
         bound, parameters, finish = self.template.bind(values := self.values(params), sizes)
         return DirectReads(((bound.shape, parameters, self.template.first_groups(values)),), (finish,))
 
+    def prefers_cut(self, params: Params) -> bool:
+        """Return whether the placement of its tables makes several reads cheaper than this join."""
+        if self.cut and self._home.backend.is_partitioned:
+            with suppress(*FALLBACK_ERRORS):
+                is_costly = self.template.gathers(self.values(params)) or self.template.merges_wide_keys
+                return (
+                    is_costly and has_duckdb() and self.cut.divides(self.template, self._literals or params)
+                )
+        return False
+
     def _as_written(self) -> SqlPlan:
         if self._analytic is None:
             parsed = parsed_from(self._source)
@@ -125,8 +145,11 @@ class SharedJoin(SqlPlan):
         if not has_duckdb():
             with suppress(UnshareableError, SchemaChanged):
                 return run_locally(run, self.template, self.values(params))
-        elif self._without_joins and (self._literals is None or not params):
-            answer = self._without_joins(run, self._literals or params)
+        elif self.cut and self.prefers_cut(params):
+            with suppress(StatementError):  # The error must quote the user's constants.
+                return self.cut.run(run, self._literals or params)
+        elif self.cut and (self._literals is None or not params):
+            answer = self.cut.run_without_joins(run, self._literals or params)
             return self._as_written().run(run, params) if answer is None else answer
         return self._as_written().run(run, params)
 

@@ -227,8 +227,11 @@ class JoinRound:
         shapes: dict[BoundJoin, tuple[JoinShape, tuple[Any, ...]]] = {}
         for each in reads:
             schemas, sent = each.bound.schemas, list[Any]()
-            if each.bound not in shapes:
-                shapes[each.bound] = each.bound.floating if self._reader.floats else each.bound.shape, ()
+            plain = each.bound.floating if self._reader.floats else each.bound.shape
+            is_untried = each.sent is None and self._reader.backend.is_partitioned
+            local = each.bound.local_ranges(each.parameters) if is_untried else ()
+            if each.bound not in shapes and not local:
+                shapes[each.bound] = plain, ()
                 if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
                     yield from self._begin_copying()
                     wanted = {table: sizes[table] for table in remote}
@@ -247,9 +250,9 @@ class JoinRound:
                         copy.is_sent = True
                     tokens = tuple(x for token in sent[::2] for x in (token, None))
                     shapes[each.bound] = each.bound.with_copies(remote), tokens
-            shape, tokens = shapes[each.bound]
+            shape, tokens = (plain, ()) if local else shapes[each.bound]
             parameters = *each.parameters, *(sent or tokens)
-            ranges = each.bound.ranges(each.parameters) if is_divided else (FULL_RING,)
+            ranges = local or (each.bound.ranges(each.parameters) if is_divided else (FULL_RING,))
             request = Request(shape, parameters, ranges, schema=schemas[shape.table])
             requests.append(request if are_short(parameters) else checked_size(request, bytes_max))
         if n_bytes < LARGE_BYTES:

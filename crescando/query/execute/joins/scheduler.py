@@ -179,7 +179,8 @@ class JoinScheduler:
         """Execute a join, and block until it has a result."""
         answer = None
         with suppress(*FALLBACK_ERRORS):
-            answer = self.answer(run.dispatcher, run, JoinStatement(plan.template, plan.values(params)))
+            if not plan.prefers_cut(params):
+                answer = self.answer(run.dispatcher, run, JoinStatement(plan.template, plan.values(params)))
         return plan.run(run, params) if answer is None else answer
 
     def answer(self, dispatcher: Dispatcher, run: StatementRun, statement: JoinStatement) -> Answer | None:
@@ -203,10 +204,12 @@ class JoinScheduler:
             self._statistics.sizes(reader, template.schemas.values()), run.left_s, what="the statement"
         )
         bound, parameters, finish = template.bind(statement.values, sizes)
-        if self._statistics.remote_tables(bound):
+        local = bound.local_ranges(parameters) if reader.backend.is_partitioned else ()
+        if not local and self._statistics.remote_tables(bound):
             raise UnshareableError
         shape = bound.plan.shape
-        request = Request(shape, parameters, (FULL_RING,), schema=template.schemas[shape.table])
+        ranges = local or (bound.ranges(parameters) if reader.backend.is_partitioned else (FULL_RING,))
+        request = Request(shape, parameters, ranges, schema=template.schemas[shape.table])
         return checked_size(request, reader.backend.request_bytes_max), finish
 
     def _run_shared(self, run: StatementRun, statement: JoinStatement) -> Answer | None:
@@ -252,6 +255,8 @@ class JoinScheduler:
         try:
             statement = JoinStatement(plan.template, plan.values(params))
         except FALLBACK_ERRORS:
+            return fallback()
+        if plan.prefers_cut(params):
             return fallback()
         with self.lock:
             lane, handle = self._collect(dispatcher, statement, fallback)

@@ -245,5 +245,17 @@ def _placements(session: SessionState) -> Iterator[Row]:
             }
 
 
+@rows_of("crescando_placement_advice", "session")
+def _placement_advice(session: SessionState) -> Iterator[Row]:
+    for each in session.store.placement_advice():
+        if each.table.namespace.database == session.path.database:
+            yield {
+                "schemaname": each.table.namespace.schema,
+                "tablename": each.table.local_name,
+                "problem": each.problem,
+                "fix": each.fix,
+            }
+
+
 FUNCTIONS.add("pg_postmaster_start_time", "-> timestamptz", lambda x: _timestamp(x.backends.started_s))
 FUNCTIONS.add("pg_stat_clear_snapshot", "-> text", lambda _: "")  # Each statement reads the views anew.

@@ -193,6 +193,7 @@ VIEWS = {
         problem:text copied_rows:int8 transactions:int8""",
     "crescando_omissions": "publication:text kind:text name:text reason:text",
     "crescando_placements": "schemaname:name tablename:name placement:text",
+    "crescando_placement_advice": "schemaname:name tablename:name problem:text fix:text",
     "pg_stat_wal_receiver": """pid:int4 status:text receive_start_lsn:text receive_start_tli:int4
         written_lsn:text flushed_lsn:text received_tli:int4 last_msg_send_time:timestamptz
         last_msg_receipt_time:timestamptz latest_end_lsn:text latest_end_time:timestamptz slot_name:text
