@@ -232,8 +232,9 @@ bench-order: $(READY) ## The ordering layer against other replicated logs
 	$(INSTALL) -e '.[bench]'
 	$(BIN)/python -m benchmarks.order $(BENCH)
 
-bench-cluster: $(READY) ## CPU time per operation with 3, 12 and 32 storage processes over TLS
-	$(BIN)/python -m benchmarks.cluster $(BENCH)
+bench-paper: kernels ## The paper's experiments with plots, and its use case against PostgreSQL with two standbys
+	$(INSTALL) -e '.[bench-engine]'
+	$(BIN)/python -m benchmarks.paper $(BENCH)
 
 bench-durable: $(READY) ## Durable writes against SQLite and PostgreSQL, and reopening
 	$(INSTALL) -e '.[bench-engine]'

@@ -20,6 +20,7 @@ from typing import Any
 
 import duckdb
 
+from benchmarks.cluster import wait_until_quiet
 from benchmarks.dashboards import answers, load
 from benchmarks.dashboards.clients import Run, run, server_client
 from benchmarks.dashboards.measure import Figures
@@ -154,6 +155,8 @@ class Stages:
         """Return the rate, and the milliseconds of CPU time that each process takes per statement."""
         pids = {"server": self._server.pid, **self._cluster.pids()}
         decks, n_statements = self._workload.decks(next(self._seeds)), 5 * len(self._workload.deck)
+        wait_until_quiet(self._cluster.group, pids.values())  # A move is followed by checkpoints.
+        self._run(whole_decks(decks, seconds / 3, n_statements), n_clients)
         reset_peak(self._server.pid)
         with writing(self._workload.tables, self._source, self._server) as lag:
             before = {name: cpu_seconds(pid) for name, pid in pids.items()}

@@ -10,7 +10,7 @@ from crescando_groups.catalog import CATALOG
 from crescando_groups.testing import Network, Simulation
 from crescando_groups.topology import Topology
 
-from benchmarks.groups.plotting import figure
+from benchmarks.plotting import figure
 
 D = 0.1
 PHASES = 20

@@ -15,7 +15,7 @@ from crescando_groups.testing import Network, Simulation
 from crescando_groups.testing.simulation import Event
 
 from benchmarks.groups.delays import sites
-from benchmarks.groups.plotting import figure
+from benchmarks.plotting import figure
 
 NETWORK = Network(local_s=0.0005, remote_s=0.1, jitter=0.05, bytes_per_s=125_000)
 PAYLOAD, GLOBAL_SHARE = bytes(80), 0.1

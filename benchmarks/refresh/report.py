@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.dashboards.measure import Figures
-from benchmarks.groups.plotting import figure
+from benchmarks.plotting import figure
 from benchmarks.refresh.sales import PANELS
 from benchmarks.report import markdown
 

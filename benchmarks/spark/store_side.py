@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from benchmarks.cluster.nodes import TIMEOUT_S, Cluster
+from benchmarks.cluster import TIMEOUT_S, Cluster
 from benchmarks.spark.side import KEY, Side
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ class Crescando(Side):
         from crescando.spark import table_schema
 
         self._cluster = Cluster(self.storages, self.replication)
-        self._cluster.idle_cores(0.5)
+        self._cluster.wait_until_quiet()
         self._store = self._cluster.store
         self._table_schema = table_schema("tickets", self.schema, primary_key=KEY)
 

@@ -133,6 +133,13 @@ class PostgresServer:
 
         return psycopg.connect(self.conninfo, autocommit=True)
 
+    def add_standby(self, port: int) -> None:
+        """Start a streaming replica, which ends with this server."""
+        name = f"standby-{port}"
+        folder = str(self._group.folder / name)
+        self._call("pg_basebackup", "-d", self.conninfo, "-D", folder, "-R", "--checkpoint=fast")
+        self._serve(name, port)
+
     def kill(self) -> None:
         """Send SIGKILL to the postmaster and its children, and keep the data for `restart`."""
         postmaster = self._servers.pop()

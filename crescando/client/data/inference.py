@@ -58,8 +58,8 @@ def schema_from(
     """Infer a `TableSchema` from a DataFrame or sample rows.
 
     Column types follow the data's dtypes, or the Python types in lists and object arrays; strings are
-    never parsed. Unsigned integers map to the next wider signed type. Key columns are NOT NULL, and all
-    others are nullable.
+    never parsed. Unsigned integers map to the next wider signed type. Primary key columns are NOT NULL, and
+    all others are nullable.
 
     Parameters
     ----------

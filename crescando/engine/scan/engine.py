@@ -365,6 +365,8 @@ class ScanEngine(OldEngineMethods):
     def _long_shapes(self, entries: Sequence[DataEntry]) -> set[int]:
         """Return `Chooser.long_shapes`. Reads of a few listed keys are not long, whatever the table."""
         found = self._chooser.long_shapes(entries)
+        if found and entries[1:]:
+            found -= self._chooser.joining_shapes(entries, self._sample)
         return set() if found and self._are_lookups(entries) else found
 
     def _are_lookups(self, entries: Sequence[DataEntry]) -> bool:
@@ -425,6 +427,9 @@ class ScanEngine(OldEngineMethods):
             x for x in operations if isinstance(x, (Operation, Operations)) and x.shape.kind is Kind.READ
         ]
         as_programs: Collection[int] = ()
+        if 0 < len(reads) < len(operations):
+            joining = self._chooser.joining_shapes(operations, self._sample)
+            reads = [each for each in reads if id(each.shape) not in joining]
         if reads:
             is_alone = not operations[1:] and type(reads[0]) is Operation
             as_programs = self._chooser.program_shapes(

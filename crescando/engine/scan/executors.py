@@ -8,7 +8,9 @@ loops. A cycle matches many reads at once, so it runs a *crowd*. It does not sha
 can be slower than their programs. The time of each deferred cycle is therefore compared with theirs, and
 after a loss its shapes run apart for a while. Refreshes form no crowd, since they share kept results.
 
-A *long* read from the log is deferred, so that writes and key reads need not wait for it.
+A *long* read from the log is deferred, so that writes and key reads need not wait for it. The exception is a
+selective read among writes that scan its table anyway. It *joins* their cycle, as in the papers: a program
+would divide that cycle at its position, and a deferred cycle would repeat the writes.
 """
 
 from __future__ import annotations
@@ -21,11 +23,12 @@ from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import pacing
 from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.generations import PendingScan, reserves_keys
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.programs.launcher import Read
 from crescando.engine.scan.programs.prepared import FIXED_WORK, REUSING_SHARE_MIN, PreparedShape, names_keys
 from crescando.engine.scan.shapes import KnownShape, Shapes, Tables
-from crescando.engine.statement.operations import DataEntry, Operations, singles
-from crescando.engine.statement.shape import JoinShape, Kind, Shape
+from crescando.engine.statement.operations import DataEntry, Entry, Operations, singles
+from crescando.engine.statement.shape import JoinShape, Kind, Operation, Shape
 from crescando.engine.storage.table import ScanTable
 
 PROGRAM_ROWS_MIN = 1 << 15
@@ -51,6 +54,9 @@ Check with ``bench-functions``."""
 CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
 """A crowd has more reads of one shape in a batch, or of one table in progress.
 Check with ``bench-shared``."""
+
+SCANNING_WRITES_MIN, JOINING_SHARE_MAX = 2, 1 / 64
+"""Reads join the cycle of so many writes, if an equality of theirs leaves at most this share of the rows."""
 
 WORTH_THE_LOG = 64
 """Reads that could skip the log take it only if more of their shape are waiting.
@@ -143,6 +149,33 @@ class Chooser:
         return prepared.is_supported and all(
             each.step < 0 and prepared.is_valid(each.parameters) for each in singles(reads)
         )
+
+    def joining_shapes(
+        self, entries: Sequence[Entry], sample: Callable[[ScanTable], TableSample]
+    ) -> set[int]:
+        """Return the ids of the shapes whose reads join the cycle of a batch's writes."""
+        n_writes, reads = Counter[int](), dict[int, Shape]()
+        for each in entries:
+            if not isinstance(each, (Operation, Operations)) or each.shape.table not in self._tables:
+                continue
+            if each.shape.kind is Kind.READ:
+                reads[id(each.shape)] = each.shape
+            elif each.shape.kind in (Kind.UPDATE, Kind.DELETE) and self._scanning_plan(each.shape):
+                n_writes[each.shape.table] += len(each) if isinstance(each, Operations) else 1
+        found = set()
+        for key, shape in reads.items():
+            plan = self._scanning_plan(shape) if n_writes[shape.table] >= SCANNING_WRITES_MIN else None
+            if plan is not None and plan.is_simple:
+                peaks = (sample(self._tables[shape.table]).peak(x) for x in plan.comparisons if x.is_point)
+                if any(each <= JOINING_SHARE_MAX for each in peaks):
+                    found.add(key)
+        return found
+
+    def _scanning_plan(self, shape: Shape) -> ShapePlan | None:
+        plan = self._shapes.find(shape, self._tables).plan if type(shape) is Shape else None
+        if not isinstance(plan, ShapePlan) or plan.fixes_key or names_keys(plan, self._tables[shape.table]):
+            return None
+        return plan
 
     def long_shapes(self, entries: Sequence[DataEntry]) -> set[int]:
         """Return the ids of the shapes whose reads are long, in a batch without joins."""

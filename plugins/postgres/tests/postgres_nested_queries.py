@@ -5,15 +5,17 @@ set operations, pages, recursion, grouping sets and set-returning calls. The tab
 keys, and one is empty. Each limit follows an order that is total for what the query returns.
 
 usage: PYTHONPATH=plugins/postgres/tests python -m tests.thresholds postgres_nested_queries
-           [--count N] [--seed N] [--storages N]
+           [--count N] [--seed N] [--storages N] [--moves]
 """
 
 import argparse
 import gc
 import re
 import sys
+import threading
 from collections import Counter
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from decimal import Decimal
 from random import Random
 from typing import NamedTuple
@@ -528,28 +530,70 @@ def differences(store, theirs, seeds, has_functions=False):
                     yield f"seed {seed}: {statement.sql}\n  {outcomes}"
 
 
+def _with_changing_keys(seeds, source, follower):
+    """Yield the seeds, and move some rows to another partition key, or to NULL, before every tenth."""
+    for seed in seeds:
+        if seed % 10 == 0:
+            rng = Random(seed)
+            for table in "children", "notes":
+                key = "NULL" if rng.random() < 0.25 else constant(rng, "int")
+                source.execute(f"UPDATE {table} SET k = {key} WHERE id % 9 = {rng.randrange(9)}")
+            follower.wait(60)
+        yield seed
+
+
+@contextmanager
+def _moving(cluster):
+    """Keep adding and removing a storage process."""
+    has_ended, extra = threading.Event(), cluster.start_storage()
+
+    def move():
+        while True:
+            cluster.expand(extra).result(120)
+            has_ended.wait(0.3)
+            cluster.contract(extra).result(120)
+            if has_ended.wait(0.3):
+                return
+
+    with ThreadPoolExecutor(1) as pool:
+        mover = pool.submit(move)
+        try:
+            yield
+        finally:
+            has_ended.set()
+        mover.result()
+
+
+def followed_differences(source, seeds, n_storages, has_moves=False):
+    """Like `differences`, on a follower. With moves, tables have a nullable partition key that changes."""
+    source.execute(";".join([*setup(), FUNCTIONS, "CREATE PUBLICATION p FOR ALL TABLES"]))
+    # The other tables are small, and so on every storage process.
+    keys = ["public.children.k", "public.notes.k"] if has_moves else [f"public.{x}.id" for x in SIZES]
+    with (
+        source.connect() as theirs,
+        crescando.open(dialect="postgres", storages=n_storages, timeout_s=60) as store,
+        closing(Follower(store, source.url, "p", partition_by=keys)) as follower,
+    ):
+        follower.wait(60)
+        seeds = _with_changing_keys(seeds, source, follower) if has_moves else seeds
+        with _moving(store.cluster) if has_moves and n_storages > 1 else nullcontext():
+            yield from differences(store, theirs, seeds, has_functions=True)
+
+
 def main():
     from postgres_source import SourceServer
 
     parser = argparse.ArgumentParser()
     for name, default in {"count": 10_000, "seed": 0, "storages": 1}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
+    parser.add_argument("--moves", action="store_true")
     options, n_different = parser.parse_args(), 0
     gc.set_threshold(100_000)
-    with (
-        closing(SourceServer(statement_timeout="60s")) as server,
-        server.database() as source,
-        source.connect() as theirs,
-        crescando.open(dialect="postgres", storages=options.storages, timeout_s=60) as store,
-    ):
-        source.execute(";".join([*setup(), FUNCTIONS, "CREATE PUBLICATION p FOR ALL TABLES"]))
-        keys = [f"public.{table}.id" for table in SIZES]  # Small tables would be on every storage process.
-        with closing(Follower(store, source.url, "p", partition_by=keys)) as follower:
-            follower.wait(60)
-            seeds = range(options.seed, options.seed + options.count)
-            for difference in differences(store, theirs, seeds, has_functions=True):
-                n_different += 1
-                print(difference, flush=True)
+    seeds = range(options.seed, options.seed + options.count)
+    with closing(SourceServer(statement_timeout="60s")) as server, server.database() as source:
+        for difference in followed_differences(source, seeds, options.storages, options.moves):
+            n_different += 1
+            print(difference, flush=True)
     print(f"{options.count:,} statements, {n_different} different")
     return bool(n_different)
 

@@ -6,13 +6,14 @@ from random import Random
 import pytest
 from crescando_postgres import ServerThread
 from crescando_postgres.follow import FollowError, follower, placement, replication, verify
+from postgres_nested_queries import followed_differences
 from postgres_pair import Pair, rows, warnings_of
 
 import crescando
 from crescando.client.execution import placement_advice
 from crescando.mirror import Mirror
 from crescando.query.execute.joins import copies
-from tests.scale import full_only
+from tests.scale import full_only, scaled
 
 SCRIPT = """
     CREATE TABLE plans (id int PRIMARY KEY, name text);
@@ -201,3 +202,7 @@ def test_a_new_partition_is_placed_like_its_siblings(pair):
     pair.check("low")
     pair.change("CREATE TABLE high PARTITION OF sales DEFAULT", "high")
     assert pair.follower.status.placements == dict.fromkeys(["sales", "low", "high"], "partitioned by id")
+
+
+def test_generated_joins_agree_with_the_source_while_null_keys_change_and_ranges_move(source):
+    assert not list(followed_differences(source, range(scaled(15, 400)), 4, has_moves=True))

@@ -7,10 +7,12 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any
 
 import crescando
+from benchmarks.oltp import ON_DISK
 from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import ROOT, progress
 from benchmarks.reuse import no_reuse_setting
@@ -25,38 +27,66 @@ QUIET_CORES = 0.6
 """A cluster that uses less CPU than this has finished loading its kernels."""
 
 
+def _cpu_s(pid: int) -> float:
+    # Linux's clock_getcpuclockid(3); /proc counts only hundredths of a second.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def wait_until_quiet(group: Group, pids: Collection[int]) -> None:
+    """Wait until some processes together use less than `QUIET_CORES`."""
+
+    def is_quiet() -> bool:
+        before = sum(map(_cpu_s, pids))
+        time.sleep(1)
+        return sum(map(_cpu_s, pids)) - before < QUIET_CORES
+
+    group.wait_until(is_quiet, "quiet cluster", TIMEOUT_S)
+
+
 class Cluster:
     """Three routers, one supervisor and the storage processes, with a connected administrator.
 
-    All settings are defaults, except that a failed node is not restarted, so that the failure is noticed.
+    All settings are defaults, except that a failed node stays down unless the launcher `restarts` it.
     """
 
-    def __init__(self, storages: int, replication: int) -> None:
+    def __init__(
+        self,
+        storages: int,
+        replication: int,
+        *,
+        standbys: int = 0,
+        restarts: bool = False,
+        is_durable: bool = False,
+    ) -> None:
         if command := compiling():
             progress("compiling the kernels")
             subprocess.run(command, check=True)
-        self._group = Group("crescando")
+        self._group = Group("crescando", ON_DISK if is_durable else 0)
         self._launcher: subprocess.Popen[str] | None = None
         self.store: Any = None
         try:
-            self._start(storages, replication)
+            settings = f"replication = {replication}\nrestart = {str(restarts).lower()}\n"
+            self._start(storages, standbys, settings + "data_dir = 'data'\n" * is_durable)
         except BaseException:
             self.close()
             raise
 
-    def _start(self, storages: int, replication: int) -> None:
+    def _start(self, storages: int, standbys: int, settings: str) -> None:
         folder = self._group.folder
-        counts = {"r": ROUTERS, "s": storages, "u": 1}
+        counts = {"r": ROUTERS, "s": storages + standbys, "u": 1}
         nodes = [f"{role}{number}" for role, count in counts.items() for number in range(1, count + 1)]
         addresses = {node: f"{HOST}:{port}" for node, port in zip(nodes, free_ports(len(nodes)), strict=True)}
         (folder / "cluster.toml").write_text(
-            f"[cluster]\nname = 'bench'\nreplication = {replication}\nrestart = false\n"
+            f"[cluster]\nname = 'bench'\n{settings}"
             f"certificates = '{folder}/certs'\n"
-            f"[routers]\ncount = {ROUTERS}\n[storages]\ncount = {storages}\n{no_reuse_setting()}"
+            f"[routers]\ncount = {ROUTERS}\n"
+            f"[storages]\ncount = {storages}\nstandby = {standbys}\n{no_reuse_setting()}"
             "[supers]\ncount = 1\n"
             "[addresses]\n" + "".join(f"{node} = '{address}'\n" for node, address in addresses.items())
         )
-        self.certificate = Authority.create(folder / "certs", cluster="bench").issue("client/admin")
+        self.certificate = Authority.create(folder / "certs", cluster="bench").issue(
+            "client/admin", "admin/admin"
+        )
         self.url = "crescando://" + ",".join(addresses[node] for node in nodes[:ROUTERS])
         self._launcher = self._group.start(
             "launcher",
@@ -66,38 +96,32 @@ class Cluster:
 
         def is_ready() -> bool:
             running = find_running(folder=folder / RUN_ROOT)
-            self.pids: dict[str, int] = running.nodes if running else {}
             return running is not None and running.is_ready
 
-        self._group.wait_until(is_ready, "ready cluster", TIMEOUT_S)
-        self.store = crescando.connect(self.url, tls=self.certificate, timeout_s=TIMEOUT_S)
+        self.wait_until(is_ready, "ready cluster")
+        self.store = self.connect()
+
+    def connect(self) -> Any:
+        """Open a further connection."""
+        return crescando.connect(self.url, tls=self.certificate, timeout_s=TIMEOUT_S)
+
+    def wait_until(self, condition: Callable[[], bool], what: str) -> None:
+        """Poll a condition, and raise an error with the launcher's log after `TIMEOUT_S`."""
+        self._group.wait_until(condition, what, TIMEOUT_S)
+
+    @property
+    def pids(self) -> dict[str, int]:
+        """The current process of each node."""
+        running = find_running(folder=self._group.folder / RUN_ROOT)
+        return running.nodes if running else {}
 
     def cpu_s(self) -> dict[str, float]:
         """Return the CPU time of each node so far, including its threads and system calls."""
-        # Linux's clock_getcpuclockid(3); /proc counts only hundredths of a second.
-        return {node: time.clock_gettime(~pid << 3 | 2) for node, pid in self.pids.items()}
+        return {node: _cpu_s(pid) for node, pid in self.pids.items()}
 
-    def idle_cores(self, seconds: float) -> dict[str, float]:
-        """Wait until the cluster is quiet, and return the fraction of a core that each idle node uses."""
-        idle: dict[str, float] = {}
-
-        def is_quiet() -> bool:
-            before, began = self.cpu_s(), time.perf_counter()
-            time.sleep(seconds)
-            took = time.perf_counter() - began
-            idle.update({node: (now - before[node]) / took for node, now in self.cpu_s().items()})
-            return sum(idle.values()) < QUIET_CORES
-
-        self._group.wait_until(is_quiet, "quiet cluster", TIMEOUT_S)
-        return idle
-
-    def memory_bytes(self) -> int:
-        """Return the nodes' total proportional set size, which counts a shared page once."""
-        total = 0
-        for pid in self.pids.values():
-            with open(f"/proc/{pid}/smaps_rollup") as lines:
-                total += 1024 * next(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
-        return total
+    def wait_until_quiet(self) -> None:
+        """Wait until the nodes have loaded their kernels and finished their background work."""
+        wait_until_quiet(self._group, self.pids.values())
 
     def close(self) -> None:
         """Stop every process and remove the files."""

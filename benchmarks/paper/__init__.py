@@ -1,0 +1,1 @@
+"""The experiments of RB13 §7, and its use case against PostgreSQL. See docs/paper-experiments.md."""
