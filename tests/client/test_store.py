@@ -85,7 +85,7 @@ def test_a_table_that_another_session_made_is_found() -> None:
         {"schema": "t", "like": {"a": [1]}, "primary_key": "a", "partition_key": "b"},
         {"schema": "", "like": {"a": [1]}, "primary_key": "a"},
         {"schema": FLIGHTS, "like": {"a": [1]}},
-        {"schema": TableSchema("t", (ColumnDef("a", DataType.INT8),), "a")},
+        {"schema": TableSchema("t", (ColumnDef("a", DataType.INT8),), "a", ("a",))},
         {"schema": "t", "like": {"a": ["x"]}, "primary_key": "a", "partition": RangePartition(0, 9)},
     ],
 )

@@ -5,13 +5,18 @@ from unittest.mock import Mock, patch
 
 from crescando.query.cut import plan as cut
 from crescando.query.execute.analytic import AnalyticQuery
+from crescando.query.execute.joins import SharedJoin
 
 
 @contextmanager
 def duckdb_runs():
-    """Yield a mock that counts the queries that reach DuckDB."""
+    """Yield a mock that counts the queries that reach DuckDB. Meanwhile, no placement makes a join do so."""
     run = Mock()
-    with _counting(AnalyticQuery, "run", run), _counting(cut, "_remainder", run):
+    with (
+        _counting(AnalyticQuery, "run", run),
+        _counting(cut, "_remainder", run),
+        patch.object(SharedJoin, "prefers_cut", return_value=False),
+    ):
         yield run
 
 

@@ -221,8 +221,11 @@ def without_column(schema: TableSchema, name: Node) -> TableSchema:
     """Drop a column with its constraints and indexes."""
     dropped = changes.find_column(schema, name_of(name)).name
     if dropped in schema.key_columns or dropped in schema.global_key:
+        fix = (
+            "" if dropped in schema.declared_key else "; first choose another with SET (partition_key = ...)"
+        )
         raise RefusedError(
-            f"column {dropped!r} is part of a key of table {schema.name!r} and cannot be dropped"
+            f"column {dropped!r} is part of a key of table {schema.name!r} and cannot be dropped{fix}"
         )
     if len(schema.columns) == 1:
         raise RefusedError(f"{dropped!r} is the only column of table {schema.name!r}; drop the table instead")

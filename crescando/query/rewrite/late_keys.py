@@ -21,9 +21,9 @@ class LateKeys(GroupsBelow):
     Before: SELECT s.id, region, sum(price) FROM sales JOIN shops s ON s.id = shop
             GROUP BY s.id, region ORDER BY 3 DESC, 2 LIMIT 2
     After:  SELECT g.id, region, total
-            FROM (SELECT s.id, sum(price) AS total FROM sales JOIN shops s ON s.id = shop
-                GROUP BY s.id QUALIFY rank() OVER (ORDER BY total DESC) <= 2) g
-            LEFT JOIN shops s ON s.id = g.id ORDER BY 3 DESC, 2 LIMIT 2
+            FROM (SELECT s.id, sum(price) AS total, rank() OVER (ORDER BY sum(price) DESC)
+                FROM sales JOIN shops s ON s.id = shop GROUP BY s.id) g
+            LEFT JOIN shops s ON s.id = g.id WHERE rank <= 2 ORDER BY 3 DESC, 2 LIMIT 2
     """
 
     def _is_lower(self, operand: plan.Operand) -> bool:

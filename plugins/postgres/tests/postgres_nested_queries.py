@@ -136,6 +136,8 @@ class Generator:
             sql = self._write(depth - 1)
         elif self._chance(0.06):
             sql = self._page()
+        elif self._chance(0.1):
+            sql = self._ranking()
         elif self._chance(0.03):
             sql = self._rng.choice(VOLATILE).format(f"({self._query(['int'], [], 0)}) given")
         else:
@@ -179,6 +181,25 @@ class Generator:
             f"{rng.choice(['', '', 'LEFT '])}JOIN {item} ON {' AND '.join(tests)} WHERE {name}_before.c1 < 3"
         )
         return f"{start} {rng.choice(['UNION', 'UNION ALL'])} {step}"
+
+    def _ranking(self):
+        """Return the first groups of a join by a primary key, or of its rows without a match."""
+        rng = self._rng
+        own, other = ([Column(f"{x}.{name}", kind) for name, kind in COLUMNS.items()] for x in "ab")
+        first, second = rng.sample(["parents", "children", "notes"], 2)
+        on = f"b.{rng.choice(['k', 'v', 'id'])} = a.{rng.choice(['id', 'k'])}"
+        on += f" AND {self._comparison(other, own)}" if self._chance(0.3) else ""
+        source, where = f"{first} a LEFT JOIN {second} b ON {on}", self._where(own, [], 0)
+        if self._chance(0.4):
+            where += f" {'AND' if where else 'WHERE'} b.{rng.choice(['id', 'id', 'k', 's'])} IS NULL"
+            return f"SELECT a.s, rank() OVER (ORDER BY {rng.choice('aaab')}.v) FROM {source}{where}"
+        name = rng.choice("ab")
+        keys = f"{name}.id" + rng.choice(["", f", {name}.s", f", upper({name}.s)", ", a.s || b.s", ", b.d"])
+        having = " HAVING count(*) > 1" * self._chance(0.2)
+        order = rng.choice(["3 DESC, 2, 1", "3, 1", "2, 1, 3"])
+        outputs = f"{name}.id, {name}.s, {self._aggregate(other, 'int')}"
+        rows = f"SELECT {outputs} FROM {source}{where} GROUP BY {keys}{having}"
+        return f"{rows} ORDER BY {order} LIMIT 3 OFFSET {rng.randrange(2)}"
 
     def _page(self):
         """Return a query of a few rows of one table, with outputs that do not choose them."""
@@ -486,13 +507,11 @@ def comparable(rows, is_sorted):
 def outcome(run, statement):
     """Return the rows of a query, those that a write leaves, or an error."""
     try:
-        rows = run(statement.sql)
         if not statement.is_write:
-            return comparable(rows, is_sorted=bool(SORTED.search(statement.sql)))
-        rows = run("SELECT * FROM drafts")
-        for each in FILL_WRITTEN:
+            return comparable(run(statement.sql), is_sorted=bool(SORTED.search(statement.sql)))
+        for each in (*FILL_WRITTEN, statement.sql):
             run(each)
-        return comparable(rows, is_sorted=False)
+        return comparable(run("SELECT * FROM drafts"), is_sorted=False)
     except Exception as error:  # noqa: BLE001 - an internal error is a difference too
         return error
 
@@ -521,7 +540,7 @@ def differences(store, theirs, seeds, has_functions=False):
             expected = outcome(in_postgres, statement)
             plain, rewriting = by_dialect[statement.dialect]
             sessions = [("without rewrites", plain), ("with rewrites", rewriting)]
-            if seed % 8 == 0:
+            if seed % 8 == 0 or " a LEFT JOIN " in statement.sql:  # A repeated ranking defers its keys.
                 sessions += ("keeping results", rewriting), ("reusing results", rewriting)
             for name, session in sessions:
                 found = outcome(lambda sql, session=session: session.sql(sql).rows(), statement)

@@ -11,6 +11,7 @@ from postgres_pair import Pair, rows, warnings_of
 
 import crescando
 from crescando.client.execution import placement_advice
+from crescando.errors import ConstraintError
 from crescando.mirror import Mirror
 from crescando.query.execute.joins import copies
 from tests.scale import full_only, scaled
@@ -56,7 +57,7 @@ def test_the_reference_tables_fit_into_the_fullest_process():
 
 
 @pytest.mark.parametrize("is_nullable", [False, True])
-def test_rows_follow_a_partition_key_outside_their_identity(pair, is_nullable):
+def test_rows_follow_a_partition_key_outside_their_identity(pair, is_nullable, caplog):
     pair.start(SCRIPT.replace(" NOT NULL", "") if is_nullable else SCRIPT, partition_by="tenant")
     pair.check("plans")
     rng = Random(is_nullable)
@@ -86,6 +87,14 @@ def test_rows_follow_a_partition_key_outside_their_identity(pair, is_nullable):
         "SELECT conkey FROM pg_constraint WHERE conname = 'events_pkey'",
     ):
         assert rows(pair.server.url, query) == rows(pair.source.url, query)
+
+    pair.stop()
+    follower.unfollow(pair.store, pair.source.url, "p")
+    assert ("ADD PRIMARY KEY (id)" in caplog.text) is not is_nullable
+    if not is_nullable:
+        pair.store.sql("ALTER TABLE events DROP CONSTRAINT events_pkey, ADD PRIMARY KEY (id)")
+    with pytest.raises(ConstraintError):
+        pair.store.sql("INSERT INTO events (id, tenant) VALUES (500, 77)")
 
 
 @full_only

@@ -105,7 +105,7 @@ def test_a_type_that_cannot_be_inferred_is_refused_with_its_column(values, said:
 
 @pytest.mark.parametrize(
     ("keys", "said"),
-    [({}, "needs a partition key"), ({"primary_key": "x", "partition_key": "k"}, "must contain")],
+    [({}, "needs a partition key"), ({"primary_key": ("x", "x"), "partition_key": "k"}, "twice")],
 )
 def test_keys_are_checked(keys, said: str) -> None:
     with pytest.raises(SpecError, match=said):

@@ -203,6 +203,21 @@ def set_by_key(bench, key, value, column="v"):
     return bench.operation(bench.update_shape(where, **{column: par(1, bench.col(column).type)}), key, value)
 
 
+def test_selective_reads_join_the_cycle_of_writes_that_scan():
+    bench = loaded()
+    update = bench.update_shape(apply("=", bench.col("s"), par(0, STRING)), v=par(1, INT))
+    scanned, batch = bench.engine.statistics()["rows_scanned"], []
+    for value in 1, 2, 3:
+        batch += bench.operation(update, "m0007", value), read(bench, "s", "=", "m0007")
+    wide = read(bench, op="=")
+
+    answers = rows_by_number(bench.engine.execute_or_defer([*batch, wide]))
+
+    assert answers == {each.number: bag([(7, value)]) for value, each in enumerate(batch[1::2], 1)}
+    assert bench.engine.statistics()["rows_scanned"] - scanned == 200
+    assert list(rows_by_number(finish(bench.engine))) == [wide.number]
+
+
 def test_reads_at_different_positions_share_one_scan():
     bench = loaded()
     scanned, numbers = bench.engine.statistics()["rows_scanned"], []

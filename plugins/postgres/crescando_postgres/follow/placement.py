@@ -47,7 +47,8 @@ class Advice:
             ]
             if not named:
                 raise FollowError(
-                    f"--partition-by {name} names no published column; write COLUMN or SCHEMA.TABLE.COLUMN"
+                    f"--partition-by {name} names no published column; "
+                    "write COLUMN or SCHEMA.TABLE.COLUMN, with the source's current names"
                 )
             if not any(_can_partition(column) for _, column in named):
                 raise FollowError(f"--partition-by {name} names a column of floats; name another column")

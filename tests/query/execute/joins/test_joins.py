@@ -20,7 +20,7 @@ from crescando.errors import (
     UnknownColumnError,
 )
 from crescando.query import executor
-from crescando.query.execute.joins import SharedJoin, copies, plan, rounds, scheduler
+from crescando.query.execute.joins import copies, plan, rounds, scheduler
 from tests.scale import full_only, scaled
 from tests.sql import joins
 from tests.sql.paths import duckdb_runs, in_duckdb
@@ -122,7 +122,6 @@ def test_tables_that_are_partitioned_by_their_keys_join_in_place(
     store, duckdb, monkeypatch, query, expected, n_copies
 ):
     monkeypatch.setattr(copies, "whole_table", read := Mock(wraps=copies.whole_table))
-    monkeypatch.setattr(SharedJoin, "prefers_cut", lambda *_: False)  # As without DuckDB.
 
     assert (store.sql(query).rows(), read.call_count, duckdb.called) == ([(expected,)], n_copies, False)
 

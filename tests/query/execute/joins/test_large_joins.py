@@ -119,8 +119,7 @@ def test_batches_between_writes_agree_with_duckdb(pair, number, kernel_set):
             store.sql(sql), peer.execute(sql)
             for sql, found in zip(batch, asyncio.run(answers(batch)), strict=True):
                 assert ordered(found.rows()) == ordered(peer.execute(sql).fetchall()), sql
-    # Partitions merge the results of a join that would gather their rows.
-    assert not fallback.called or "fragment" in str(store.sql(f"EXPLAIN {sql}"))
+    assert not fallback.called
 
 
 ENDLESS = """SELECT count(*) FROM sales a JOIN sales b ON a.day = b.day JOIN sales c ON c.shop = b.shop
