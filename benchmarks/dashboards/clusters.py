@@ -189,6 +189,7 @@ def main(arguments: Sequence[str] | None = None) -> dict[str, Figures]:
     parser.add_argument("--scale", type=float, default=1.0, help="the size of the tables")
     parser.add_argument("--seconds", type=float, default=15.0, help="how long a run begins new decks")
     parser.add_argument("--clients", type=int, default=64)
+    parser.add_argument("--stages", type=int, help="end after this many layouts")
     parser.add_argument("--partition-by", help="passed to the follower")
     parser.add_argument("--out", type=Path, help="write the JSON object to this file")
     options = parser.parse_args(arguments)
@@ -196,7 +197,7 @@ def main(arguments: Sequence[str] | None = None) -> dict[str, Figures]:
     workload, results = WORKLOADS[options.workload](options.scale), {}
     with loaded(workload, [f"--partition-by={options.partition_by}"] * bool(options.partition_by)) as systems:
         stages = Stages(workload, *systems)
-        for name, commands in STAGES.items():
+        for name, commands in islice(STAGES.items(), options.stages):
             figures = {"during_change": stages.change(commands, options.clients) if commands else 0}
             figures["compared"] = stages.compare()
             results[name] = figures | stages.measure(options.seconds, options.clients)

@@ -26,8 +26,13 @@ def _counts(axes: Any, name: str, values: Sequence[int]) -> None:
 
 
 def _logarithmic(axes: Any, name: str) -> None:
+    from matplotlib.ticker import LogLocator
+
     axes.set(yscale="log", ylabel=name)
     axes.yaxis.set_major_formatter("{x:,.10g}")
+    low, high = axes.get_ylim()
+    axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if high < 300 * low else (1,)))
+    axes.yaxis.set_minor_formatter("")
     axes.grid(alpha=0.3)
 
 
@@ -98,8 +103,9 @@ def use_case(path: Path, plan: Plan, runs: Sequence[Run]) -> None:
                 latencies.plot(
                     list(chosen), [1e3 * each.p99_s for each in chosen.values()], "o-", label=system
                 )
-                _logarithmic(rates, "Statements per second")
-                _logarithmic(latencies, "p99, ms")
+        for rates, latencies in by_clients, by_share:
+            _logarithmic(rates, "Statements per second")
+            _logarithmic(latencies, "p99, ms")
         for axes in by_clients:
             _counts(
                 axes, f"Clients, with no index for {plan.usual_share:.0%} of the statements", plan.clients

@@ -18,6 +18,9 @@ from benchmarks.tickets.generate import tickets
 REPLICAS = 1, 3, 5
 USUAL_REPLICAS = 3
 
+CALL_SIZE_PER_NODE = 256
+"""The load grows with the cluster, as in the paper. Otherwise more nodes would only run emptier cycles."""
+
 
 class Point(NamedTuple):
     """One trial. `projected` is the rate at which the `busiest` node would fill one core."""
@@ -33,7 +36,7 @@ class Point(NamedTuple):
 
 
 def _trial(cluster: Cluster, table: Tickets, workload: Workload, seconds: float) -> tuple[float, float, str]:
-    table.run(workload, seconds / 5)
+    table.run(workload._replace(call_size=CALL_SIZE_PER_NODE), 0.0)
     before, began = cluster.cpu_s(), time.perf_counter()
     n_operations = table.run(workload, seconds)
     took_s = time.perf_counter() - began
@@ -57,7 +60,9 @@ def _layout(cluster: Cluster, plan: Plan, rows: pa.Table, n_nodes: int, n_replic
     for partitioning, workloads in _workloads(plan, n_nodes, n_replicas).items():
         table = Tickets(cluster.store, rows[: plan.rows_per_node * n_nodes // n_replicas], partitioning)
         for each in workloads:
-            figures = _trial(cluster, table, each, plan.trial_s)
+            figures = _trial(
+                cluster, table, each._replace(call_size=CALL_SIZE_PER_NODE * n_nodes), plan.trial_s
+            )
             yield Point(n_nodes, n_replicas, partitioning, each.kind, each.coverage, *figures)
         table.verify()
     cluster.store.drop_table("tickets")
