@@ -8,7 +8,6 @@ from __future__ import annotations
 from crescando.expressions.expression import identity_of
 from crescando.query.logical import plan, walk
 from crescando.query.logical.features import PLAIN_GROUPS, SELECTION, SET_OPERATIONS, Feature, has_only
-from crescando.sql.aggregates import AGGREGATES
 
 _ACCEPTED = (
     SELECTION
@@ -27,15 +26,13 @@ _ACCEPTED = (
 
 _ACCEPTED_WITHOUT_TIES = _ACCEPTED | {Feature.LIMIT, Feature.DISTINCT_ON}
 
-_IGNORING_ORDER = AGGREGATES | {"bool_and", "bool_or", "grouping", "percentile_cont", "percentile_disc"}
-
 
 def is_deterministic(root: plan.Query) -> bool:
     """Return whether the state of the tables is known to determine the rows of a query."""
     for query in walk.queries(root):
         if not has_only(query, _ACCEPTED_WITHOUT_TIES if _has_total_order(query) else _ACCEPTED):
             return False
-        if not all(each.name in _IGNORING_ORDER for each in query.pipeline.calls):
+        if not all(each.signature.ignores_order for each in query.pipeline.calls):
             return False
     return True
 

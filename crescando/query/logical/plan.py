@@ -27,6 +27,7 @@ from crescando.expressions.expression import (
     identity_of,
 )
 from crescando.schema import TableSchema
+from crescando.sql.aggregates import SIGNATURES, AggregateSignature
 from crescando.sql.routines import Routine
 from crescando.sql.tree import RowLock
 
@@ -94,6 +95,11 @@ class Aggregation(Struct, eq=False):
     within: Sequence[Ordering]
     window: Over | None
     ignores_nulls: bool
+
+    @property
+    def signature(self) -> AggregateSignature:
+        """The declaration of its function."""
+        return SIGNATURES[self.name]
 
 
 class Invocation(Struct, eq=False):

@@ -8,9 +8,6 @@ from __future__ import annotations
 from crescando.query.logical import plan, walk
 from crescando.query.logical.regularity import belongs_outside, has_outer_aggregate, returns_sets
 
-_COLLECTING = {"array_agg", "string_agg", "group_concat"}
-_POSITIONAL = {"row_number", "lag", "lead", "ntile"}
-
 
 def is_ordered(query: plan.Query) -> bool:
     """Return whether the rows of a query have a defined order."""
@@ -50,6 +47,6 @@ def sensitive_calls(query: plan.Query) -> list[plan.Aggregation]:
     """Return the aggregates and window functions whose result depends on the order of the input."""
     calls = query.pipeline.calls
     if not query.pipeline.aggregate:
-        return [x for x in calls if x.name in _POSITIONAL and x.window and not x.window.order]
-    collecting = (x for x in calls if x.name in _COLLECTING and not (x.window or x.order or x.is_distinct))
-    return [each for each in collecting if not belongs_outside(each, query)]
+        return [x for x in calls if x.signature.is_positional and x.window and not x.window.order]
+    lists = (x for x in calls if x.signature.method == "list" and not (x.window or x.order or x.is_distinct))
+    return [each for each in lists if not belongs_outside(each, query)]

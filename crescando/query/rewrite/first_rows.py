@@ -21,8 +21,6 @@ from crescando.query.logical.features import (
 )
 from crescando.query.rewrite.divisions import Division
 
-_RANKS = "row_number", "rank"
-
 _LIMITED = SELECTION | {Feature.VOLATILE_CALL, Feature.SORT, Feature.LIMIT, Feature.WITH}
 _FIRST_OF_EACH_KEY = _LIMITED | {Feature.DISTINCT_ON}
 _RANKED = _LIMITED | WINDOWS | DISTINCTS
@@ -62,7 +60,7 @@ def rows_wanted(query: plan.Query, division: Division, root: plan.Query) -> Rows
         return None if n_rows is None else _wanted(division, keys, pipeline.sort.keys, n_rows)
     if not has_only(query, _RANKED):
         return None
-    if len(set(map(repr, pipeline.calls))) != 1 or (rank := pipeline.calls[0]).name not in _RANKS:
+    if len(set(map(repr, pipeline.calls))) != 1 or not (rank := pipeline.calls[0]).signature.counts_rows:
         return None
     assert rank.window is not None
     for term, bound in _upper_bounds(query, root):

@@ -273,8 +273,8 @@ class _Pager:
 def _is_same_in_all_rows(term: Expr) -> bool:
     """Return whether an output is a constant, or an aggregate over the whole result."""
     match term:
-        case plan.Reference(target=plan.Aggregation(name, window=plan.Over([], [], None))):
-            return name in ("count", "sum", "min", "max", "avg")
+        case plan.Reference(target=plan.Aggregation(window=plan.Over([], [], None)) as call):
+            return call.signature.is_basic
         case plan.Reference():
             return walk.is_clock(term.target)
     return all(map(_is_same_in_all_rows, term.children()))

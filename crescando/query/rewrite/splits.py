@@ -283,17 +283,18 @@ class PartialGroupsBelow(RowsBelow):
         )
 
     def _aggregate(self, term: Expr, target: plan.Aggregation) -> Expr:
-        name = target.name
+        name, signature = target.name, target.signature
+        is_extreme = signature.is_extreme and signature.in_storage
         is_lower = all(map(self._is_lower, plan.operands(plan.arguments(target))))
         if self._division.is_left_joined:  # A row without a match must not count.
             is_lower = is_lower and any(map(is_strict, plan.arguments(target)))
-        if name in ("min", "max") and is_lower:
+        if is_extreme and is_lower:
             return self._call(name, self._export(term))
-        if name in ("min", "max") or target.is_distinct:
+        if is_extreme or target.is_distinct:
             return self._above(term)
         if name == "count":
             return call("coalesce", self._total("count", target, is_lower), 0)
-        if name not in ("sum", "avg") or self._type_of(term).is_float:
+        if signature.method != "sum" or self._type_of(term).is_float:
             raise UnsplittableError  # Rounded sums do not add up to the rounded sum.
         total = self._total("sum", target, is_lower)
         if name == "sum":

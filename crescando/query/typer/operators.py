@@ -19,7 +19,6 @@ from crescando.query.logical.errors import check_width, naming_errors, too_deep
 from crescando.query.typer.columns import TypedColumn, shared_column, shared_type
 from crescando.query.typer.expressions import ExpressionTyper, TypedExpression
 from crescando.schema import DataType
-from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.clock import current_time
 
 _BOOL, _STRING = DataType.BOOL, DataType.STRING
@@ -308,7 +307,7 @@ class Typing:
         return self._calls[call]
 
     def _signature(self, call: plan.Aggregation) -> TypedCall:
-        name, entry = call.name, SIGNATURES[call.name]
+        name, entry = call.name, call.signature
         arguments, kinds = [], []
         for term, kind in zip(call.arguments, entry.arguments, strict=False):
             arguments.append(argument := self.expression(term, _STRING if kind is _STRING else None))
@@ -316,9 +315,9 @@ class Typing:
             if kind and value.constant is not None and common_type([value.type, kind]) is not kind:
                 raise TypeMismatchError(f"{name}() takes {kind.value}, not {value.type.value}; cast it")
             kinds.append(kind or value.type)
-        if name in ("lag", "lead") and len(arguments) == 3:
+        if entry.method == "neighbor" and len(arguments) == 3:
             kinds[0] = kinds[2] = shared_type([arguments[0].column, arguments[2].column], f"{name}()")
-        if name in ("sum", "avg"):
+        if entry.method == "sum":
             return TypedCall(arguments, kinds, aggregate_type(name, kinds[0]))
         if name == "array_agg":
             return TypedCall(arguments, kinds, _array_of(kinds[0]))

@@ -28,11 +28,7 @@ _BUCKET_BITS = 14
 
 def collects_partitions(call: plan.Aggregation, window: plan.Over) -> bool:
     """Return whether a call has one long result for each partition. DuckDB's limit covers other frames."""
-    if (
-        call.name not in ("string_agg", "group_concat", "array_agg")
-        or call.is_distinct
-        or not window.partition
-    ):
+    if call.signature.method != "list" or call.is_distinct or not window.partition:
         return False
     if window.frame is None:
         return not window.order

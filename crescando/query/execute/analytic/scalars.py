@@ -38,21 +38,13 @@ from crescando.query.typer import Typing
 from crescando.query.typer.columns import typed_constant
 from crescando.query.typer.expressions import TypedExpression, constant_of
 from crescando.schema import DIGITS_MAX, DataType
-from crescando.sql.aggregates import (
-    AGGREGATES,
-    SIGNATURES,
-)
+from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.constant import Constant
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
-_RENAMED = {"every": "bool_and"}
-
 FUNCTIONS = frozenset({*SIGNATURES, "generate_series", "unnest"}) - AGGREGATES
 """The functions that need DuckDB."""
-
-_PERCENTILES = ("percentile_cont", "percentile_disc")
-_WITH_FRACTION = (*_PERCENTILES, "value_below", "value_above")
 
 _RANGE_TYPE = DataType.decimal(38, DIGITS_MAX)
 """The type of the keys and offsets of a RANGE frame over exact numbers."""
@@ -338,7 +330,7 @@ class ScalarCompiler:
 
     def _group_fraction(self, aggregate: plan.Aggregation) -> str:
         """Compile the fraction of a percentile, unless it is constant. It is evaluated once per group."""
-        if aggregate.name not in _WITH_FRACTION or not plan.operands(aggregate.arguments[1:]):
+        if aggregate.signature.method != "percentile" or not plan.operands(aggregate.arguments[1:]):
             return ""
         if aggregate.window or aggregate.is_distinct:  # DuckDB refuses these.
             return ""
@@ -353,8 +345,8 @@ class ScalarCompiler:
             guard = self._written(typed, self._operands(aggregate.filter)).sql
         _, kinds, result = self._typing.call(aggregate)
         args = self._arguments(aggregate, guard)
-        canonical = self._context.bindings.key
-        if fraction and name in _PERCENTILES:
+        signature, canonical = aggregate.signature, self._context.bindings.key
+        if fraction and signature.is_ordered_set:
             order = self.order(within, lambda _: canonical(args[0], result))
             is_counted = " AND ".join(filter(None, (guard, f"{args[0]} IS NOT NULL")))
             listed = f"list({args[0]}{order}) FILTER (WHERE {is_counted})"
@@ -362,10 +354,10 @@ class ScalarCompiler:
             return CompiledField(f"{name}()", bounded(sql), result)
         if fraction:
             args[1] = fraction
-        is_wide_sum = name in ("sum", "avg") and kinds[0].is_wide_decimal
+        is_wide_sum = signature.method == "sum" and kinds[0].is_wide_decimal
         if name == "grouping" or (is_distinct and name == "count"):
             args = list(map(canonical, args, kinds))
-        elif is_distinct and not is_wide_sum and name not in ("min", "max", "array_agg"):
+        elif is_distinct and not (signature.is_extreme or is_wide_sum or name == "array_agg"):
             canonical = self._context.bindings.canonical  # The result can be one of the arguments.
             args = list(map(canonical, args, kinds))
 
@@ -387,7 +379,7 @@ class ScalarCompiler:
             keys = [sort_key(each.term) for each in aggregate.order] or args
             listed = f"list({'DISTINCT ' * (is_distinct and keys == args)}{args[0]}{tail}"
             return self._array(lists.FROM_DISTINCT if is_distinct else lists.FROM_LIST, listed, kinds[0])
-        if name in ("string_agg", "group_concat") and is_distinct and not aggregate.order:
+        if signature.method == "list" and is_distinct and not aggregate.order:
             # DuckDB would take a sort key with a subquery or a random value for another expression.
             strings = f"list_sort(list(DISTINCT {args[0]}{tail})"
             sql = f"list_aggregate({', '.join([strings, repr('string_agg'), *args[1:]])})"
@@ -400,19 +392,21 @@ class ScalarCompiler:
             return CompiledField("mode()", bounded(sql), result)
 
         def call(function: str, *arguments: str) -> str:
-            return (
-                f"{_RENAMED.get(function, function)}({'DISTINCT ' * is_distinct}{', '.join(arguments)}{tail}"
-            )
+            return f"{function}({'DISTINCT ' * is_distinct}{', '.join(arguments)}{tail}"
 
         if is_wide_sum:
             sql = wide_sum(name, args[0], kinds[0], is_distinct, call, self._context.bindings)
         else:
             is_native = is_distinct or any(map(is_random, args))
             sql = corrected(
-                name, args[1:] if within else args, kinds[0] if kinds else result, is_native, call
+                signature.in_duckdb or name,
+                args[1:] if within else args,
+                kinds[0] if kinds else result,
+                is_native,
+                call,
             )
         if (
-            name in ("sum", "avg")
+            signature.method == "sum"
             and isinstance(term := aggregate.arguments[0], Call)
             and term.op == "float8up"
         ):
@@ -448,7 +442,7 @@ class ScalarCompiler:
         """Return the SQL of a call's arguments."""
         call, values = self._typing.call(aggregate), list[CompiledField]()
         for term, typed in zip(aggregate.arguments, call.arguments, strict=True):
-            is_constant = values and SIGNATURES[aggregate.name].has_constant
+            is_constant = values and aggregate.signature.has_constant
             operands = self._operands(term, aggregate.filter)
             values.append(self._guarded(typed, operands, "" if is_constant else guard))
         if aggregate.name == "grouping":  # A column must match its key, even if its value is known.

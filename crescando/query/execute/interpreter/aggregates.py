@@ -20,9 +20,9 @@ from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
-from crescando.query.execute.interpreter.lists import COLLECTING, listed
-from crescando.query.execute.interpreter.members import MODES, PERCENTILES, Members
+from crescando.query.execute.interpreter.lists import listed
 from crescando.query.execute.interpreter.members import GroupingLevel as GroupingLevel
+from crescando.query.execute.interpreter.members import Members
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     UnimplementedError,
@@ -38,13 +38,6 @@ from crescando.query.execute.interpreter.vectors import (
 )
 from crescando.query.logical import plan
 from crescando.schema import DataType
-
-_SUMS = "sum", "avg"
-_CHOICES = "min", "max", "bool_and", "every", "bool_or", "any_value"
-"""The aggregates whose result is the least or the greatest value."""
-
-_MERGED = "count", *_SUMS, *_CHOICES
-"""The aggregates that follow from those of finer groups, unless they have DISTINCT."""
 
 _EXACT_FLOAT_MAX = (1 << 53) - 1
 
@@ -129,20 +122,20 @@ def aggregated(
     expressions: Expressions, call: plan.Aggregation, rows: VectorRows, ranges: Ranges | GroupingSetGroups
 ) -> Value:
     """Return an aggregate of each range."""
-    name, arguments = call.name, Arguments(expressions, call, rows)
-    if name in COLLECTING:
+    name, method, arguments = call.name, call.signature.method, Arguments(expressions, call, rows)
+    if method == "list":
         return listed(arguments, ranges.members())
-    if name in MODES or name in PERCENTILES:
+    if method in ("mode", "percentile"):
         return _of_sorted_rows(arguments, ranges.members())
-    if name not in _MERGED:
+    if method is None or call.signature.needs_window:
         raise UnimplementedError
     if not call.arguments:
         return _counts(arguments.is_kept, ranges)
-    value = arguments.summand() if name in _SUMS else arguments.value()
+    value = arguments.summand() if method == "sum" else arguments.value()
     is_counted = both_valid(value.valid, arguments.is_kept)
-    if name in _CHOICES:
+    if call.signature.is_extreme:
         is_counted = np.ones(rows.n_rows, np.bool_) if is_counted is None else is_counted
-        return _extremes(value, is_counted, ranges, is_greatest=name in ("max", "bool_or"))
+        return _extremes(value, is_counted, ranges, is_greatest=method == "max")
     if call.is_distinct:
         members = ranges.members().where(is_counted)
         if spelling := spelling_of(value):  # Of equal numbers, the one with the smallest scale counts.
@@ -179,12 +172,12 @@ def _of_sorted_rows(arguments: Arguments, members: Members) -> Value:
         raise UnimplementedError
     order = call.within or call.order
     keys = arguments.sort_keys(order)
-    if call.name in PERCENTILES:
+    if call.signature.method == "percentile":
         if not order:
             raise UnimplementedError
         keys += [~each if order[0].is_descending else each for each in spelling_of(value)]
     members = members.where(both_valid(value.valid, arguments.is_kept)).sorted(keys)
-    if call.name in MODES:
+    if call.signature.method == "mode":
         return members.mode(value)
     if not 0 <= (fraction := float(arguments.constant().data[0])) <= 1:
         raise DeclinedError

@@ -13,7 +13,6 @@ from crescando.expressions.expression import Expr, identity_of
 from crescando.query.execute.interpreter.aggregates import GroupingLevel, GroupingSetGroups, aggregated
 from crescando.query.execute.interpreter.domains import OWNER
 from crescando.query.execute.interpreter.expressions import Expressions
-from crescando.query.execute.interpreter.lists import COLLECTING, collected
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     UnimplementedError,
@@ -113,8 +112,6 @@ def grouped(
             for each in call.arguments:
                 bits = 2 * bits + is_absent[_field_of(each)]
             found.values[call] = Value(DataType.INT64, bits)
-        elif call.name in COLLECTING and len(levels) == 1:
-            found.values[call] = collected(expressions, call, rows, levels[0])
         else:
             found.values[call] = aggregated(expressions, call, rows, GroupingSetGroups(levels))
     return found

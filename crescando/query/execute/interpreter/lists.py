@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-import numpy as np
-
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.joining import joined, rows_of, run_starts, runs_of, value_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.array_packing import packed, unpacked_arrays
 from crescando.query.execute.interpreter.arguments import Arguments
-from crescando.query.execute.interpreter.expressions import Expressions
-from crescando.query.execute.interpreter.members import GroupingLevel, Members
-from crescando.query.execute.interpreter.vectors import DeclinedError, VectorRows, bounded, keys_of
-from crescando.query.logical import plan
+from crescando.query.execute.interpreter.members import Members
+from crescando.query.execute.interpreter.vectors import DeclinedError, bounded, keys_of
 from crescando.schema import DataType
-
-COLLECTING = "array_agg", "string_agg", "group_concat"
 
 _BYTES_MAX = 1 << 25
 """The total size of the strings that one step collects. It bounds the time between deadline checks."""
@@ -48,16 +42,8 @@ def _check_size(value: Value, n_added: int = 0) -> None:
         raise DeclinedError
 
 
-def collected(
-    expressions: Expressions, call: plan.Aggregation, rows: VectorRows, groups: GroupingLevel
-) -> Value:
-    """Return one of `COLLECTING` for each group."""
-    members = Members(np.arange(rows.n_rows), groups.ids, len(groups.firsts))
-    return listed(Arguments(expressions, call, rows), members)
-
-
 def listed(arguments: Arguments, members: Members) -> Value:
-    """Like `collected`, for any groups. Without ORDER BY, the rows keep their order."""
+    """Return an array or a string for each group. Without ORDER BY, the rows keep their order."""
     call, value, is_array = arguments.call, arguments.value(), arguments.call.name == "array_agg"
     keys = arguments.sort_keys(call.order)
     if call.is_distinct and not (keys or is_array):

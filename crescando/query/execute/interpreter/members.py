@@ -70,7 +70,7 @@ class Members(NamedTuple):
         return padded(value, rows)
 
     def percentile(self, name: str, value: Value, fraction: float) -> Value:
-        """Return one of `PERCENTILES` of `sorted` groups without NULLs, with PostgreSQL's roundings."""
+        """Return a percentile of `sorted` groups without NULLs, with PostgreSQL's roundings."""
         sizes = self.sizes()
         if name == "percentile_disc":
             return self.value_at(value, np.maximum(np.ceil(fraction * sizes).astype(np.int64) - 1, 0))
@@ -82,7 +82,3 @@ class Members(NamedTuple):
         with np.errstate(all="ignore"):
             between = np.where(shares > 0, low.data + shares * (high.data - low.data), low.data)
         return Value(value.type, between, low.valid)
-
-
-MODES = "mode", "first_mode"
-PERCENTILES = "percentile_cont", "percentile_disc", "value_below", "value_above"

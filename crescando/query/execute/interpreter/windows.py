@@ -25,9 +25,6 @@ from crescando.schema import DataType
 
 _BOUNDS = "UNBOUNDED PRECEDING", "PRECEDING", "CURRENT ROW", "FOLLOWING", "UNBOUNDED FOLLOWING"
 
-_RANKS, _NEIGHBOURS = ("row_number", "rank", "dense_rank"), ("lag", "lead")
-_ENDS = "first_value", "last_value"
-
 
 class _Window:
     """The rows in the order of a window. All other arrays, and the results, are in that order."""
@@ -63,13 +60,13 @@ class _Window:
 
     def result(self, call: plan.Aggregation) -> Value:
         frames = self._frames()  # DuckDB reports an invalid frame even if the function ignores it.
-        if call.name not in (*_RANKS, *_NEIGHBOURS, *_ENDS):
+        if not (call.signature.needs_window and call.signature.method):
             return aggregated(self._expressions, call, self._rows, frames)
         if call.is_distinct or call.order or call.ignores_nulls or call.filter is not None:
             raise UnimplementedError
-        if call.name in _NEIGHBOURS:
+        if call.signature.method == "neighbor":
             return self._neighbours(call)
-        if call.name in _ENDS:
+        if call.signature.method == "frame row":
             return self._end_of_frame(call, frames)
         ranks = {"row_number": self._places, "rank": self._peers.starts, "dense_rank": self._ranks}[call.name]
         return Value(DataType.INT64, ranks - ranks[self._partitions.starts] + 1)
