@@ -104,6 +104,7 @@ PLANTED_IMPORTS = [
     ("nodes/clusterfile", "crescando.nodes.launch.launcher"),
     ("engine/columns/dtypes", "crescando.engine.statement.shape"),
     ("engine/scan/match/index", "crescando.engine.scan.write.writer"),
+    ("engine/scan/programs/binding", "crescando.engine.scan.programs.reuse.kept"),
     ("client/data/answer", "crescando.client.table"),
     ("roles/client/core", "crescando.roles.storage.core"),
     ("testing/checks/trace", "crescando.testing.harness.world"),

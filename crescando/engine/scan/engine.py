@@ -58,7 +58,6 @@ from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.prepared import PreparedShape
-from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
@@ -179,7 +178,6 @@ class ScanEngine(OldEngineMethods):
             self._joins.indexes,
             Memos(),
             Buffers(),
-            KeptResults(),
             READ_BYTES_MAX,
             READ_BYTES_MAX,
         )
@@ -557,7 +555,7 @@ class ScanEngine(OldEngineMethods):
         bytes_max = min(resources.bytes_max, n_bytes or resources.bytes_max)
         self._programs.resources = resources._replace(bytes_max=bytes_max, read_bytes_max=bytes_max)
         resources.buffers.bytes_max = min(resources.buffers.bytes_max, bytes_max // _BUFFERS_SHARE)
-        resources.kept.bytes_max = min(resources.kept.bytes_max, bytes_max)
+        self._shapes.kept.bytes_max = min(self._shapes.kept.bytes_max, bytes_max)
 
     def disable_reuse(self) -> None:
         """Let no read keep or reuse partial results. Call this before the first read."""
@@ -569,7 +567,7 @@ class ScanEngine(OldEngineMethods):
         read_bytes_max = resources.read_bytes_max if keeps_join_limit else READ_BYTES_MAX
         self._programs.resources = resources._replace(pool=pool, read_bytes_max=read_bytes_max)
         self._generations.pool = pool
-        pool.add_cache(resources.kept, is_cheap=True, is_lasting=True)
+        pool.add_cache(self._shapes.kept, is_cheap=True, is_lasting=True)
         pool.add_cache(resources.buffers, is_cheap=True)
         pool.add_cache(resources.memos)
         pool.add_cache(RESULTS)
@@ -840,7 +838,7 @@ class ScanEngine(OldEngineMethods):
             + self._joins.kept_bytes
             + self._shapes.n_bytes
             + self._programs.n_bytes,
-            "kept_bytes": self._programs.resources.kept.n_bytes,
+            "kept_bytes": self._shapes.kept.n_bytes,
             "pinned_bytes": self._retained_bytes(pins),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),

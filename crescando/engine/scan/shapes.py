@@ -14,6 +14,7 @@ from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
 from crescando.engine.scan.fast_paths.row_inserts import RowInsert
 from crescando.engine.scan.programs.prepared import PreparedShape
+from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Apply, JoinShape, Shape, Term
@@ -34,8 +35,8 @@ Versions = tuple[tuple[int, int | None], ...]
 class KnownShape:
     """A shape with its plan, or with the error that rejects it."""
 
-    def __init__(self, plan: ShapePlan | JoinPlan | Exception, versions: Versions) -> None:
-        self.plan, self.versions = plan, versions
+    def __init__(self, plan: ShapePlan | JoinPlan | Exception, versions: Versions, kept: KeptResults) -> None:
+        self.plan, self.versions, self._kept = plan, versions, kept
         self.is_evicted = False
         self.prepared: PreparedShape | None = None
         self.key_statement: KeyStatement | RowInsert | None = None
@@ -47,7 +48,7 @@ class KnownShape:
         if self.prepared is None:
             assert not isinstance(self.plan, Exception)
             copied = {key: each.table for key, each in (copies or {}).items()}
-            self.prepared = PreparedShape(self.plan, {**tables, **copied})
+            self.prepared = PreparedShape(self.plan, {**tables, **copied}, self._kept)
         return self.prepared
 
     @cached_property
@@ -74,6 +75,8 @@ class Shapes:
         self._entries: OrderedDict[tuple[bytes, Versions], KnownShape] = OrderedDict()
         self._by_id: OrderedDict[int, tuple[Shape, KnownShape]] = OrderedDict()
         """Holding a shape prevents its id from being reused."""
+        self.kept = KeptResults()
+        """The partial results of the programs."""
 
     @property
     def n_bytes(self) -> int:
@@ -104,12 +107,14 @@ class Shapes:
         return known.key_statement
 
     def forget_programs(self) -> None:
-        """Drop the programs, which depend on more than the versions of the schemas."""
+        """Drop the programs and their results, which depend on more than the versions of the schemas."""
+        self.kept.clear()
         for each in list(self._entries.values()):
             each.prepared = None
 
     def forget_programs_of(self, table: int) -> bool:
         """Drop those that read a table, and return whether any others remain."""
+        self.kept.forget(table)
         entries = list(self._entries.values())
         for each in entries:
             if table in dict(each.versions):
@@ -127,7 +132,7 @@ class Shapes:
             if len(self._entries) >= SHAPES_MAX:
                 _, oldest = self._entries.popitem(last=False)
                 oldest.is_evicted, oldest.prepared = True, None
-            planned = KnownShape(_planned(shape, schemas), versions)
+            planned = KnownShape(_planned(shape, schemas), versions, self.kept)
             known = self._entries.setdefault((encoded, versions), planned)
         if len(self._by_id) >= SHAPES_MAX:
             self._by_id.popitem(last=False)

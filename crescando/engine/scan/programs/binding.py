@@ -22,8 +22,6 @@ from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDeclinedError
 from crescando.engine.scan.programs.memos import Memos
-from crescando.engine.scan.programs.reuse.awaiting import ResultWait
-from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
@@ -48,7 +46,6 @@ class Resources(NamedTuple):
     indexes: KeptIndexes
     memos: Memos
     buffers: Buffers
-    kept: KeptResults
     bytes_max: int
     read_bytes_max: int
     pool: Pool = UNLIMITED
@@ -93,6 +90,7 @@ class Binding:
         "held",
         "is_cancelled",
         "is_join",
+        "is_wait_over",
         "may_reuse",
         "may_wait",
         "members",
@@ -105,7 +103,6 @@ class Binding:
         "reservation",
         "resources",
         "states",
-        "wait",
     )
 
     def __init__(self, request: Request, resources: Resources, facts: Facts, *, is_join: bool) -> None:
@@ -123,7 +120,8 @@ class Binding:
         self.may_reuse, self.has_kept_results, self.n_reused_rows = request.may_reuse, False, 0
         self.may_wait = True
         """Whether other reads proceed while it waits for their results."""
-        self.wait: ResultWait | None = None
+        self.is_wait_over: Callable[[], bool] | None = None
+        """Polls the read whose results it is waiting for, if any."""
         self._constants: Constants | None = None
 
     @property

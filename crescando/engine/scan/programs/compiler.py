@@ -34,6 +34,7 @@ from crescando.engine.scan.programs.program import (
     finished,
     produce,
 )
+from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.reuse.questions import ReusableScan, can_be_kept
 from crescando.engine.scan.programs.reuse.refresh import refreshed
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
@@ -68,6 +69,7 @@ class Outline(NamedTuple):
     methods: Methods
     is_divisible: bool
     partitioned: Collection[int]
+    kept: KeptResults
 
 
 @dataclass(slots=True)
@@ -281,7 +283,7 @@ class Compiler:
         reusable = ReusableScan(
             code, rows.relation, outputs, rows.translator.numbering, self._filters, self._sample.states
         )
-        return partial(refreshed, reusable)
+        return partial(refreshed, reusable, self._outline.kept)
 
     def _add_producer(self, rows: _Input, finish: Callable[[ProgramScan], None]) -> None:
         self._preparations.append(partial(produce, partial(finished, self._assemble(rows)), finish))

@@ -81,8 +81,8 @@ class Execution:
     @property
     def is_waiting(self) -> bool:
         """Whether it cannot proceed until other queries have freed memory, or computed its results."""
-        if (wait := self.binding.wait) is not None:
-            return not (self.binding.is_cancelled or wait.is_over())
+        if (is_over := self.binding.is_wait_over) is not None:
+            return not (self.binding.is_cancelled or is_over())
         reservation = self.binding.reservation
         return not (reservation is None or self._scan or self.binding.is_cancelled or reservation.is_due)
 

@@ -97,10 +97,9 @@ class Launcher:
         return lease, states
 
     def forget_table(self, table: int) -> None:
-        """Like `forget`, but the other tables keep their results, and the memos on which those depend."""
+        """Like `forget`, but the other tables keep the memos on which their kept results depend."""
         self.states.before_change()
         self.resources.buffers.clear()
-        self.resources.kept.forget(table)
         if table in self._tables:
             self.resources.memos.forget({each.lineage for each in self._tables[table].dictionaries.values()})
 
@@ -109,4 +108,3 @@ class Launcher:
         self.states.before_change()
         self.resources.buffers.clear()
         self.resources.memos.clear()
-        self.resources.kept.clear()

@@ -15,6 +15,7 @@ from crescando.engine.scan.programs.compiler import Compiler, Outline
 from crescando.engine.scan.programs.facts import Facts
 from crescando.engine.scan.programs.filters import TableFilter
 from crescando.engine.scan.programs.program import Program
+from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.reuse.refresh import ZONES_MIN
 from crescando.engine.scan.programs.routes import Methods, Route, Router
 from crescando.engine.scan.programs.teams import Sharing
@@ -46,7 +47,7 @@ _NO_JOINS = Route()
 class PreparedShape:
     """A valid read. Any thread may use it; a race compiles a program twice.
 
-    `tables` has the tables that it reads, by the keys of their states.
+    `tables` has the tables that it reads, by the keys of their states. Its programs keep results in `kept`.
 
     Attributes
     ----------
@@ -72,7 +73,9 @@ class PreparedShape:
         The share of its recent executions that had most of their rows from kept results.
     """
 
-    def __init__(self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable]) -> None:
+    def __init__(
+        self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable], kept: KeptResults
+    ) -> None:
         shape, self.plan, self.is_join = plan.shape, plan, isinstance(plan, JoinPlan)
         if isinstance(plan, JoinPlan):
             root, output, plans, used = plan.root, plan.output.shape, plan.filters, plan.stored
@@ -91,7 +94,8 @@ class PreparedShape:
         self.is_valid = scalar_checker(shape, plan.parameters)
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: TableFilter(key, tables[key], plans.get(number)) for number, key in keys.items()}
-        self.outline = Outline(root, output, filters, Methods(root, never_in_place), is_divisible, in_place)
+        methods = Methods(root, never_in_place)
+        self.outline = Outline(root, output, filters, methods, is_divisible, in_place, kept)
         self.facts, self.work, self.team_work = Facts(), 0, 0
         self.program_s, self.n_apart, self.reusing_share = 0.0, 0, 0.0
         self._n_repetitive_crowds = self._n_trials = 0

@@ -177,7 +177,7 @@ def test_the_least_recently_used_results_are_evicted(store, engine, monkeypatch)
     for query in first, first, second, second, first:
         store.sql(moved(query))
     limit = engine.statistics()["kept_bytes"]
-    monkeypatch.setattr(engine._programs.resources.kept, "bytes_max", limit)
+    monkeypatch.setattr(engine._shapes.kept, "bytes_max", limit)
 
     for query in third, third:
         store.sql(moved(query))

@@ -19,7 +19,7 @@ from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.division import merged
 from crescando.engine.scan.programs.reuse.awaiting import Computation, ResultWait
 from crescando.engine.scan.programs.reuse.changes import Basis, Bounds, ZoneChanges
-from crescando.engine.scan.programs.reuse.kept import Coverage, KeptRun, KeptTotal
+from crescando.engine.scan.programs.reuse.kept import Coverage, KeptResults, KeptRun, KeptTotal
 from crescando.engine.scan.programs.reuse.questions import UNBOUNDED, ReusableScan
 from crescando.engine.scan.programs.reuse.saved import SavedGroups
 from crescando.engine.scan.programs.reuse.zone_sets import (
@@ -64,11 +64,11 @@ class _TooManyGroupsError(Exception):
     """Copying and merging the groups would cost about as much as the scan."""
 
 
-def refreshed(reusable: ReusableScan, binding: Binding) -> Steps[ProgramScan]:
+def refreshed(reusable: ReusableScan, kept: KeptResults, binding: Binding) -> Steps[ProgramScan]:
     """Return a scan with the groups of all its rows."""
     scan, refresh = ProgramScan(reusable.code, binding), None
     if binding.may_reuse and not reusable.is_short and stored_zones.ZONE_ROWS == ops.ZONE_ROWS:
-        refresh = Refresh(reusable, scan)
+        refresh = Refresh(reusable, kept, scan)
         if (found := (yield from refresh.run())) is not None:
             reusable.is_short = False
             return found
@@ -84,12 +84,12 @@ def refreshed(reusable: ReusableScan, binding: Binding) -> Steps[ProgramScan]:
 class Refresh:
     """One execution of a question. `scan` has its arguments, and is left untouched unless it is used."""
 
-    def __init__(self, reusable: ReusableScan, scan: ProgramScan) -> None:
+    def __init__(self, reusable: ReusableScan, kept: KeptResults, scan: ProgramScan) -> None:
         self._reusable, self._original, self._binding = reusable, scan, scan.binding
         binding = self._binding
         self._state, self._basis = binding.states[reusable.sources[0].state], reusable.basis(binding)
         self._key = reusable.key(binding, self._basis)
-        self._question = binding.resources.kept.question(self._key, reusable.tables)
+        self._kept, self._question = kept, kept.question(self._key, reusable.tables)
         self._period, self._step = reusable.period(binding), reusable.step(binding)
         (low, high), step = self._period, self._step
         self._rounded = -(-low // step) * step, (high + 1) // step * step - 1
@@ -103,10 +103,10 @@ class Refresh:
             return None
         found, computation = self._exact_total(), question.computation
         if found is None and computation and computation.period == self._rounded and binding.may_wait:
-            binding.wait = ResultWait(computation)
-            while not binding.wait.is_over():
+            binding.is_wait_over = ResultWait(computation).is_over
+            while not binding.is_wait_over():
                 yield None
-            binding.wait, found = None, self._exact_total()
+            binding.is_wait_over, found = None, self._exact_total()
         if found is None:
             if question.n_paused > 0:
                 question.n_paused -= 1
@@ -313,7 +313,7 @@ class Refresh:
         others = [each for each in question.totals.items() if each[0] != self._rounded]
         question.runs = tuple(runs)
         question.totals = dict([(self._rounded, total), *others[: PERIODS_MAX - 1]])
-        if not resources.kept.admit(self._key, question, resources.pool):
+        if not self._kept.admit(self._key, question, resources.pool):
             question.n_paused = PAUSE_MAX
 
 
