@@ -2,10 +2,12 @@
 
 For a function that never decreases, ``f(at) >= x`` holds from some least value of ``at`` onwards. Physical
 values are integers, so ``f(at) > x`` is ``f(at) >= x + 1``, and the other comparisons follow from these two.
+Calendar functions and time zones are inverted here, and the arithmetic on epochs below them in `epochs`.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
@@ -18,6 +20,7 @@ from crescando.datatypes.temporal.zones import Zone, zone_of
 from crescando.engine.statement.functions import TEMPORAL, TRUNC_UNITS
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.expressions.binder.bounds import computed_slot, formula_of, is_constant
+from crescando.expressions.binder.epochs import epoch_conversion
 from crescando.expressions.parameters import Rebind, Slot, literal_type
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -38,27 +41,34 @@ def as_range(op: str, term: Term, constant: Term, slots: list[Slot], first: int)
     while isinstance(column, Apply) and (operand := _operand(column)) is not None:
         steps.append(column)
         column = operand
-    if not (isinstance(column, ColumnRef) and column.type in TEMPORAL and op in _BOUNDS):
+    conversion = epoch_conversion(column) if isinstance(column, Apply) else None
+    if conversion is not None:
+        column = conversion.column
+    elif not (isinstance(column, ColumnRef) and column.type in TEMPORAL):
         return None
-    is_plain = not steps and isinstance(constant, Parameter)
+    if op not in _BOUNDS:
+        return None
+    is_plain = column is term and isinstance(constant, Parameter)
     if is_plain or not is_constant(constant) or constant.type is not literal_type(term.type):
         return None
-    kind, evaluate = column.type, formula_of(constant)
+    kind, evaluate = literal_type(column.type), formula_of(constant)
 
     def bound(added: int, parameters: Sequence[Any]) -> int | None:
         if (value := evaluate(parameters)) is None:
             return None
-        least: int = value + added
+        least: Any = math.nextafter(value, math.inf) if added and term.type.is_float else value + added
         for step in steps:
             options = [parameters[each.index] for each in step.args if isinstance(each, Parameter)]
             if None in options:
                 return None
             least = _least(step, options, least)
+        if conversion is not None:
+            return conversion.least(least, parameters)
         if not kind.descriptor.admits(least):
             raise Rebind
-        return least
+        return int(least)
 
-    bounds = _BOUNDS[op] if steps else {op: 0}
+    bounds = {op: 0} if column is term else _BOUNDS[op]
     slots[first:] = [computed_slot(kind, partial(bound, added), slots, first) for added in bounds.values()]
     tests = tuple(
         Apply(symbol, (column, Parameter(index, kind, False)), DataType.BOOL)
@@ -78,13 +88,15 @@ def _operand(term: Apply) -> Term | None:
             return operand
         case ("to_local", [operand, Parameter()]) | ("truncate_instant", [Parameter(), operand, Parameter()]):
             return operand if operand.type is DataType.TIMESTAMP else None
+        case "from_local", [operand, Parameter()]:
+            return operand
     return None
 
 
 def _least(call: Apply, options: Sequence[str], result: int) -> int:
     """Return the least operand for which a call yields at least `result`."""
     if options:
-        return _least_instant(call.op, options, result)
+        return _least_in_zone(call.op, options, result)
     if call.type is DataType.DATE:
         result *= DAY
     if call.op == "extract_year":
@@ -94,17 +106,31 @@ def _least(call: Apply, options: Sequence[str], result: int) -> int:
     return -(-result // DAY) if call.args[0].type is DataType.DATE else result
 
 
-def _least_instant(op: str, options: Sequence[str], result: int) -> int:
+def _least_in_zone(op: str, options: Sequence[str], result: int) -> int:
     try:
         zone = zone_of(options[-1])
     except DataError:
         raise Rebind from None
+    if op == "from_local":
+        return _least_local(zone, result)
     if op == "truncate_instant":
         # A unit below a day keeps the offset of each row.
         if (unit := options[0]) in MICROS or unit not in TRUNC_UNITS:
             raise Rebind
         result = _rounded_up(unit, zone.local(_unambiguous(zone, result)))
     return _unambiguous(zone, zone.instant(result))
+
+
+def _least_local(zone: Zone, instant: int) -> int:
+    """Return the local time from which `Zone.instant` yields at least an instant."""
+    changes = zone.changes(instant, instant)
+    for at, (before, after) in zip(changes.instants, pairwise(changes.periods), strict=True):
+        jump = after.offset - before.offset
+        if at < instant < at + jump:  # The skipped local times yield these instants too.
+            raise Rebind
+        if at + jump < instant <= at:  # A repeated local time yields only its later instant.
+            return at + after.offset
+    return zone.local(instant - 1) + 1
 
 
 def _unambiguous(zone: Zone, instant: int) -> int:

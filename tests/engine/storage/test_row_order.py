@@ -179,6 +179,7 @@ def test_growing_expressions_skip_zones(with_strays, zone, monkeypatch):
         "extract(epoch FROM at) BETWEEN 8640000 AND 8726400",
         "date_part('year', at) = 1973",
         "at BETWEEN timestamptz '1971-10-31 05:00Z' AND timestamptz '1971-10-31 07:00Z'",
+        "at BETWEEN timestamptz '1971-04-25 07:30Z' AND timestamptz '1971-04-25 12:00Z'",
         "at + interval '1 day' > '1973-06-01'",
         "at + interval '1 month' = '1971-02-28 03:00'",
         "at::timestamptz - interval '1 month' BETWEEN '1973-02-28 22:00' AND '1973-02-28 23:00'",

@@ -85,15 +85,18 @@ class ZoneMap:
 
     def select(self, plan: ShapePlan, constants: Constants) -> Mask | None:
         """Return a row of zones for each operation, or None if they need all."""
-        selected = None
+        selected, implied = None, self._implied(plan, constants)
         for access in plan.comparisons:
             if self.is_selective(access.column):
                 low, high = intervals(self.table, [(access, constants)])
+                if access.column in implied:  # A zone with stray rows can overlap each, but not both.
+                    starts, stops = implied[access.column]
+                    implied[access.column] = np.maximum(low, starts), np.minimum(high, stops)
                 selected = both_valid(selected, self.overlapping(access.column, low, high))
         for access in plan.column_paths:
             if access.comparisons[0][0] == "in" and self.is_selective(access.column):
                 selected = both_valid(selected, self._listing(access, constants))
-        for column, (starts, stops) in self._implied(plan, constants).items():
+        for column, (starts, stops) in implied.items():
             selected = both_valid(selected, self.overlapping(column, starts, stops))
         return selected
 
