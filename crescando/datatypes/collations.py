@@ -157,6 +157,7 @@ class _Locale:
         if not self._handle:
             raise OSError(f"no locale {name}")
         weakref.finalize(self, _function(library, "freelocale", None, c_void_p), self._handle).atexit = False
+        self._argument = c_void_p.from_param(self._handle)
         self._transform = _function(library, "strxfrm_l", c_size_t, c_char_p, c_char_p, c_size_t, c_void_p)
 
         self._compare = _function(library, "strcoll_l", c_int, c_char_p, c_char_p, c_void_p)
@@ -174,8 +175,9 @@ class _Locale:
             size = needed + 1
 
     def _of_point(self, name: str) -> Callable[[int], int]:
-        function = _function(self._library, name, c_uint32, c_uint32, c_void_p)
-        return lambda point: function(point, self._handle)
+        # Undeclared arguments are passed twice as fast. `self` keeps the locale open.
+        function = self._library[name]
+        return lambda point: function(point, self._argument)
 
     def cases(self) -> dict[str, Mapping]:
         lower, upper, test = map(self._of_point, ("towlower_l", "towupper_l", "iswalnum_l"))
@@ -189,7 +191,8 @@ class _Locale:
         """As in PostgreSQL's default collation, ASCII letters have their usual cases in every language."""
         lower, upper = map(self._of_point, ("towlower_l", "towupper_l"))
         return Characters(
-            {name: self._of_point(f"isw{name}_l") for name in _CLASSES},
+            # The C standard allows no further digits.
+            {name: self._of_point(f"isw{name}_l") for name in _CLASSES if name != "digit"},
             lambda point: _ascii_lower(point) if point < _ASCII_END else lower(point),
             lambda point: _ascii_upper(point) if point < _ASCII_END else upper(point),
         )
