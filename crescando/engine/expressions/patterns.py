@@ -130,31 +130,34 @@ class Automata:
 
 
 class LikeAutomata(Automata):
-    """The automata of LIKE patterns without escapes that `fit`."""
+    """The automata of LIKE patterns that `fit`."""
 
-    def __init__(self, patterns: Sequence[str], *, ignore_case: bool = False) -> None:
-        self._patterns, self._ignore_case = patterns, ignore_case
+    def __init__(self, patterns: Sequence[str], escape: str = "", *, ignore_case: bool = False) -> None:
+        self._patterns, self._escape, self._ignore_case = patterns, escape, ignore_case
         # With case ignored, a first chain detects the strings that need Unicode's rules.
         detectors = [[(0, ANY_BYTE), (_FOLDING_BYTES, ANY_BYTE)]] * ignore_case
         super().__init__([*detectors, *map(self._chain, patterns)])
         del self.words[:ignore_case], self.bits[:ignore_case]
 
     def _chain(self, pattern: str) -> Chain:
-        chain = [(0, 0)]
-        for byte in pattern.encode():
+        chain, remaining = [(0, 0)], iter(pattern.encode())
+        for byte in remaining:
             if byte == ord("%"):
                 chain[-1] = chain[-1][0], ANY_BYTE
             elif byte == ord("_"):
                 chain.append(ANY_CHARACTER)
             else:
-                other = byte ^ 0x20 if self._ignore_case and chr(byte).isalpha() else byte
-                chain.append((1 << byte | 1 << other, 0))
+                own = next(remaining) if chr(byte) == self._escape else byte
+                other = own ^ 0x20 if self._ignore_case and chr(own).isalpha() else own
+                chain.append((1 << own | 1 << other, 0))
         return chain
 
     @staticmethod
-    def fit(pattern: str, *, ignore_case: bool = False) -> bool:
+    def fit(pattern: str, escape: str = "", *, ignore_case: bool = False) -> bool:
         """Return whether a pattern is simple and short enough for an automaton."""
         if len(pattern) > 2 * STEPS_MAX or (ignore_case and not pattern.isascii()):
+            return False
+        if escape and (escape != "\\" or pattern.endswith(escape)):
             return False
         return len(pattern.encode()) - pattern.count("%") < STEPS_MAX
 
@@ -162,5 +165,6 @@ class LikeAutomata(Automata):
         if self._ignore_case and len(special := (finals[0] & 2).nonzero()[0]):
             strings, finals[:, special] = dictionary.decode(codes[special]), 0
             for pattern, word, bit in zip(self._patterns, self.words, self.bits, strict=True):
-                found = np.fromiter(map(like_matcher(pattern, ignore_case=True), strings), np.uint32)
+                matches = like_matcher(pattern, self._escape, ignore_case=True)
+                found = np.fromiter(map(matches, strings), np.uint32)
                 finals[word, special] |= found << np.uint32(bit)

@@ -8,6 +8,7 @@ Views and checks store it, so the notation is permanent.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
@@ -21,7 +22,8 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.slices import Incomplete
-from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.values import Value, both_valid
+from crescando.engine.functions import pattern_lists
 from crescando.engine.functions.array_packing import element_type, unpacked_arrays
 from crescando.engine.functions.array_vectors import arrays_of
 from crescando.engine.functions.arrays import stored_elements
@@ -37,6 +39,11 @@ COMMENT = " -- "
 
 _WORDS_MAX = 100
 
+_MATCHES_MIN = 32
+"""Fewer pairs of a string and a pattern are matched one by one."""
+
+_TESTED = ColumnRef(1, DataType.STRING)
+
 
 def _term(expression: str, types: Types) -> Term:
     stack: list[Term] = []
@@ -48,8 +55,8 @@ def _term(expression: str, types: Types) -> Term:
         op, count = (CAST, "1") if target else word.split("/")
         arguments = tuple(reversed([stack.pop() for _ in range(int(count))]))
         stack.append(Apply(op, arguments, result_type(op, [each.type for each in arguments], target)))
-        if op in ("in", "array_map", "array_any", "array_all"):  # Nested loops would have no time limit.
-            raise ValueError
+        if op.removeprefix("collated_") in ("in", "array_map", "array_any", "array_all"):
+            raise ValueError  # Nested loops would have no time limit.
     [term] = stack
     return term
 
@@ -78,10 +85,15 @@ class _Columns(NamedTuple):
         return self.values[column_id]
 
 
-def _mapped_arrays(arrays: Value, expression: Value, *others: Value) -> Incomplete | None:
-    """Compute ``array_map`` on the elements of all arrays at once. An array with an error is declined."""
+def _evaluated(term: Term, columns: Sequence[Value], n_rows: int) -> Value:
     from crescando.engine.expressions.evaluate import evaluate  # It imports all functions.
 
+    frame = RowFrame(_Columns(columns, n_rows), Constants([[()]]), None, 0, Evaluator())
+    return evaluate(term, frame).broadcast(n_rows)
+
+
+def _mapped_arrays(arrays: Value, expression: Value, *others: Value) -> Incomplete | None:
+    """Compute ``array_map`` on the elements of all arrays at once. An array with an error is declined."""
     if is_small(arrays) or not others or (words := constant_of(expression)) is None:
         return None
     kind, types = others[-1].type, (element_type(arrays.type), *(each.type for each in others))
@@ -95,14 +107,47 @@ def _mapped_arrays(arrays: Value, expression: Value, *others: Value) -> Incomple
     if not len(owners):
         return None
     columns = [listed.flattened(), *(each.take(owners) for each in columns)]
-    frame = RowFrame(_Columns(columns, len(owners)), Constants([[()]]), None, 0, Evaluator())
-    results = evaluate(term, frame).broadcast(len(owners))
+    results = _evaluated(term, columns, len(owners))
     elements = Value(results.type, results.data, results.valid, None, results.dictionary)
     found = arrays_of(elements, listed.lengths, kind, listed.lowers)
     found.value.valid = arrays.valid
     if results.error is not None:
         found.is_declined[owners[results.error > 0]] = True
     return found
+
+
+def _matched_patterns(decisive: bool, arrays: Value, expression: Value, *others: Value) -> Value | None:
+    """Compute ANY or ALL of ``[NOT] test($1, pattern, options)``, if only the string ``$1`` varies."""
+    if not others or any(each.type is not DataType.STRING for each in others):
+        return None
+    elements, words, *constants = map(constant_of, (arrays, expression, *others[1:]))
+    if not elements or words is None or None in constants or words.split().count("$1") != 1:
+        return None
+    strings = aligned(others[0], arrays)[0]
+    if len(elements) * len(strings.data) < _MATCHES_MIN:
+        return None
+    try:
+        test = _typed_term(words, (element_type(arrays.type), *(x.type for x in others)), DataType.BOOL)
+    except DataError:
+        return None
+    is_negated = False
+    if isinstance(test, Apply) and test.op == "not":
+        test, is_negated = test.args[0], True
+    if not (isinstance(test, Apply) and test.op in pattern_lists.OPERATORS and test.args[0] == _TESTED):
+        return None
+
+    firsts = np.zeros(len(elements), np.int64)
+    columns = [unpacked_arrays(arrays.slice(0, 1)).flattened(), *(each.take(firsts) for each in others)]
+    patterns, *rest = (_evaluated(each, columns, len(elements)) for each in test.args[1:])
+    options = list(map(constant_of, rest))
+    if patterns.error is not None or None in options:
+        return None
+    known = patterns.get_dictionary().decode(patterns.data[patterns.known()])
+    if (counts := pattern_lists.match_counts(test.op, strings, known, options)) is None:
+        return None
+    is_decided = counts < len(known) if decisive == is_negated else counts > 0
+    valid = strings.valid if len(known) == len(elements) else both_valid(strings.valid, is_decided)
+    return Value(DataType.BOOL, is_decided == decisive, valid)
 
 
 def _results(types: Types, values: Sequence[Any], result: DataType) -> Iterator[Any]:
@@ -157,6 +202,13 @@ def _function(
     return Function(operator, "", description, signatures, body, typing=_typing, constant_types=(), **options)
 
 
+def _quantifiers(operator: str, description: str, *, decisive: bool) -> tuple[Function, Function]:
+    """Return ANY or ALL, and its twin for a test that depends on a host's collation."""
+    vector = partial(_matched_patterns, decisive)
+    own = _function(operator, description, "bool", partial(_quantified, decisive), vector=vector)
+    return own, replace(own, operator=f"collated_{operator}", is_read_only=True)
+
+
 register(
     "arrays",
     _function(
@@ -166,6 +218,6 @@ register(
         _map,
         vector=_mapped_arrays,
     ),
-    _function("array_any", "Whether some element passes a test.", "bool", partial(_quantified, True)),
-    _function("array_all", "Whether all elements pass a test.", "bool", partial(_quantified, False)),
+    *_quantifiers("array_any", "Whether some element passes a test.", decisive=True),
+    *_quantifiers("array_all", "Whether all elements pass a test.", decisive=False),
 )

@@ -8,6 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.datatypes.array_literals import join_array
+from crescando.engine.functions import FUNCTIONS
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, long_lists, meanings, operators, rows
 from crescando.sql.postgres.array_items import liftable_items
@@ -15,11 +17,16 @@ from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.sets import unnested
 from crescando.sql.postgres.types import BOOL, BYTEA, FLOAT8, TEXT, UNKNOWN, VARDECIMAL, Type
-from crescando.sql.postgres.values import NULL, Value, converted, invoked, scalar
+from crescando.sql.postgres.values import NULL, Value, cast, converted, invoked, resolved, scalar
 from crescando.sql.tree import COMPARISON_SYMBOLS, Node, binary, connected, literal
 
 _LISTED_ROWS_MAX = 16
 """Up to so many rows are compared field by field."""
+
+_LISTED_PATTERNS_MAX = 6
+"""Up to so many patterns are separate tests, which can become ranges. More are matched in one pass."""
+
+_MATCHES = ("~~", "~~*", "~", "~*")
 
 
 def quantified(
@@ -47,6 +54,11 @@ def quantified(
     if kind.fields is not None and value.is_null:
         return _among_rows(converted(value, kind), symbol, array, operation, is_all=is_all)
     is_membership = symbol == ("<>" if is_all else "=")
+    name = "array_all" if is_all else "array_any"
+    if symbol.removeprefix("!") in _MATCHES and (patterns := _long_list_of_constants(array)):
+        if any(map(_is_read_only, test(value, replace(array.items[0], meaning=meaning)).node.parts())):
+            name = f"collated_{name}"  # A write must refuse the test, which it cannot see in this call.
+        array = patterns
     if array.is_listed:
         if not array.items:
             test(value, converted(NULL, kind))  # The operator must exist nevertheless.
@@ -67,10 +79,26 @@ def quantified(
         value = converted(value, TEXT if kind.name == "varchar" else arrays.element_type(kind).base)
     # The expression for an element is typed without a context, so a literal must keep its cast.
     value = replace(arrays.typed(value), bare=None, literal=None, parameter=None)
-    tested_each = arrays.for_each("array_all" if is_all else "array_any", array, test_element, symbol)
+    tested_each = arrays.for_each(name, array, test_element, symbol)
     if is_membership and (found := _membership(value, array)):
         return predicate(found.node, is_negated=is_all)
     return tested_each
+
+
+def _long_list_of_constants(array: Value) -> Value | None:
+    """Return a list of many literals or parameters as one array of strings."""
+    if not array.is_listed or len(array.items) <= _LISTED_PATTERNS_MAX or array.type.base != TEXT.array:
+        return None
+    if not all(each.node.key == "slot" or each.is_null or each.parameter for each in array.items):
+        return None
+    if any(each.parameter for each in array.items):
+        return arrays.whole(array)
+    strings = [None if each.is_null else resolved(each.node).value for each in array.items]
+    return cast(literal(join_array(strings)), TEXT.array)
+
+
+def _is_read_only(node: Node) -> bool:
+    return node.key == "function" and node.this in FUNCTIONS and FUNCTIONS[node.this].is_read_only
 
 
 def _among_rows(
