@@ -205,6 +205,8 @@ class Value(Struct, eq=False):
     """For a string or an array of them; see `meanings`."""
     domain: str = ""
     """The domain that it has on its source; see `source_domains`."""
+    normal: Node | None = None
+    """`node`, if that yields ``jsonb`` in its text form. A copy with another node thus loses the mark."""
 
     @classmethod
     def of(cls, kind: Type, name: str = "", items: Sequence[Value] = ()) -> Value:
@@ -213,7 +215,13 @@ class Value(Struct, eq=False):
 
     def reference(self, name: str = "", node: Node = _ABSENT) -> Value:
         """Return a value of the same type and meaning, for a column that holds this one."""
-        return Value(node, self.type, name, meaning=self.meaning, domain=self.domain)
+        normal = node if self.normal is self.node else None
+        return Value(node, self.type, name, meaning=self.meaning, domain=self.domain, normal=normal)
+
+    @property
+    def is_normal(self) -> bool:
+        """Whether a ``jsonb`` value has its text form. The Python API stores a document as it was written."""
+        return self.normal is self.node or (self.bare or self.node).key in ("slot", "null")
 
     @property
     def is_listed(self) -> bool:

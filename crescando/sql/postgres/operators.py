@@ -212,6 +212,8 @@ def chosen(choices: Sequence[Value], place: str, build: Callable[[Sequence[Value
         values = [meanings.restored(meanings.reversible_key(x, meaning).node, kind, meaning) for x in values]
     result = Value(build(values), kind, is_wide=kind.is_integer and any(each.is_wide for each in values))
     result.meaning = meaning
+    if kind.name == "jsonb" and all(each.is_normal for each in values):
+        result.normal = result.node
     if kind == BPCHAR:
         result.shown = build([converted(padded(each), TEXT) for each in choices])
     return result

@@ -174,7 +174,9 @@ class SelectBinder(Sources):
             traversal = Traversal(cte, _with_aliases(list(map(scalar, start.outputs)), cte), marks)
             start, scope.n_added = traversal.start(start), len(traversal.names)
         scope.recursive = cte.alias
-        scope.queries[cte.alias] = _with_aliases(list(map(scalar, start.outputs)), cte)
+        scope.queries[cte.alias] = _with_aliases(
+            [replace(scalar(x), normal=None) for x in start.outputs], cte
+        )
         step = self._set_operand(union.expression)
         return _combined(start, union, traversal.step(step) if traversal else step, is_plain=True)
 

@@ -326,6 +326,7 @@ def _column(node: Node, of: Value) -> Value:
         origin=of.origin,
         meaning=of.meaning,
         domain=of.domain,
+        normal=node if of.normal is of.node else None,
     )
 
 

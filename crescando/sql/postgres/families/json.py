@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.engine.functions.json_members import MEMBERS_MAX
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, json_records, literals, meanings, rows, rules
 from crescando.sql.postgres.literals import unsupported
@@ -30,6 +31,8 @@ from crescando.sql.postgres.values import (
 from crescando.sql.tree import Node, binary, function, literal
 
 JSON, JSONB = Type("json"), Type("jsonb")
+
+_STRUCTURED = ("record", "array", "json")
 
 
 def _both(*suffixes: str) -> list[str]:
@@ -199,12 +202,11 @@ def _shape(value: Value) -> Any:
 def _json(value: Value, comma: Value | None = None) -> Value:
     """Convert any value to ``json``. `comma` separates the members of a row or array."""
     meanings.require_plain_json(value)
+    if value.type == RECORD and comma is None and 0 < len(value.items) <= MEMBERS_MAX:
+        return _if_present(value, _of_members("row", _field_names(value), value.items))
     comma = comma or _constant(",")
     if value.type == RECORD:
-        keys = [_constant(each.name) for each in value.items]
-        row = _object(keys, value.items, ":", comma)
-        is_present = rows.presence(value)
-        return Value(_when((is_present, row.node)), JSON) if is_present else row
+        return _if_present(value, _object(_field_names(value), value.items, ":", comma))
     if rows.is_stored(value):
         return invoked("json_of_record", value, _constant(dumps(_shape(value))), comma, result=JSON)
     if value.type.fields is not None:
@@ -220,13 +222,58 @@ def _json(value: Value, comma: Value | None = None) -> Value:
     return invoked("json_of", _text(value), _constant(spelling), result=JSON)
 
 
+def _jsonb(value: Value) -> Value:
+    """Convert any value to ``jsonb``. Only those parts are parsed that may have another spelling there."""
+    if value.type == RECORD and 0 < len(value.items) <= MEMBERS_MAX:
+        return _normal(_if_present(value, _of_members("jsonb", _field_names(value), value.items)))
+    return _as_type(_json(value), JSONB, is_normal=_is_spelled_normally(value))
+
+
+def _is_spelled_normally(value: Value) -> bool:
+    """Return whether a value is the same string in ``json`` and ``jsonb``. A float can have an exponent."""
+    if value.type == JSONB:
+        return value.is_normal
+    return value.type.category not in _STRUCTURED and not value.type.is_float
+
+
+def _normal(document: Value) -> Value:
+    return Value(document.node, JSONB, normal=document.node)
+
+
+def _as_type(document: Value, kind: Type, *, is_normal: bool = False) -> Value:
+    """Convert built ``json``, which may already have the text form of ``jsonb``."""
+    if kind == JSON:
+        return document
+    return _normal(document if is_normal else converted(document, JSONB))
+
+
+def _field_names(row: Value) -> list[Value]:
+    return [_constant(each.name) for each in row.items]
+
+
+def _if_present(row: Value, document: Value) -> Value:
+    is_present = rows.presence(row)
+    return Value(_when((is_present, document.node)), JSON) if is_present else document
+
+
+def _of_members(style: str, keys: Sequence[Value], values: Sequence[Value]) -> Value:
+    """Build an object with constant keys, or an array if there are none; see `json_members`."""
+    convert = _jsonb if style == "jsonb" else _json
+    for each in values:
+        meanings.require_plain_json(each)
+    members = [convert(each) if each.type.category in _STRUCTURED else each for each in values]
+    layout = " ".join([style, *(_spelling(each.type) for each in members)])
+    strings = (arrays.typed(_text(each)) for each in members)
+    return invoked("json_of_members", _strings(keys), _constant(layout), *strings, result=JSON)
+
+
 def _object(keys: Sequence[Value], values: Sequence[Value], colon: str, comma: Value) -> Value:
     members = _strings(list(map(_json, values)))
     return invoked("json_of_fields", _strings(keys), members, _constant(colon), comma, result=JSON)
 
 
 def _object_key(value: Value) -> Value:
-    if value.type.category in ("record", "array", "json"):
+    if value.type.category in _STRUCTURED:
         raise PostgresError("22023", f"the key of a JSON object must be a scalar, not of type {value.type}")
     if _spelling(value.type).startswith("timestamp"):
         return invoked("json_text_at", _json(value), _strings([]), result=TEXT)
@@ -244,7 +291,7 @@ def _to_json(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value 
     if len(arguments) != 1:
         return None
     _require_type(arguments[0])
-    return converted(_json(arguments[0]), _type_of(name))
+    return _jsonb(arguments[0]) if name == "to_jsonb" else _json(arguments[0])
 
 
 @rules.CALLS.on("array_to_json", "row_to_json")
@@ -262,8 +309,11 @@ def _composite(name: str, arguments: Sequence[Value], _call: rules.Call) -> Valu
 
 @rules.CALLS.on(*_both("build_array"))
 def _build_array(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
+    kind = _type_of(name)
+    if 0 < len(arguments) <= MEMBERS_MAX:
+        return _as_type(_of_members(kind.name, [], arguments), kind, is_normal=True)
     elements = Value.of(JSON.array, items=list(map(_json, arguments)))
-    return converted(built_array(elements), _type_of(name))
+    return _as_type(built_array(elements), kind)
 
 
 def built_array(elements: Value) -> Value:
@@ -275,8 +325,10 @@ def built_array(elements: Value) -> Value:
 def _build_object(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value:
     if len(arguments) % 2:
         raise PostgresError("22023", f"{name} takes alternating keys and values, an even number of arguments")
-    keys = list(map(_object_key, arguments[::2]))
-    return converted(_object(keys, arguments[1::2], " : ", _constant(", ")), _type_of(name))
+    kind, keys, values = _type_of(name), list(map(_object_key, arguments[::2])), arguments[1::2]
+    if 0 < len(keys) <= MEMBERS_MAX and not any(x.key == "column" for key in keys for x in key.node.parts()):
+        return _as_type(_of_members(kind.name, keys, values), kind, is_normal=True)
+    return _as_type(_object(keys, values, " : ", _constant(", ")), kind)
 
 
 # Aggregates and sets
@@ -295,11 +347,20 @@ def _aggregate(name: str, arguments: Sequence[Value], call: rules.Call) -> Value
     if len(arguments) != 1:
         return None
     _require_type(value := arguments[0])
+    if name == "jsonb_agg" and value.type == RECORD and _has_unique_names(value):
+        documents = _collected(_text(_jsonb(value)), call)
+        return _normal(invoked("json_of_array", documents, _constant("json"), _constant(", "), result=JSON))
     if value.type.category in ("record", "array"):
         array = invoked("json_of_lines", _collected(_text(_json(value)), call), result=JSON)
     else:  # It is converted afterwards, so that DISTINCT compares and sorts it by its own type.
         array = _json(_collected(padded(value), call), _constant(", "))
-    return converted(array, _type_of(name))
+    return _as_type(array, _type_of(name), is_normal=_is_spelled_normally(value))
+
+
+def _has_unique_names(row: Value) -> bool:
+    """Return whether ``jsonb`` is known to keep all fields of a row, so that DISTINCT sees them."""
+    names = {each.name for each in row.items if each.type.element.category != "record"}
+    return len(names) == len(row.items)
 
 
 @rules.CALLS.on(*_both("object_agg"))
@@ -307,7 +368,7 @@ def _object_aggregate(name: str, arguments: Sequence[Value], call: rules.Call) -
     if len(arguments) != 2:
         return None
     pair = invoked("json_pair", _object_key(arguments[0]), _json(arguments[1]), result=TEXT)
-    return converted(invoked("json_of_pairs", _collected(pair, call), result=JSON), _type_of(name))
+    return _as_type(invoked("json_of_pairs", _collected(pair, call), result=JSON), _type_of(name))
 
 
 @rules.SETS.on(*_both("each", "each_text", "array_elements", "array_elements_text", "object_keys"))
@@ -316,7 +377,7 @@ def _members(name: str, arguments: Sequence[Value]) -> list[Value] | None:
     if len(arguments) != 1 or not is_implicit(arguments[0].type, kind):
         return None
     document = converted(arguments[0], kind)
-    if kind == JSONB:  # The Python API stores a document as it was written.
+    if kind == JSONB and not document.is_normal:
         document = invoked("jsonb_input", document, result=kind)
     keys = invoked("json_keys", document, result=TEXT.array)
     if name.endswith("keys"):
