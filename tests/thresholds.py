@@ -31,7 +31,7 @@ LOWERED = {
     "query.execute.analytic.extracts": {"KEYS_MAX": 8, "KEY_BYTES_MAX": 32},
     "query.execute.analytic.shared_extracts": {"ROWS_MIN": 2},
     "query.execute.analytic.terms": {"LIST_MAX": 2, "_JUNCTION_MAX": 4},
-    "query.execute.groups": {"WIDE_KEY_BYTES": 0},
+    "query.execute.groups": {"WIDE_KEY_BYTES": 0, "FEW_ROWS": 2},
     "query.execute.interpreter.aggregates": {"_VISITS_MAX": 512},
     "query.execute.interpreter.expressions": {"_STRING_BYTES_MAX": 16_384, "_INLINE_STRING_BYTES_MAX": 256},
     "query.execute.interpreter.lists": {"_BYTES_MAX": 4_096},

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from itertools import compress
 
 Key = Callable[[str], bytes]
 
@@ -45,11 +46,10 @@ def comparison_key(transform: Key, compare: Callable[[str, str], int]) -> Key:
     directions = _Directions(transform)
 
     def key(string: str) -> bytes:
-        skipped = [each.start() for each in _SKIPPED.finditer(string.translate(directions))]
-        if not skipped:
+        marks = _SKIPPED.sub("\0", string.translate(directions))
+        if "\0" not in marks:
             return transform(string)
-        starts, stops = [0, *(at + 1 for at in skipped)], [*skipped, len(string)]
-        rest = "".join(string[start:stop] for start, stop in zip(starts, stops, strict=True))
+        rest = "".join(compress(string, marks.encode()))
         levels = transform(string).split(_LEVEL_END, 2)
         levels[1:2] = transform(rest).split(_LEVEL_END, 2)[1:2] or [b""]
         return _LEVEL_END.join(levels)

@@ -53,6 +53,8 @@ def _term(expression: str, types: Types) -> Term:
             continue
         target = DataType(word[2:]) if word.startswith("::") else None
         op, count = (CAST, "1") if target else word.split("/")
+        if op.startswith("@"):  # The string would hide a function plug-in from the validation of writes.
+            raise ValueError
         arguments = tuple(reversed([stack.pop() for _ in range(int(count))]))
         stack.append(Apply(op, arguments, result_type(op, [each.type for each in arguments], target)))
         if op.removeprefix("collated_") in ("in", "array_map", "array_any", "array_all"):

@@ -13,6 +13,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Resent, merged_groups
+from crescando.engine.expressions.ties import ties_of
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.shape import Column, ColumnRef, FirstGroups, Kind, Projection, Shape
@@ -28,14 +29,15 @@ from crescando.expressions.expression import (
     with_children,
 )
 from crescando.expressions.values.columns import take
-from crescando.expressions.values.spellings import canonical_column
+from crescando.expressions.values.spellings import canonical_column, sortable_column
 from crescando.memory.pool import POOL, SMALL_BYTES
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultPage
-from crescando.protocol.result_block import TupleBlock
+from crescando.protocol.result_block import FEW_ROWS, TupleBlock
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.laziness import may_fail
+from crescando.query.logical.tie_breakers import is_costly_key
 from crescando.schema import DataType
 
 _CLAUSE = "SELECT, HAVING or ORDER BY"
@@ -115,6 +117,8 @@ class GroupClauses:
 
     def _sort_key(self, term: Expr, is_descending: bool) -> _SortKey:
         operand = term.args[0] if isinstance(term, Call) and term.op == "is_null" else term
+        if operand is not term and is_costly_key(operand):
+            return self._sort_key(operand.children()[0].is_null(), is_descending)
         source = self._input_of(operand)
         if source is None and not self._has_late_outputs:
             outputs = enumerate(self.outputs, len(self._inputs))
@@ -235,8 +239,9 @@ class GroupClauses:
             rows = RowEvaluator(self._inputs, columns, _CLAUSE, values, self._bound).where(self.having)
             columns = rows.columns
         ties = columns[: len(self.keys)]
+        n_wanted = None if limit is None or self.is_distinct else offset + limit
         if self._has_late_outputs:
-            keys = self._order_by(columns, rows)
+            keys = self._order_by(columns, rows, n_wanted)
             page = sort_and_slice(columns, keys + [(x, False) for x in ties], limit, offset, len(keys))
             rows = RowEvaluator(self._inputs, page, _CLAUSE, values, self._bound)
             return list(map(rows.compute, self.outputs))
@@ -244,7 +249,7 @@ class GroupClauses:
             outputs = [columns[at] for at in self._sources if at is not None]
         else:
             outputs = list(map(rows.compute, self.outputs))
-        keys = self._order_by([*columns, *outputs], rows) if self.order else []
+        keys = self._order_by([*columns, *outputs], rows, n_wanted) if self.order else []
         if self.is_distinct and len(columns[0]) > 1:
             compared = map(from_column, map(canonical_column, outputs))
             words = [word for each in compared for word in sort_keys(each, is_descending=False)]
@@ -255,18 +260,38 @@ class GroupClauses:
             return outputs
         return sort_and_slice(outputs, keys + [(x, False) for x in ties], limit, offset, len(keys))
 
-    def _order_by(self, sources: Sequence[Column], rows: RowEvaluator | None) -> list[tuple[Column, bool]]:
+    def _order_by(
+        self, sources: Sequence[Column], rows: RowEvaluator | None, n_wanted: int | None
+    ) -> list[tuple[Column, bool]]:
         """Return the columns of `order`, without the tests for NULL that no row satisfies."""
-        keys = []
+        keys: list[tuple[Column, bool]] = []
         for term, is_descending, source, is_null_test in self._sort_keys:
             if source is None:
                 assert rows is not None
-                keys.append((rows.compute(term), is_descending))
+                breaks_ties = keys and is_costly_key(term) and rows.n_rows > FEW_ROWS
+                column = _tie_breaker(term, keys, rows, n_wanted) if breaks_ties else rows.compute(term)
+                keys.append((column, is_descending))
             elif not is_null_test:
                 keys.append((sources[source], is_descending))
             elif (valid := sources[source].valid) is not None:
                 keys.append((Column(DataType.BOOL, ~valid), is_descending))
         return keys
+
+
+def _tie_breaker(
+    term: Expr, earlier: Sequence[tuple[Column, bool]], rows: RowEvaluator, n_wanted: int | None
+) -> Column:
+    """Compute a costly sort key. It is arbitrary where the earlier ones decide."""
+    rows.compute(term.children()[0])  # The string can fail in any row.
+    words = [
+        word
+        for column, is_descending in earlier
+        for word in sort_keys(from_column(sortable_column(column)), is_descending=is_descending)
+    ]
+    ties = ties_of(words, rows.n_rows, n_wanted)
+    if not len(ties.rows):
+        return Column(DataType.INT64, ties.places)
+    return take(rows.take(ties.rows).compute(term), ties.places)
 
 
 def _draws(term: Expr) -> bool:

@@ -30,6 +30,7 @@ from crescando.query.logical.features import (
 )
 from crescando.query.logical.laziness import is_strict
 from crescando.query.logical.substitution import Substitution, refresh
+from crescando.query.logical.tie_breakers import is_costly_key, rarely_needed_keys
 from crescando.query.rewrite.divisions import Division
 from crescando.query.rewrite.normalize import unwrapped
 from crescando.schema import DataType
@@ -76,6 +77,7 @@ class Split:
         self._keys = list(map(walk.without_aliases, groups.terms())) if groups else []
         if not (has_only(query, _SPLITTABLE) and all(map(walk.is_scalar, self._keys))):
             raise UnsplittableError
+        self._tie_breakers = set(map(signature_of, rarely_needed_keys(query, type_of)))
         self._outputs: list[plan.Output] = []
         self._exported: dict[str, plan.Field] = {}
         self._moved: dict[plan.Query, plan.Query] = {}
@@ -124,6 +126,8 @@ class Split:
             case Call(op="is_null", args=(tested,)) if signature_of(tested) in self._exported:
                 # DuckDB can hash a null-safe equality only if it sees the whole of it.
                 return self._export(tested).is_null()
+        if is_costly_key(term) and signature_of(term) in self._tie_breakers:
+            return self._with_arguments(term, self._above)
         is_sum_form = isinstance(term, Call) and term.op in _SUM_FORMS
         if self._can_export(term) and not is_sum_form and (not is_operand or walk.is_self_typed(term)):
             return self._export(term)

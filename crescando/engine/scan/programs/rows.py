@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.distinct import stable_order
+from crescando.engine.expressions.ties import COSTLY_KEYS
 from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TRUE, Linear, constant
-from crescando.engine.scan.programs.binding import Binding, Slots
+from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.totals import GroupKeys, order_key
 from crescando.engine.statement.relations import FirstRows, split_id
-from crescando.engine.statement.shape import ColumnRef, Shape, Sort, Term
+from crescando.engine.statement.shape import Apply, ColumnRef, Shape, Sort, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
 
@@ -49,11 +52,15 @@ class OutputRows:
         self._limit = None if shape.limit is None else shape.limit.index
         self._order = [*shape.order, *(Sort(index, False) for index in range(len(terms)))]
         self.tightened: int | None = None
+        self._has_members = translator.sets != TRUE
+        self._late_keys: dict[int, Term] = {}
+        """The outputs that are computed from their collected strings, for the rows that remain."""
+        if (shape.limit is not None or wanted is not None) and not self._has_members:
+            self._defer_keys(terms, shape.order)
         # An expression may fail on a row beyond the limit, as it does in a cycle.
         computed: dict[Term, Operand] = {x: translator.operand(x) for x in terms if type(x) is not ColumnRef}
         inputs: list[Linear] = []
         limit = None if self._limit is None else Slots(1, self._bind_limit)
-        self._has_members = translator.sets != TRUE
         takes_any = limit is not None and not shape.order and (is_join or not any(map(columns_of, terms)))
         if takes_any and self._has_members:
             raise UnsupportedError
@@ -61,7 +68,7 @@ class OutputRows:
             inputs += _keep_first_of_partitions(translator, wanted)
         groups = [GroupKeys(translator, []).number()] if self._has_members and not inputs else []
         if limit is not None and not takes_any:
-            self._keep_best(translator, shape, limit, groups)
+            self._keep_best(translator, terms, limit, groups)
         self._has_partitions = bool(inputs)
         inputs += groups
         assembler.output.rows_have_groups = bool(inputs)
@@ -78,16 +85,28 @@ class OutputRows:
         assembler.output.when_full[ops.ROWS] = self._make_room
         self._width = len(inputs)
 
+    def _defer_keys(self, terms: list[Term], order: Sequence[Sort]) -> None:
+        """Replace the costly sort keys by their strings, unless the first key is one and needs all rows."""
+        if order and _costly_key(_null_tested(terms[order[0].output])):
+            return
+        for index, term in enumerate(terms):
+            if key := _costly_key(term):
+                string, collation = key.args
+                self._late_keys[index] = Apply(key.op, (ColumnRef(0, string.type), collation), key.type)
+                terms[index] = string
+            elif key := _costly_key(_null_tested(term)):
+                terms[index] = Apply("is_null", key.args[:1], term.type)
+
     def _bind_limit(self, binding: Binding) -> tuple[int]:
         assert self._limit is not None
         return (binding.parameters[self._limit],)
 
     def _keep_best(
-        self, translator: OperandEmitter, shape: Shape, limit: Slots, groups: list[Linear]
+        self, translator: OperandEmitter, terms: list[Term], limit: Slots, groups: list[Linear]
     ) -> None:
         assembler, sorts = translator.assembler, list[tuple[Term, Operand, bool]]()
         for each in self._order:
-            term = shape.projections[each.output].term
+            term = terms[each.output]
             operand = translator.operand(term)
             if not (operand.numbers.is_constant and operand.valid.is_constant):
                 sorts.append((term, operand, each.is_descending))
@@ -154,7 +173,12 @@ class OutputRows:
 
     def _value(self, scan: ProgramScan, words: I64, index: int) -> Value:
         operand, word = self._columns[index]
-        return operand.value(scan.binding, words[word], words[word + 1] != 0 if operand.is_nullable else None)
+        valid = words[word + 1] != 0 if operand.is_nullable else None
+        value = operand.value(scan.binding, words[word], valid)
+        if index in self._late_keys:
+            value = scan.binding.evaluate(self._late_keys[index], {0: value}, words.shape[1])
+            check_errors(value)
+        return value
 
     def _first_rows(self, scan: ProgramScan, words: I64, limit: int) -> I64:
         """Return the first rows in order. It reads further sort columns only while some of them tie."""
@@ -176,6 +200,17 @@ class OutputRows:
             if differs[: n_kept - 1].all():
                 break
         return rows[:limit]
+
+
+def _costly_key(term: Term) -> Apply | None:
+    if isinstance(term, Apply) and term.op in COSTLY_KEYS and not columns_of(term.args[1]):
+        return term
+    return None
+
+
+def _null_tested(term: Term) -> Term:
+    """Return the operand of IS NULL, or any other term as it is."""
+    return term.args[0] if isinstance(term, Apply) and term.op == "is_null" else term
 
 
 def _ascending(translator: OperandEmitter, operand: Operand, is_descending: bool) -> Linear:

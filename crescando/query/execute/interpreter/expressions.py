@@ -11,6 +11,7 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions import wide
 from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.ties import ties_of
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS
 from crescando.engine.plan import calls_in
@@ -26,6 +27,7 @@ from crescando.query.execute.interpreter.vectors import (
     keys_of,
 )
 from crescando.query.logical import plan
+from crescando.query.logical.tie_breakers import is_costly_key
 from crescando.query.typer import Typing
 from crescando.query.typer.columns import TypedColumn, typed_constant
 from crescando.query.typer.expressions import TypedExpression
@@ -34,7 +36,7 @@ from crescando.schema import DataType
 _STRING_BYTES_MAX, _INLINE_STRING_BYTES_MAX = 1 << 26, 1 << 22
 """What one string operand can amount to in all rows."""
 
-_SLOW_FAMILIES = "regexes", "arrays"
+_SLOW_FAMILIES = "regexes", "arrays", "plug-ins"
 _CHEAP_SCALARS = "parse_date", "parse_timestamp", "parse_instant", "concat_ws"
 
 _LIST_FUNCTIONS = {"array_to_string": 256, "instant_series": 1, "timestamp_series": 1}
@@ -147,10 +149,17 @@ class Expressions:
         return rows
 
     def sort_keys(self, order: Sequence[Ordering], rows: VectorRows) -> list[I64]:
-        """Return the keys of an ORDER BY clause."""
-        keys = []
+        """Return the keys of an ORDER BY clause. A costly one is arbitrary where earlier ones decide."""
+        keys: list[I64] = []
         for each in order:
-            value = self.value(each.term, rows)
+            if keys and is_costly_key(each.term):
+                self.value(each.term.children()[0], rows)  # The string can fail in any row.
+                ties = ties_of(keys, rows.n_rows)
+                if not len(ties.rows):
+                    continue
+                value = self.value(each.term, rows.take(ties.rows)).take(ties.places)
+            else:
+                value = self.value(each.term, rows)
             keys += keys_of(value, is_descending=each.is_descending, are_nulls_first=each.are_nulls_first)
         return keys
 

@@ -1,0 +1,125 @@
+"""Lists of patterns, built JSON and strings that break ties, on a follower and on its source."""
+
+from random import Random
+
+import pytest
+from test_postgres_follow_meaning import LOCALES, differences, follow  # noqa: F401
+
+import crescando
+from crescando.engine.functions import collations
+from tests.scale import full_only, scaled
+
+TABLE = r"""
+CREATE TABLE t AS SELECT i AS id, i % 7 AS g, timestamp '2024-01-01' + i / 3 % 50 * interval '1 h' AS at,
+    (ARRAY['a_b', 'Ab', 'éB', 'É%', 'a\b', 'b "q"', '', 'K', NULL, repeat('ab', 600), 'ß-1'])[1 + i % 11]
+        || repeat('b', i % 3) AS s,
+    (ARRAY['1.5', '-0', '1e20', '-2e-7', 'NaN', '-Infinity', NULL])[1 + i % 7]::float8 AS f,
+    nullif(i % 9 - 3, 1) * 0.50 AS n, 'x'::char(3) AS c, ('{"bb" : 1e2, "a":' || i || '}')::json AS j,
+    md5(i::text) AS u, timestamp '2024-01-01' + i * interval '1 s' AS exact
+FROM generate_series(1, 200) i;
+ALTER TABLE t ADD PRIMARY KEY (id)
+"""
+LIKE = ["%", "%", "%", "_", "a", "b", "B", "é", "k", r"\_", r"\%", "\\\\", '"', "ab" * 17]
+REGEX = ["a?", "b", "B*", ".", r"\w", r"\s?", "é?", "[^a]", "(k|ß|b)", r"\y", "$"]
+LEAVES = [
+    "id",
+    "s",
+    "f",
+    "f::float4",
+    "n",
+    "c",
+    "at",
+    "at::timestamptz",
+    "g > 2",
+    "j",
+    "j::jsonb",
+    "NULL::text",
+]
+LEAVES += ["""'{"b":1.0,"a":[]}'::jsonb""", "ARRAY[f, g]", "ROW(g, s)", "at::date", "'k'::text"]
+
+
+def pattern_test(rng):
+    symbol = rng.choice(["LIKE", "NOT LIKE", "ILIKE", "NOT ILIKE", "~", "~*", "!~", "!~*"])
+    atoms = LIKE if "LIKE" in symbol else REGEX
+    pool = ["'" + "".join(rng.choices(atoms, k=rng.randint(1, 3))) + "'" for _ in range(rng.choice([2, 9]))]
+    items = rng.choices(pool, k=rng.choice([7, 20, 70])) + ["NULL"] * (rng.random() < 0.3)
+    array = rng.choice(["ARRAY[{}]", "ARRAY[{}]::varchar[]", "SELECT unnest(ARRAY[{}])"]).format(
+        ", ".join(items)
+    )
+    test = f"{rng.choice(['s', 's', 'upper(s)', 'c'])} {symbol} {rng.choice(['ANY', 'ALL'])} ({array})"
+    return f"SELECT {test} FROM t WHERE id < {rng.choice([3, 99, 999])} ORDER BY id"
+
+
+def document(rng, depth, leaves=LEAVES):
+    if not depth:
+        return rng.choice(leaves)
+    kind = rng.choice(["json", "jsonb", "jsonb"])
+    parts = [document(rng, rng.randrange(depth), leaves) for _ in range(rng.randint(1, 4))]
+    keys = ["'b'", "'aa'", "'é'", "'a'", "'\"'", "1", "''", "g"]
+    built = f"{kind}_build_object({', '.join(f'{rng.choice(keys)}, {each}' for each in parts)})"
+    chosen = f"coalesce(CASE WHEN g > 1 THEN {built} END, '[ 1 ]')"
+    return rng.choice(
+        [built, built, chosen, f"{kind}_build_array({', '.join(parts)})", f"to_{kind}({parts[0]})"]
+    )
+
+
+def nested_document(rng):
+    inner = rng.choice(["t", *(document(rng, depth) for depth in (0, 1, 2, 2))])
+    groups = (
+        f"SELECT id / 4 AS g, jsonb_agg({inner} ORDER BY id) AS d FROM t WHERE id < {rng.choice([9, 999])}"
+    )
+    return f"WITH x AS ({groups} GROUP BY 1) SELECT d, {document(rng, 2, ['d', 'g', 'x'])} FROM x ORDER BY g"
+
+
+def sort(rng):
+    def key(term):
+        return term + rng.choice(["", " DESC", " NULLS FIRST", " DESC NULLS LAST"])
+
+    first, string = rng.choice(["at", "n", "g", "exact"]), rng.choice(["s", "upper(s)", "s || g"])
+    order, limit = f"{key(first)}, {key(string)}", rng.choice(["", "LIMIT 5", "LIMIT 40 OFFSET 7", "LIMIT 0"])
+    rows = rng.choice(
+        ["t", "t", "(SELECT * FROM t WHERE id < 0) t", "t JOIN (SELECT id FROM t) o USING (id)"]
+    )
+    ranked = f"SELECT id, rank() OVER (PARTITION BY g ORDER BY {order}) AS r FROM {rows}"
+    queries = [
+        f"SELECT id FROM {rows} ORDER BY {order}, u {limit}",
+        f"SELECT DISTINCT ON (id / 9) id FROM {rows} ORDER BY id / 9, {order}, u {limit}",
+        f"SELECT min(id) FROM {rows} GROUP BY {first}, {string} ORDER BY {order} {limit}",
+        f"SELECT DISTINCT {first}, {string} FROM {rows} ORDER BY {order} {limit}",
+        f"SELECT id, lag(id) OVER (ORDER BY id) FROM {rows} ORDER BY {order}, id {limit}",
+        f"SELECT * FROM ({ranked}) x WHERE r < 4 ORDER BY id",
+        f"SELECT (SELECT id FROM t WHERE g = o.id ORDER BY {order}, u LIMIT 1) FROM t o ORDER BY o.id",
+    ]
+    return rng.choice(queries)
+
+
+@pytest.mark.parametrize("locale", ["icu", pytest.param("libc", marks=full_only)])
+def test_generated_reports(follow, locale):  # noqa: F811
+    pair, rng = follow(TABLE, LOCALES[locale]), Random(locale)
+    queries = [query(rng) for query in (pattern_test, nested_document, sort) for _ in range(scaled(30, 150))]
+    assert differences(pair, queries) == []
+
+
+@pytest.mark.real_thresholds
+def test_only_tied_or_returned_strings_get_a_key(follow, monkeypatch):  # noqa: F811
+    pair, named, calls = follow(TABLE), collations.collation_named, []
+    monkeypatch.setattr(collations, "collation_named", lambda name: calls.append(name) or named(name))
+    queries = [
+        "SELECT DISTINCT ON (id / 2) id FROM t ORDER BY id / 2, exact DESC, u",
+        "SELECT u FROM t GROUP BY u ORDER BY max(at), u LIMIT 2",
+    ]
+    assert differences(pair, queries) == []
+    assert 0 < len(calls) < 10
+
+
+def test_a_document_that_is_stored_as_written_is_normalized_within_a_built_one():
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY, d jsonb)")
+        store.table("t").insert({"id": 1, "d": '{"bb":1,"a":2}'})
+        for rows in (
+            "SELECT 1, d FROM t",
+            "SELECT 1, coalesce(d, to_jsonb(id)) FROM t",
+            "SELECT 0, to_jsonb(0) UNION ALL SELECT 1, d FROM t",
+        ):
+            query = f"SELECT jsonb_build_array(d), jsonb_agg(d) OVER () FROM ({rows}) x (n, d) WHERE n = 1"
+            assert store.sql(query).rows() == [('[{"a": 2, "bb": 1}]',) * 2]
