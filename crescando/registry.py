@@ -18,7 +18,7 @@ import msgspec
 
 from crescando.errors import PluginError
 
-KINDS = ("transport", "consensus", "routing", "engine", "partitioner", "placement")
+KINDS = ("transport", "consensus", "routing", "engine", "partitioner", "placement", "function")
 
 Factory = Callable[..., Any]
 

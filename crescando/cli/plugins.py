@@ -10,6 +10,7 @@ import json
 from importlib.metadata import EntryPoint
 from typing import Any
 
+from crescando.engine.functions import plugins
 from crescando.errors import PluginError
 from crescando.registry import KINDS, installed, select
 
@@ -42,6 +43,8 @@ def _run(args: argparse.Namespace) -> int:
 def _describe(kind: str, entry: EntryPoint) -> dict[str, str]:
     try:
         version, problem = select(kind, entry.name).version, ""
+        if kind == plugins.KIND:
+            plugins.imported(entry.name)
     except PluginError as error:
         version, problem = "", str(error)
     distribution = f"{entry.dist.name} {entry.dist.version}" if entry.dist else ""

@@ -21,6 +21,7 @@ import numpy as np
 from crescando.engine.base import TransferChunk
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.constants import is_float32, validate_column
+from crescando.engine.functions import plugins
 from crescando.engine.statement.functions import (
     CAST,
     LOOKUP,
@@ -473,6 +474,8 @@ class _ShapeValidator:
     def _apply(self, term: Apply, depth: int) -> DataType:
         if term.op == LOOKUP:
             return self._lookup(term, depth)
+        if plugins.is_plugin(term.op):
+            self._plugin(term.op)
         kinds = []
         for index, argument in enumerate(term.args):
             if term.op == "in" and index == 1:
@@ -491,6 +494,15 @@ class _ShapeValidator:
         if found is not term.type:
             raise TypeMismatchError(f"{term.op!r} returns {found.value}, not {term.type.value}")
         return found
+
+    def _plugin(self, op: str) -> None:
+        if self.is_write:
+            raise StatementError(
+                f"this write cannot call function plug-in {plugins.name_of(op)!r}, since the log must replay "
+                "without it; use UPDATE or DELETE in SQL, or compute the value first",
+                sqlstate="0A000",
+            )
+        plugins.require(op)
 
     def _lookup(self, term: Apply, depth: int) -> DataType:
         match term.args:

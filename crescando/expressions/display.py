@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from decimal import Decimal
 
+from crescando.engine.functions import plugins
 from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
 
 _OR, _AND, _NOT, _COMPARISON, _SUM, _PRODUCT, _ATOM = range(7)
@@ -66,7 +67,7 @@ def _call(call: Call) -> tuple[str, int]:
             pairs = zip(branches[::2], branches[1::2], strict=False)
             cases = " ".join([f"WHEN {as_sql(test)} THEN {as_sql(result)}" for test, result in pairs])
             return f"CASE {cases} ELSE {as_sql(otherwise)} END", _ATOM
-    return f"{call.op}({', '.join(map(as_sql, call.args))})", _ATOM
+    return f"{plugins.name_of(call.op)}({', '.join(map(as_sql, call.args))})", _ATOM
 
 
 def _operand(expression: Expr, outer: int) -> str:

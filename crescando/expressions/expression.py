@@ -14,6 +14,7 @@ from typing import Any, ClassVar, NoReturn
 from crescando.datatypes import TYPES
 from crescando.datatypes.intervals import Interval
 from crescando.engine.expressions import case
+from crescando.engine.functions import plugins
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.validate import NODES_MAX
 from crescando.errors import PredicateError, TypeMismatchError
@@ -403,7 +404,7 @@ class Call(Expr):
             return f"{_PREFIX[self.op]}{_parenthesized(self.args[0])}"
         if self.op == "cast" and self.target is not None:
             return f"{_parenthesized(self.args[0])}.cast({self.target.value!r})"
-        return f"{self.op}({', '.join(map(repr, self.args))})"
+        return f"{plugins.name_of(self.op)}({', '.join(map(repr, self.args))})"
 
 
 class InList(Expr):

@@ -2,7 +2,7 @@
 
 Import them with ``from crescando import functions as f``. Each argument is an expression or a constant. A
 string is a constant; use ``col("name")`` for a column. Functions of SQL that are not listed here, such as
-``f.length``, take their arguments by position.
+``f.length``, and function plug-ins take their arguments by position.
 """
 
 from __future__ import annotations
@@ -10,15 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial, reduce
 
-from crescando.engine.functions import NAMES
+from crescando.engine.functions import NAMES, plugins
 from crescando.errors import PredicateError
 from crescando.expressions.expression import Call, Expr, Operand, call, connect, lit
 
 
 def __getattr__(name: str) -> Callable[..., Expr]:
-    if name not in NAMES:
+    if name in NAMES:
+        return partial(call, NAMES[name].operator)
+    if name.startswith("_") or not plugins.named(name):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return partial(call, NAMES[name].operator)
+    return partial(call, plugins.PREFIX + name)
 
 
 def coalesce(*values: Operand) -> Expr:

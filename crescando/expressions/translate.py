@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from crescando.catalog import sequences
-from crescando.engine.functions import NAMES
+from crescando.engine.functions import NAMES, plugins
 from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import PredicateError
 from crescando.expressions import functions as f
@@ -30,7 +30,7 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.interval import interval, parse_interval
 from crescando.schema import DataType
-from crescando.sql.aggregates import AGGREGATES
+from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.tree import BINARY, COMPARISONS, WRITES, Node, Parsed
 
 _CLAUSE_NAMES = {
@@ -94,6 +94,21 @@ _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
     "current_timestamp": (0, 0, partial(call, "current_timestamp")),
     "current_date": (0, 0, partial(call, "current_date")),
 }
+
+
+def _builder(name: str) -> tuple[int, int, Callable[..., Expr]] | None:
+    if name in _FUNCTIONS:
+        return _FUNCTIONS[name]
+    if name in NAMES:
+        return _direct(NAMES[name].operator)
+    if function := plugins.named(name):
+        return *OPERATORS[function.operator].arity, partial(call, plugins.PREFIX + name)
+    return None
+
+
+def is_built_in(name: str) -> bool:
+    """Return whether the store's dialect has a function or an aggregate of this name."""
+    return any(name in names for names in (_FUNCTIONS, NAMES, SIGNATURES, sequences.FUNCTIONS))
 
 
 def check_args(parsed: Parsed, node: Node, *understood: str) -> None:
@@ -240,13 +255,13 @@ class Translator:
         if len(args) in sequences.FUNCTIONS.get(name, ()):
             places = "queries, VALUES, the SET of UPDATE and, for nextval('name'), defaults"
             raise self.parsed.unsupported(node, f"{name}() is supported only in {places}")
-        if name not in _FUNCTIONS and name not in NAMES:
+        if (builder := _builder(name)) is None:
             documented = (each for each, function in NAMES.items() if function.parameters)
             known = ", ".join(
                 sorted(each for each in (*_FUNCTIONS, *documented) if not each.endswith("_from"))
             )
             raise self._error(node, f"there is no function {name}(); the functions are {known}", "42883")
-        min_args, max_args, build = _FUNCTIONS.get(name) or _direct(NAMES[name].operator)
+        min_args, max_args, build = builder
         if not min_args <= len(args) <= max_args:
             wanted = str(min_args) if min_args == max_args else f"{min_args} to {max_args}"
             raise self._error(

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions import FUNCTIONS, plugins
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.intervals import INTERVAL_TYPE, SHIFTED
@@ -131,6 +131,8 @@ class _Inference:
             kinds = (call.target,)
         elif op in FUNCTIONS:
             kinds = FUNCTIONS[op].argument_types
+        elif plugins.is_plugin(op):
+            kinds = plugins.current(op).argument_types
         elif parts_of(call):
             kinds = (_INT,)
         for at, each in enumerate(args):

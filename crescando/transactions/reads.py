@@ -3,6 +3,8 @@
 A *check* is an aggregate query that sums a seeded hash over the read's outputs for all matching rows, before
 aggregation. If it returns the same digest at another log position, the read's result is the same. For a read
 with LIMIT, it covers only the rows up to the last one; see `limits`.
+
+A commit must not depend on a function plug-in, so the check of a read that calls one hashes its inputs.
 """
 
 from __future__ import annotations
@@ -20,7 +22,10 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import WORD, hash_each, hash_rows
 from crescando.engine.expressions.values import Value, from_column
+from crescando.engine.fallible import fallible_parts
+from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
+from crescando.engine.validate import columns_of, terms_of
 from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
 from crescando.protocol.commits import CONFLICT_MESSAGE, digests_of
 from crescando.protocol.requests import ReadOutcome, Request
@@ -54,6 +59,8 @@ class RecordedRead:
     """The log positions of the submitted requests, between which no other operation lies."""
     is_cached: bool = False
     """Whether the client keeps the rows for later statements."""
+    checks_inputs: bool = False
+    """Whether the check is an `_input_check`, whose digest does not follow from the returned rows."""
 
     @property
     def is_lookup(self) -> bool:
@@ -85,16 +92,20 @@ class ReadSet:
 
     def _new(self, request: Request, keys: Sequence[Values] = (), *, is_cached: bool = False) -> RecordedRead:
         request, shape = _sequential(request), request.shape
-        check, limited = self._check(request), None
-        if shape.limit is not None and request.parameters[shape.limit.index]:
+        (check, checks_inputs), limited = self._check(request), None
+        if shape.limit is not None and request.parameters[shape.limit.index] and not checks_inputs:
             limited = self._limited(request)
         if limited is not None:
             requests = [limited.widened(request)]
-        elif (shape.projections and shape.limit is None) or self.sender.snapshot is not None:
+        elif (
+            shape.projections and shape.limit is None and not checks_inputs
+        ) or self.sender.snapshot is not None:
             requests = [request]
         else:
             requests = [request, check]
-        return RecordedRead(request, check, keys, requests, limited, is_cached=is_cached)
+        return RecordedRead(
+            request, check, keys, requests, limited, is_cached=is_cached, checks_inputs=checks_inputs
+        )
 
     def _limited(self, request: Request) -> LimitedShape | None:
         home, key = self.sender.home, ("limited", id(request.shape))
@@ -165,15 +176,17 @@ class ReadSet:
                     return outcomes[0]
             elif read.limited is None:
                 shape, seed = read.request.shape, read.check.parameters[-1]
-                is_complete = shape.projections and shape.limit is None
+                is_complete = shape.projections and shape.limit is None and not read.checks_inputs
                 self._record(read, _rows_digest(outcomes[0], seed) if is_complete else None, positions)
                 return outcomes[0]
             elif resolved := read.limited.resolve(read.request, outcomes[0]):
                 outcome, bounded, rows = resolved
-                read.check = self._check(bounded)
+                read.check, _ = self._check(bounded)
                 self._record(read, _rows_digest(rows, read.check.parameters[-1]), positions)
                 return outcome
             read.sent = self.sender.send([read.request, read.check])
+        if read.checks_inputs:
+            raise ConflictError(SCATTERED)
         return (yield from self._finish_locally(read.request))
 
     def _record(self, read: RecordedRead, digest: int | None, positions: Sequence[int]) -> None:
@@ -189,17 +202,22 @@ class ReadSet:
             for read, check in zip(postponed, sent, strict=True):
                 read.digest = digest_of(check.result())
 
-    def _check(self, request: Request) -> Request:
+    def _check(self, request: Request) -> tuple[Request, bool]:
+        """Return the check of a read, and `RecordedRead.checks_inputs`."""
         home, key = self.sender.home, ("check", id(request.shape), len(request.parameters))
         cached = home.statements.get(key)
         if cached is None:
-            shape = request.shape
+            shape, seed_index = request.shape, len(request.parameters)
+            if checks_inputs := plugins.has_call(terms_of(shape)):
+                check = _input_check(request, seed_index)
+            else:
+                check = check_shape(shape, shape.where, outputs_of(shape), seed_index)
             # The entry keeps the shape alive, so that its id is not reused.
-            cached = shape, check_shape(shape, shape.where, outputs_of(shape), len(request.parameters))
+            cached = shape, check, checks_inputs
             home.cache(key, cached)
-        return Request(
-            cached[1], (*request.parameters, self.sender.seed()), request.ranges, schema=request.schema
-        )
+        _, check, checks_inputs = cached
+        parameters = (*request.parameters, self.sender.seed())
+        return Request(check, parameters, request.ranges, schema=request.schema), checks_inputs
 
     def _repeat_failed(self, read: RecordedRead) -> Steps[ReadOutcome]:
         """Repeat a read that failed on a row, between two checks of the whole table.
@@ -266,6 +284,25 @@ def check_shape(shape: Shape, where: Term | None, outputs: Sequence[Term], seed_
     hashed = Apply("row_hash", (Parameter(seed_index, DataType.INT64), *outputs), DataType.INT64)
     digest = Aggregate("sum", hashed, "digest")
     return Shape(shape.kind, shape.table, shape.schema_version, where, aggregates=(digest,), names=-1)
+
+
+def _input_check(request: Request, seed_index: int) -> Shape:
+    """Return a check of all columns that a read uses, in the rows that its infallible conditions select.
+
+    Those exclude the calls of plug-ins, and any condition that such a call might guard against failure.
+    """
+    shape = request.shape
+    used = frozenset[int]().union(*map(columns_of, terms_of(shape)))
+    columns = [each for each in _columns(request) if columns_of(each) <= used]
+    conditions = _infallible_conditions(shape.where)
+    where = Apply("and", conditions, DataType.BOOL) if len(conditions) > 1 else next(iter(conditions), None)
+    return check_shape(shape, where, columns, seed_index)
+
+
+def _infallible_conditions(where: Term | None) -> tuple[Term, ...]:
+    if isinstance(where, Apply) and where.op == "and":
+        return tuple(part for each in where.args for part in _infallible_conditions(each))
+    return () if where is None or any(fallible_parts(where)) else (where,)
 
 
 def _rows_digest(outcome: ReadOutcome, seed: int) -> int:

@@ -131,7 +131,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             ``datetime64[us]`` (UTC), intervals without months ``timedelta64[us]``, and other values objects.
             A column that contains NULL is a masked array.
         """
-        return dict(zip(_unique_names(self.names), map(_to_numpy, self._columns), strict=True))
+        return dict(zip(_unique_names(self.names), map(numpy_array, self._columns), strict=True))
 
     def to_pandas(self) -> Any:
         """Return a pandas DataFrame.
@@ -237,7 +237,8 @@ def _format_cell(value: object, width: int = WIDTH_SHOWN) -> str:
     return text if len(text) <= width else text[: width - 1] + "…"
 
 
-def _to_numpy(column: Column) -> NDArray[Any]:
+def numpy_array(column: Column) -> NDArray[Any]:
+    """Convert one column as `Answer.to_numpy` does."""
     values: NDArray[Any]
     if column.type is DataType.DATE or column.type.is_timestamp:
         values = column.values.astype("datetime64[us]" if column.type.is_timestamp else "datetime64[D]")

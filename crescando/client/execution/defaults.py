@@ -52,6 +52,7 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.parameters import NOW
 from crescando.expressions.parser import parse_where
+from crescando.expressions.plugin_calls import refuse_plugins
 from crescando.expressions.values.coercion import coerced, coerced_column
 from crescando.expressions.values.columns import (
     check_nullable,
@@ -207,6 +208,7 @@ def _of_numbers(column: ColumnDef, numbers: list[list[int]]) -> Column:
     results = [Column(DataType.INT64, np.array(each, np.int64)) for each in numbers]
     rows = RowEvaluator(list(map(str, range(len(numbers)))), results, "DEFAULT", {NOW.key: current_time()})
     expression = parse_where(with_calls_as_columns(column.default))
+    refuse_plugins(expression, "a default")
     return rows.compute(_at_local_time(expression, column.type, CLOCK.get().zone).cast(column.type))
 
 
@@ -242,6 +244,7 @@ def _parsed(default: str, kind: DataType, zone: str) -> tuple[Expr, Column | Non
         # SQLite schemas keep times in strings, in UTC and to the second.
         default = "left(CAST(now() AS text), 19)" if kind is DataType.STRING else "now()"
     expression = parse_where(default or "NULL")
+    refuse_plugins(expression, "a default")
     if _reads_clock(expression) or has_draws(expression):
         return _at_local_time(expression, kind, zone).cast(kind), None
     try:

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
+from weakref import WeakValueDictionary
 
 from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
@@ -196,6 +197,22 @@ class Party:
     """The id of the table whose lock it waits for, and the mode. `wait` names only what is in its way."""
 
 
+_dispatchers: WeakValueDictionary[int, Dispatcher] = WeakValueDictionary()
+
+
+def forget_plans() -> None:
+    """Give all sessions of the process empty statement caches, after a function has been replaced.
+
+    Clearing would not suffice: a statement that holds its own plan compares the identity of the cache.
+    """
+    dispatchers = [each for reference in _dispatchers.valuerefs() if (each := reference())]
+    successors = {id(each.statements): OrderedDict[Hashable, Any]() for each in dispatchers}
+    for each in dispatchers:
+        with each.lock:
+            each.statements = successors.get(id(each.statements), OrderedDict())
+            each.subsession_caches.clear()
+
+
 class Dispatcher:
     """Submits a session's operations, and holds the state that its tables and handles share.
 
@@ -235,6 +252,7 @@ class Dispatcher:
         """The statement cache. Lookups need no lock; add entries with `cache`."""
         self.taps: dict[str, Any] = {}
         """The `feeds.tap.Tap` of each table that has had a subscription."""
+        _dispatchers[id(self)] = self
 
     @property
     def home(self) -> Dispatcher:
@@ -265,6 +283,11 @@ class Dispatcher:
     @cached_property
     def shared(self) -> dict[Hashable, Any]:
         """On `root`, the objects that its subsessions share; each is added by its first user."""
+        return {}
+
+    @cached_property
+    def subsession_caches(self) -> dict[Hashable, OrderedDict[Hashable, Any]]:
+        """On `root`, the `statements` of the subsessions that have other settings."""
         return {}
 
     @cached_property

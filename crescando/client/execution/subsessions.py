@@ -44,7 +44,7 @@ class SubsessionDispatcher(Dispatcher):
         if settings == (root.timeout_s, isinstance(root.timeout_s, IdleTimeout), root.execution):
             self.statements = root.statements
         else:
-            self.statements = root.shared.setdefault(("statements", *settings), OrderedDict())
+            self.statements = root.subsession_caches.setdefault(settings, OrderedDict())
 
     @property
     def root(self) -> Dispatcher:

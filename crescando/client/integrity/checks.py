@@ -24,6 +24,7 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.parameters import NOW, placeholders
 from crescando.expressions.parser import ExpressionLexer, parse_where
+from crescando.expressions.plugin_calls import refuse_plugins
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tokens import Token, unquoted
 
@@ -53,6 +54,7 @@ def canonical_unique(unique: Unique, schema: TableSchema) -> Unique:
 def canonical_expression(sql: str, schema: TableSchema, clause: str, sqlstate: str | None = None) -> str:
     """Like `canonical_check`, for an expression of any type. `sqlstate` is that of the `SpecError`."""
     expression, names = parse_where(sql), schema.column_names
+    refuse_plugins(expression, f"{clause} ({sql})")
     binder = Binder(schema.with_ids(0), {})
     binder.projection(expression)
     if placeholders([expression]) or any(slot.source is NOW for slot in binder.slots):

@@ -26,6 +26,7 @@ from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value, concatenate, distinct_codes, new_dictionary, recode
+from crescando.engine.statement.functions import PLUGIN_CODES
 from crescando.schema import DataType
 
 BYTES_MAX = 256 << 20
@@ -99,7 +100,7 @@ class _Entry:
         )
         if (latest := self._states.take(slots, mode="clip")).all():
             return self._stored(slots, latest)
-        # Another thread has yet to store the new results.
+        # Another thread has yet to store the new results, or some are not kept.
         known, rows = (~is_new).nonzero()[0], np.empty(len(slots), np.int64)
         rows[is_new], rows[known] = index, len(missing) + np.arange(len(known))
         parts = found, self._stored(slots[known], states[known])
@@ -123,9 +124,11 @@ class _Entry:
             self.has_long_results = strings.string_bytes > _STRING_BYTES_MAX * len(strings)
         states: Any = _KNOWN if found.valid is None else np.where(found.valid, _KNOWN, _NULL)
         self._data[slots] = found.data
-        self._states[slots] = (
-            states if found.error is None else np.where(found.error, found.error + _NULL, states)
-        )
+        if found.error is not None:
+            # The code of a plug-in's failure can get another meaning, so it is not kept.
+            failures = np.where(found.error < PLUGIN_CODES.start, found.error + _NULL, _MISSING)
+            states = np.where(found.error, failures, states)
+        self._states[slots] = states
 
 
 class ResultCache:

@@ -215,12 +215,19 @@ def register(family: str, *functions: Function) -> None:
         names = (op,) if function.names is None else function.names
         if op in OPERATORS or any(name in NAMES for name in names):
             raise ValueError(f"function {op!r} has a name that is already in use; choose another")
-        OPERATORS[op], FUNCTIONS[op], FAMILY_OF[op] = _operator(function), function, family
+        allow(family, function)
         NAMES.update(dict.fromkeys(names, function))
         for each in _overloads(function):
             OVERLOADS.setdefault(each.name, []).append((each, function))
         if function.size is not None:
             GROWING.add(op)
+
+
+def allow(family: str, function: Function) -> None:
+    """Add a function to the allow-list. A thread that finds it in `FUNCTIONS` finds it in all tables."""
+    op = function.operator
+    OPERATORS[op], FAMILY_OF[op] = _operator(function), family
+    FUNCTIONS[op] = function
 
 
 def define(family: str, operator: str, *lines: str, **options: Any) -> Callable[[_F], _F]:

@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from itertools import count
 from typing import NamedTuple
 
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.errors import PostgresError, TypeMismatchError
+from crescando.errors import PluginError, PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
 
@@ -77,18 +78,35 @@ class Cause(IntEnum):
     @property
     def message(self) -> str:
         """The description shown to users."""
-        return _CAUSES[self][1]
+        return self._name_ if self >= PLUGIN_CODES.start else _CAUSES[self][1]
 
     @property
     def sqlstate(self) -> str:
         """PostgreSQL's code for the error."""
-        return _CAUSES[self][0]
+        return PluginError.sqlstate if self >= PLUGIN_CODES.start else _CAUSES[self][0]
 
     @staticmethod
     def of(error: PostgresError) -> Cause:
         """Return the cause with the message of an error, or else with its code."""
         return BY_MESSAGE.get(error.message) or _BY_SQLSTATE.get(error.sqlstate, Cause.INVALID_DATA)
 
+    @classmethod
+    def of_plugin(cls, message: str) -> Cause:
+        """Return a new cause for a failure of a function plug-in. It takes the oldest of `PLUGIN_CODES`."""
+        code = PLUGIN_CODES[next(_plugin_failures) % len(PLUGIN_CODES)]
+        cause = int.__new__(cls, code)
+        cause._name_, cause._value_ = message, code
+        cls._value2member_map_[code] = cause
+        return cause
+
+
+PLUGIN_CODES = range(96, 250)
+"""The codes of plug-ins' failures. They are reused, so an evaluator must convert one to its `Cause` soon."""
+
+PLUGIN_FAILURE = "function plug-in "
+"""How the message of such a failure begins."""
+
+_plugin_failures = count()
 
 _CAUSES = {
     Cause.DIVISION_BY_ZERO: ("22012", "division by zero"),

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.engine.statement.functions import BY_MESSAGE, Cause
+from crescando.engine.statement.functions import BY_MESSAGE, PLUGIN_FAILURE, Cause
 from crescando.engine.statement.shape import Apply, Shape
-from crescando.errors import QueryMemoryError, ReadFailedError, RowsRejectedError, ValueTooLongError
+from crescando.errors import (
+    PluginError,
+    QueryMemoryError,
+    ReadFailedError,
+    RowsRejectedError,
+    ValueTooLongError,
+)
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 
 JOIN_TOO_LARGE = "the join needs more than"
@@ -30,6 +36,8 @@ def sqlstate_of(cause: str) -> str:
     """Return the code for the message of a `Cause`; that of a data exception for an engine's own message."""
     if cause == SCAN_FAULT:
         return "XX000"
+    if cause.startswith(PLUGIN_FAILURE):
+        return PluginError.sqlstate
     return (
         "53200"
         if cause.startswith((JOIN_TOO_LARGE, JOINS_OVERLOADED))

@@ -28,7 +28,7 @@ from crescando.catalog.sources import require_current
 from crescando.datatypes.precisions import ROUNDING
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions import FUNCTIONS, plugins
 from crescando.engine.statement.functions import (
     OPERATORS,
     TEMPORAL,
@@ -519,6 +519,8 @@ class Binder:
             return self._as_range(self._comparison(op, left, right, expression), first)
         if op == "cast":
             return self._cast(expression)
+        if plugins.is_plugin(op):
+            return self._plugin_call(expression)
         if op.startswith(INTERVAL):
             return self._interval(parts_of(expression))
         if op in ("+", "-", "date_add") and (parts := parts_of(args[1])):
@@ -555,6 +557,20 @@ class Binder:
                 "use micros_between() or date_diff() for a number"
             )
         return _apply(op, *terms)
+
+    def _plugin_call(self, call: Call) -> Term:
+        """Bind the current definition of a function plug-in, with the arguments in their declared types."""
+        function, terms = plugins.current(call.op), []
+        if len(call.args) != len(function.argument_types):
+            raise TypeMismatchError(
+                f"wrong number of arguments for {plugins.name_of(call.op)}(): "
+                f"expected {len(function.argument_types)}, got {len(call.args)}",
+                sqlstate="42883",
+            )
+        for argument, kind in zip(call.args, function.argument_types, strict=True):
+            term = self._typed(argument, kind)
+            terms.append(_converted(term, kind) if _is_implicit(term.type, kind) else term)
+        return _apply(function.operator, *terms)
 
     def _wide_call(self, op: str, bound: list[Term | _Untyped]) -> Term | None:
         """Bind a call with a wide decimal argument; None if it needs no conversions."""
@@ -918,6 +934,15 @@ def _cast(term: Term, target: DataType) -> Term:
 
 def _converted(term: Term, target: DataType) -> Term:
     return term if term.type is target else _cast(term, target)
+
+
+def _is_implicit(source: DataType, target: DataType) -> bool:
+    """Return whether the argument of a function plug-in converts without a cast."""
+    if target.is_integer:
+        return source.is_integer
+    if target.is_numeric:
+        return source.is_numeric
+    return target.is_timestamp and source is DataType.DATE
 
 
 def _is_long(value: int | Decimal) -> bool:

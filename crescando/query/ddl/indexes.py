@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from msgspec.structs import asdict, replace
 
 from crescando.catalog.constraints import Index, Unique, columns_in, quoted
@@ -11,7 +13,9 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import require_unlocked
-from crescando.errors import RefusedError
+from crescando.errors import RefusedError, StatementError
+from crescando.expressions.parser import parse_where
+from crescando.expressions.plugin_calls import refuse_plugins
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import name_of, resolved
 from crescando.query.ddl.expressions import with_names_quoted
@@ -69,6 +73,8 @@ def _index(node: Node, name: str, schema: TableSchema) -> Index:
 
 def _sql(node: Node, schema: TableSchema) -> str:
     if node.key == "stored":
+        with suppress(StatementError):  # An index may record what the store cannot evaluate.
+            refuse_plugins(parse_where(node.value), "an index")
         return with_names_quoted(node.value, schema)
     return quoted(changes.find_column(schema, name_of(node)).name)
 

@@ -1,4 +1,4 @@
-"""UPDATE ... FROM, DELETE ... USING, and writes with correlated subqueries.
+"""UPDATE ... FROM, DELETE ... USING, and writes with correlated subqueries or function plug-ins.
 
 One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
 again and takes the values from lists, with the operator ``lookup``. Both run in one transaction.
@@ -38,6 +38,7 @@ from crescando.expressions.binder.sizes import checked_size
 from crescando.expressions.binder.template import Params, ReturnedColumn, Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import ColumnName, Expr
+from crescando.expressions.plugin_calls import called_plugin
 from crescando.expressions.values.columns import null_column, take
 from crescando.protocol.requests import Request
 from crescando.query.execute.effects import EffectSteps
@@ -71,6 +72,8 @@ def needs_query(change: Change) -> bool:
     """Return whether storage cannot evaluate a write on each row, even with the results of its subqueries."""
     if change.source is not change.target or any(len(each.columns) > 1 for each in change.assignments):
         return True
+    if called_plugin(change.terms()):
+        return True
     for each in operands(change.terms()):
         if isinstance(each, Subquery):
             if each.query.outer or is_only_for_queries(each) or any(map(uses_sequence, each.query.operands)):
@@ -82,7 +85,10 @@ def needs_query(change: Change) -> bool:
 
 def _is_constant(value: Expr | None) -> bool:
     """Return whether storage can compute a value without the query."""
-    return value is None or all(isinstance(x, Invocation) and not x.routine for x in operands([value]))
+    if value is None:
+        return True
+    has_inputs = any(not isinstance(x, Invocation) or x.routine for x in operands([value]))
+    return not (has_inputs or called_plugin([value]))
 
 
 class JoinedWrite(WritePlan):
@@ -183,8 +189,8 @@ class JoinedWrite(WritePlan):
             self.rebind(params, dispatcher.catalog())
         if len(answer) > CHANGED_MAX:
             raise TransactionTooLargeError(
-                f"a write with a join or a correlated subquery can change at most {CHANGED_MAX:,} rows of "
-                f"table {self.schema.name!r}; change them in parts"
+                "a write with a join, a correlated subquery or a function plug-in can change at most "
+                f"{CHANGED_MAX:,} rows of table {self.schema.name!r}; change them in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
         identity, new, foreign = self._input.rows(answer)

@@ -9,7 +9,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.engine.functions import Function, plugins
 from crescando.errors import PostgresError
+from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import (
     arrays,
@@ -42,12 +44,18 @@ from crescando.sql.postgres.types import (
     TEXT,
     UNKNOWN,
     Type,
+    type_of,
 )
 from crescando.sql.postgres.values import Value, converted, required, scalar
 from crescando.sql.tree import Node, binary, function, literal
 
 _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
 """The usual functions of a `SystemCatalog`, for the error if there is none."""
+
+
+def is_built_in(name: str) -> bool:
+    """Return whether the dialect has a function of this name, or reserves the name for the server."""
+    return functions.is_known(name) or name in rules.SETS or bool(_OF_SERVER.fullmatch(name))
 
 
 class CallBinder(SourceCalls, ABC):
@@ -87,6 +95,8 @@ class CallBinder(SourceCalls, ABC):
                 return as_value(name, rows)
             if not self.system and _OF_SERVER.fullmatch(name):
                 raise needs_server(name)
+            if plugin := plugins.named(name):
+                return self._of_plugin(plugin, node)
             raise _missing(node)
         if not functions.is_aggregate(name) or "over" in node.args:
             return self._called(name, node)
@@ -139,6 +149,18 @@ class CallBinder(SourceCalls, ABC):
         strings = [str(x.value).lower() if x.key == "literal" else x.value for x in nodes]
         index = self.inputs.derive(lambda _, session: entry.evaluate(session, strings))
         return replace(values.cast(Node("placeholder", -1, index), entry.result), name=name)
+
+    def _of_plugin(self, plugin: Function, node: Node) -> Value:
+        """Bind a function plug-in."""
+        _check_plain(node)
+        name, arguments, [signature] = node.this, self.listed(node.expressions), plugin.signatures
+        meanings.refuse_records(name, arguments)
+        wanted = [type_of(ColumnDef("", each)) for each in signature.arguments]
+        given = [each.type for each in arguments]
+        if len(given) != len(wanted) or not all(map(overloads.is_lenient, given, wanted)):
+            raise functions.missing(name, arguments)
+        nodes = [scalar(converted(*pair)).node for pair in zip(arguments, wanted, strict=True)]
+        return Value(function(name, *nodes), type_of(ColumnDef("", signature.result)), name)
 
     def _counted_row(self, row: Value, *, is_distinct: bool) -> Value:
         """Return what to count for a table's row, which is NULL where an outer join found no match."""

@@ -79,7 +79,7 @@ def is_implicit(source: Type, target: Type) -> bool:
     return source.category == target.category == "string" or (source.name, target.name) in _IMPLICIT_CASTS
 
 
-def _is_lenient(source: Type, target: Type) -> bool:
+def is_lenient(source: Type, target: Type) -> bool:
     """Released programs pass a bigint where PostgreSQL takes only an integer."""
     return is_implicit(source, target) or (source.is_integer and target.is_integer)
 
@@ -120,7 +120,7 @@ def _chosen(name: str, given: tuple[Type, ...]) -> _Candidate | None:
         for wanted, candidate in candidates.items():
             if all(_is_same(known[0], each) for each in wanted):
                 return candidate
-    found = best_matches(list(candidates), given) or best_matches(list(candidates), given, _is_lenient)
+    found = best_matches(list(candidates), given) or best_matches(list(candidates), given, is_lenient)
     if len(found) > 1:
         listed = (f" {name} " if is_operator else ", ").join(map(str, given))
         problem = (

@@ -1,0 +1,169 @@
+"""Declares scalar functions: `create_function` for an application, `ScalarFunction` for a package."""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import replace as with_fields
+from importlib.util import find_spec
+from itertools import count
+from typing import Any, Literal
+
+from crescando.client.data.function_calls import Body
+from crescando.client.execution.dispatcher import forget_plans
+from crescando.engine.functions import Function, Signature, plugins
+from crescando.engine.statement.functions import Types, type_error
+from crescando.errors import PluginError, StatementError, TypeMismatchError
+from crescando.expressions import functions
+from crescando.expressions.expression import data_type
+from crescando.expressions.translate import is_built_in
+from crescando.schema import ColumnDef, DataType
+from crescando.sql.dialects import CRESCANDO, POSTGRES
+from crescando.sql.parser import Parser
+from crescando.sql.postgres import calls
+
+_NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
+_VERSION = re.compile(r"[a-z0-9_.-]{1,32}")
+
+_lock, _numbers = threading.Lock(), count(1)
+
+
+class ScalarFunction:
+    """An immutable function over arrays, for an entry point in the group ``crescando.function``.
+
+    Parameters
+    ----------
+    name : str
+        The name in queries and of the entry point: lower-case letters, digits and underscores.
+    function : callable
+        Takes one array per argument, and returns an array or a list of the same length.
+    arguments : sequence of DataType or str
+        The types of the arguments; at least one.
+    returns : DataType or str
+        The type of the result.
+    arrays : {"numpy", "arrow"}
+        The kind of array that `function` receives. It may return either.
+    accepts_null : bool
+        Whether `function` receives NULLs. Otherwise the result is NULL wherever an argument is.
+    version : int or str
+        Must change whenever the types or the results do.
+
+    Raises
+    ------
+    PluginError
+        If the declaration is invalid, or the name is a keyword or that of a built-in function.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        arguments: Sequence[DataType | str],
+        returns: DataType | str,
+        *,
+        arrays: Literal["numpy", "arrow"] = "numpy",
+        accepts_null: bool = False,
+        version: int | str = 1,
+    ) -> None:
+        _check_name(name)
+        if not callable(function):
+            raise _invalid(name, f"{function!r} is not callable; pass a function over arrays")
+        if arrays not in ("numpy", "arrow"):
+            raise _invalid(name, f"arrays must be 'numpy' or 'arrow', not {arrays!r}")
+        if arrays == "arrow" and find_spec("pyarrow") is None:
+            raise _invalid(name, "pyarrow is missing; install it, or use NumPy arrays")
+        if not _VERSION.fullmatch(str(version)):
+            raise _invalid(name, f"its version must be a number or a string such as '1.2', not {version!r}")
+        self.name, self.version = name, str(version)
+        self._signature = _signature(name, arguments, returns)
+        body = Body(
+            name,
+            function,
+            ColumnDef("result", self._signature.result),
+            takes_arrow=arrays == "arrow",
+            accepts_null=accepts_null,
+        )
+        self.entry = Function(
+            plugins.operator_of(name, self.version),
+            parameters="",
+            description="",
+            signatures=[self._signature],
+            scalar=body.on_row,
+            vector=body.on_columns,
+            typing=self._result_type,
+            accepts_null=accepts_null,
+            is_generic=True,
+            is_read_only=True,
+        )
+
+    def _result_type(self, op: str, types: Types) -> DataType:
+        """Require the declared types, to which the binder has converted the arguments."""
+        wanted, result = self._signature
+        if tuple(types) != wanted:
+            raise type_error(self.name, types, f"({', '.join(each.value for each in wanted)})")
+        return result
+
+
+def create_function(
+    name: str,
+    function: Callable[..., Any],
+    arguments: Sequence[DataType | str],
+    returns: DataType | str,
+    *,
+    arrays: Literal["numpy", "arrow"] = "numpy",
+    accepts_null: bool = False,
+    replace: bool = False,
+) -> None:
+    """Add an immutable function over arrays to all embedded stores of this process.
+
+    The parameters are those of `ScalarFunction`. With `replace`, it can take the place of an earlier function
+    that has the same name and types.
+
+    Raises
+    ------
+    PluginError
+        If the declaration is invalid, or the name is in use.
+    """
+    declared = ScalarFunction(name, function, arguments, returns, arrays=arrays, accepts_null=accepts_null)
+    if plugins.is_installed(name):
+        raise _invalid(name, "an installed package provides it; choose another name")
+    with _lock:
+        earlier = plugins.CURRENT.get(name)
+        if earlier and not replace:
+            raise _invalid(name, "it already exists; pass replace=True, or choose another name")
+        if earlier and earlier.signatures != declared.entry.signatures:
+            raise _invalid(name, "a replacement must have the same types; choose another name")
+        # No package can have this version, so a node never takes its own function for this one.
+        operator = plugins.operator_of(name, f"local+{next(_numbers)}")
+        plugins.add(with_fields(declared.entry, operator=operator))
+        if earlier:
+            forget_plans()
+
+
+def _signature(name: str, arguments: Sequence[DataType | str], returns: DataType | str) -> Signature:
+    if isinstance(arguments, str) or not isinstance(arguments, Sequence) or not arguments:
+        raise _invalid(name, "its arguments must be a list of at least one type, such as ['float64']")
+    try:
+        return Signature(tuple(map(data_type, arguments)), data_type(returns))
+    except TypeMismatchError as error:
+        raise _invalid(name, str(error)) from None
+
+
+def _check_name(name: str) -> None:
+    if not (isinstance(name, str) and _NAME.fullmatch(name)):
+        raise _invalid(name, "a name has up to 63 lower-case letters, digits and underscores, a letter first")
+    if is_built_in(name) or calls.is_built_in(name) or name in vars(functions) or _is_keyword(name):
+        raise _invalid(name, "the name is a keyword or that of a built-in function; choose another")
+
+
+def _is_keyword(name: str) -> bool:
+    try:
+        nodes = [Parser.of(f"{name}(x)", dialect).expression() for dialect in (CRESCANDO, POSTGRES)]
+    except StatementError:
+        return True
+    return any(each.key != "function" or each.this != name for each in nodes)
+
+
+def _invalid(name: str, problem: str) -> PluginError:
+    return PluginError(f"function plug-in {name!r} cannot be declared: {problem}")
