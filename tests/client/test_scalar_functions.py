@@ -179,6 +179,23 @@ def test_a_failure_spares_the_other_statements_of_a_scan(store):
                 handle.result()
 
 
+@pytest.mark.parametrize("sql", ["SELECT sum(once(k)) FROM u", "SELECT count(*) FROM u WHERE once(k) < 0"])
+def test_a_scan_ends_at_the_first_block_with_a_failure(sql):
+    seen = set()
+
+    def once(keys):
+        seen.update(keys.tolist())
+        return positive(keys % 1_000)
+
+    create_function("once", once, ["int64"], "int64")
+    with crescando.open() as store:
+        table = store.create_table("u", like={"k": [1]}, primary_key="k")
+        table.insert({"k": np.arange(200_000)}).result()
+        with pytest.raises(ReadFailedError, match="once"):
+            store.sql(sql)
+    assert len(seen) < 200_000
+
+
 def test_failures_are_not_cached(store):
     lengths = {}
     create_function("looked_up", lambda x: [lengths[each[:1]] for each in x], ["string"], "int64")

@@ -18,6 +18,7 @@ from crescando.client.data.arrow_results import result_array
 from crescando.client.data.sources import normalise_column
 from crescando.engine import guard
 from crescando.engine.expressions.values import Value, concatenate, from_column, to_column
+from crescando.engine.expressions.work import WORK
 from crescando.engine.functions.vectors import aligned, constant_of, from_results
 from crescando.engine.statement.functions import PLUGIN_FAILURE, Cause, Types
 from crescando.engine.statement.shape import Column
@@ -118,6 +119,7 @@ class _Batch:
 
     def results(self) -> Value:
         """Return a value or an error for each row."""
+        WORK.calls += self._n_rows  # Its cost is unknown, and it may loop in Python.
         self._attempt(range(self._n_rows), None)
         if not self._problems:
             return from_column(self._parts[0][1])

@@ -29,6 +29,7 @@ from crescando.engine.expressions.values import (
 )
 from crescando.engine.expressions.work import BYTES_PER_CALL, CALLS_PER_CHECK, WORK
 from crescando.engine.functions import cache
+from crescando.engine.functions.plugins import is_plugin
 from crescando.engine.functions.registry import FUNCTIONS, Function
 from crescando.engine.guard import BATCH_BYTES
 from crescando.engine.statement.functions import Cause
@@ -54,7 +55,7 @@ def interpreted(term: Apply) -> bool:
     has_strings = any(each.type.is_textual for each in (term, *term.args))
     if (function := FUNCTIONS.get(term.op)) is None:
         return has_strings and term.op == "cast"
-    return function.vector is None or (has_strings and term.op not in _IN_KERNELS)
+    return function.vector is None or is_plugin(term.op) or (has_strings and term.op not in _IN_KERNELS)
 
 
 def cached(

@@ -101,7 +101,7 @@ class ScanTask:
                 if guard is not None:
                     guard.begin_block(known)
                 block.set_caching(True)
-                self._scan_block(block, remaining)
+                self._scan_block(block, self.collectors.without_abandoned(remaining))
                 block.set_caching(False)
             self.collectors.flush()
 

@@ -45,6 +45,7 @@ from crescando.engine.scan.read.paging import (
 )
 from crescando.engine.scan.read.rowset import AllRows, ConstantRows, TopRows
 from crescando.engine.scan.read.totals import Totals
+from crescando.engine.statement.functions import PLUGIN_CODES
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
@@ -84,6 +85,8 @@ class Collector:
         """The estimated size of the strings in the rows of reads without a limit, and of their copies."""
         self.cancelled: Mask | None = None
         """Which reads are cancelled, or None if none is."""
+        self.abandoned: set[int] = set()
+        """The reads in which a function plug-in has failed. Finding its other failing rows is expensive."""
         shape = group.plan.shape
         self._grouping: Grouping | None = None
         self._totals: Totals | None = None
@@ -343,6 +346,7 @@ class Collector:
         bad = errors.nonzero()[0]
         keys = [gather(source, key, rows[bad]) for key in self._key_ids]
         self._failures.add(operations[bad], keys, errors[bad])
+        self.abandoned.update(operations[bad][errors[bad] >= PLUGIN_CODES.start].tolist())
 
     def results(
         self, workers: Workers = SERIAL

@@ -212,6 +212,14 @@ class Collectors:
                 remaining[each.members.order[each.cancelled]] = False
         return remaining
 
+    def without_abandoned(self, wanted: Mask | None) -> Mask | None:
+        """Remove the reads of `Collector.abandoned` from a mask of the batch's operations."""
+        for each in self._by_family.values():
+            if each.abandoned:
+                wanted = np.ones(len(self._families.family_of), np.bool_) if wanted is None else wanted.copy()
+                wanted[each.members.order[list(each.abandoned)]] = False
+        return wanted
+
     def merge(self, other: Collectors) -> None:
         """Merge the collectors of another scan task, consuming them."""
         for family, each in other._by_family.items():
