@@ -10,7 +10,6 @@ import json
 from importlib.metadata import EntryPoint
 from typing import Any
 
-from crescando.engine.functions import plugins
 from crescando.errors import PluginError
 from crescando.registry import KINDS, installed, select
 
@@ -43,8 +42,10 @@ def _run(args: argparse.Namespace) -> int:
 def _describe(kind: str, entry: EntryPoint) -> dict[str, str]:
     try:
         version, problem = select(kind, entry.name).version, ""
-        if kind == plugins.KIND:
-            plugins.imported(entry.name)
+        if kind == "function":
+            from crescando.client.scalar_functions import check_entry_point  # Slow to import.
+
+            check_entry_point(entry.name)
     except PluginError as error:
         version, problem = "", str(error)
     distribution = f"{entry.dist.name} {entry.dist.version}" if entry.dist else ""

@@ -141,6 +141,11 @@ def create_function(
             forget_plans()
 
 
+def check_entry_point(name: str) -> None:
+    """Raise `PluginError` unless an entry point names a `ScalarFunction` of the same name."""
+    plugins.imported(name)
+
+
 def _signature(name: str, arguments: Sequence[DataType | str], returns: DataType | str) -> Signature:
     if isinstance(arguments, str) or not isinstance(arguments, Sequence) or not arguments:
         raise _invalid(name, "its arguments must be a list of at least one type, such as ['float64']")

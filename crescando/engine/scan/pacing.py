@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 
 from crescando.engine.expressions.work import BYTES_PER_CALL, WORK
+from crescando.engine.functions.plugins import is_plugin
 from crescando.engine.functions.vectors import interpreted
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
@@ -25,12 +26,15 @@ ROWS_MAX = 1 << 17
 
 _GROWTH_MAX = 32
 
+_PLUGIN_WEIGHT = 16
+"""A function plug-in has an unknown cost, and a high one on each row for which it fails."""
+
 
 def estimated_calls(plan: ShapePlan, table: ScanTable) -> tuple[int, int]:
     """Estimate the work of one operation without cached results: per row, and for the table."""
     per_row = total = 0
     for term in filter(interpreted, plan.calls):
-        weight = n_values = 1
+        weight, n_values = _PLUGIN_WEIGHT if is_plugin(term.op) else 1, 1
         for column in columns_of(term):
             strings = table.dictionaries.get(column)
             n_values *= len(strings) if strings else table.n_stored
