@@ -11,18 +11,22 @@ from typing import cast
 from crescando.client.data.answer import Answer
 from crescando.client.execution.reuse import OBSERVED_READS, row_counts
 from crescando.client.futures.pending import Pending
+from crescando.engine.guard import call_with
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.query.cut import CutPlan
-from crescando.query.declines import declined_paths
 from crescando.query.execute.direct import begin_directly, wait_for
 from crescando.query.execute.joins import JoinScheduler, SharedJoin
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.rounds import JoinStatement
-from crescando.query.execute.plans import EXPLAINING, PlanContext, SqlPlan, measured
+from crescando.query.execute.plans import EXPLAINING, PlanContext, SqlPlan, indented, measured
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, TableQuery
+from crescando.query.logical.plan import Query
+from crescando.query.logical.printing import printed
+from crescando.query.rewrite.rules import OBSERVER, Rule
+from crescando.query.typer import Typing
 from crescando.schema import DataType
 from crescando.sql.tree import WRITES
 from crescando.types import Position
@@ -38,6 +42,28 @@ class _PlanLines(Answer, frozen=True, eq=False, gc=False):
         return f"<pre>{escape(repr(self))}</pre>"
 
 
+class Rewrites:
+    """Records the rules that change the plans of a statement, and the last plan."""
+
+    def __init__(self) -> None:
+        self.fired: list[str] = []
+        self._root: Query | None = None
+        self._plan: list[str] = []
+
+    def observe(self, rule: Rule, root: Query, typing: Typing | None, apply: Callable[[], None]) -> None:
+        """See `rules.Observer`."""
+        before = self._plan if root is self._root else printed(root)
+        apply()
+        self._root, self._plan = root, printed(root)
+        if self._plan != before:
+            self.fired.append(rule.name)
+
+    def lines(self) -> list[str]:
+        """Return the lines of EXPLAIN VERBOSE; none for a statement without a query."""
+        rules = ", ".join(dict.fromkeys(self.fired)) or "none"
+        return ["Logical plan:", *indented(self._plan), f"Rules: {rules}"] if self._plan else []
+
+
 class Explain(SqlPlan):
     """Describes the plan that `planner` makes for the current catalog."""
 
@@ -50,24 +76,36 @@ class Explain(SqlPlan):
             raise parsed.unsupported(parsed.tree, problem)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
+        rewrites = Rewrites()
+        observer = rewrites.observe if self._parsed.is_verbose else OBSERVER.get()
+        lines = call_with(OBSERVER, observer, lambda: self._lines(run, params, rewrites))
+        page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
+        return _PlanLines(Position(0), Position(0), page)
+
+    def _lines(self, run: StatementRun, params: Params, rewrites: Rewrites) -> list[str]:
         # Results are kept by shape, so the plan must have the shapes of an ordinary execution.
         context = PlanContext(run.dispatcher.home, self._parsed, run.catalog(), self.is_exact)
         plan = self._planner(context).guard_names()
         if isinstance(plan, SharedJoin) and plan.prefers_cut(params):
-            plan = cast(CutPlan, plan.cut)
+            earlier, plan = plan.declined, cast(CutPlan, plan.cut)
+            plan.declined = (*earlier, "No shared join: its rows are in several partitions")
         reads: list[Pending] = []
         token = EXPLAINING.set(self._parsed)
         observing = OBSERVED_READS.set(reads if self._parsed.is_analyze else None)
         try:
             lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
-            declined = declined_paths(plan, run, params)
+            declined = plan.declined_paths(run, params)
         finally:
             OBSERVED_READS.reset(observing)
             EXPLAINING.reset(token)
         figures = [each for each in lines if each.startswith(("Remainder: ", "Ran: ", "Total: "))]
-        lines = [*lines[: len(lines) - len(figures)], *declined, *_rows_line(reads), *figures]
-        page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
-        return _PlanLines(Position(0), Position(0), page)
+        return [
+            *lines[: len(lines) - len(figures)],
+            *declined,
+            *rewrites.lines(),
+            *_rows_line(reads),
+            *figures,
+        ]
 
 
 def _rows_line(reads: list[Pending]) -> list[str]:

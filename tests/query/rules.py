@@ -3,10 +3,11 @@
 import pkgutil
 import sys
 from contextlib import ExitStack, contextmanager
+from functools import wraps
 from unittest.mock import patch
 
 from crescando.query.logical import plan, walk
-from crescando.query.rewrite import normalize, splits
+from crescando.query.rewrite import rules, splits
 
 
 # Each of these returns a function that calls a rule, and returns its result and whether it has fired.
@@ -52,25 +53,20 @@ _REWRITES = _if_changed(lambda query: query.root)
 _REWRITES_SUBQUERY = _if_changed(lambda subquery: subquery.query.root)
 _REWRITES_BELOW = _if_changed(lambda query: [each.root for each in walk.queries(query)])
 
+_BY_SUBJECT = {plan.Query: _REWRITES, plan.Subquery: _REWRITES_SUBQUERY}
+
+
+def name_of(rule):
+    return f"{rule.function.__module__.rpartition('.')[2]}.{rule.name}"
+
+
 _OBSERVED_DIRECTLY = {
-    "anti_joins.make_anti_joins": _REWRITES,
+    **{name_of(each): _BY_SUBJECT.get(each.subject, _REPLACES) for each in rules.RULES},
     "branches.skip_branches_beyond_limit": _REWRITES,
     "first_rows.rows_wanted": _RETURNS,
     "flattening._remove_nested_joins": _REWRITES,
     "flattening._fold_subqueries": _if_changed(lambda query: {each.query for each in query.subqueries}),
-    "join_conditions.make_joins_inner": _REPLACES,
-    "join_conditions.copy_constants_across_joins": _REPLACES,
     "join_order.avoid_products": _REWRITES,
-    "normalize.remove_parentheses": _REWRITES_SUBQUERY,
-    "normalize.spell_memberships": _REPLACES,
-    "normalize.spell_elements": _REPLACES,
-    "normalize.skip_nested_scans": _REPLACES,
-    "normalize.fold_subqueries_without_tables": _REPLACES,
-    "normalize.drop_clauses_of_tests": _REWRITES_SUBQUERY,
-    "normalize.drop_constants_of_exists": _REWRITES_SUBQUERY,
-    "normalize.drop_order_below_groups": _REPLACES,
-    "normalize.flip_joins": _REPLACES,
-    "normalize.drop_null_matches": _REPLACES,
     "normalize.lower_boolean_aggregates": _if_changed(lambda aggregate: aggregate.name),
     "pages.limit_branches": _REWRITES_BELOW,
     "pages._with_late_columns": _if(lambda joins, *_: joins[1]),
@@ -78,7 +74,7 @@ _OBSERVED_DIRECTLY = {
     "pruning._remove_join": _RETURNS,
     "pushdown.enclose": _RETURNS,
     "pushdown.reduce_tested_rows": _REWRITES_BELOW,
-    "simplification._add_determined_keys": _if_changed(lambda query: len(query.terms())),
+    "completion.add_determined_keys": _if_changed(lambda query: len(query.terms())),
     "single_evaluation._materialize_repeated_subqueries": _REWRITES,
     "single_evaluation._share_group_keys": _REWRITES,
     "single_evaluation._add_stage": _RETURNS,
@@ -123,6 +119,7 @@ def counting_rules(counts):
     """Add an entry for each rule to a counter."""
 
     def counting(name, rule, observed):
+        @wraps(rule)
         def counted(*args, **options):
             result, has_fired = observed(rule, *args, **options)
             counts[name] += has_fired
@@ -141,8 +138,6 @@ def counting_rules(counts):
             counted = counting(name, rule, observed)
             for holder in {owner, *(each for each in modules if vars(each).get(attribute) is rule)}:
                 stack.enter_context(patch.object(holder, attribute, counted))
-            listed = {
-                kind: [counted if x is rule else x for x in own] for kind, own in normalize.RULES.items()
-            }
-            stack.enter_context(patch.dict(normalize.RULES, listed))
+            listed = [x._replace(function=counted) if x.function is rule else x for x in rules.RULES]
+            stack.enter_context(patch.object(rules, "RULES", listed))
         yield

@@ -34,7 +34,7 @@ def is_alone(store):
         (
             "SELECT max(table_name) FROM information_schema.tables",
             [
-                "it aggregates a system table, or reads one through a view or subquery",
+                "it aggregates a system table",
                 "it reads a system table",
                 "it reads a system table",
             ],

@@ -43,7 +43,6 @@ from crescando.engine.scan.fast_paths.key_statements import KeyStatement
 from crescando.engine.scan.generations import CycleRun, Generations, PendingScan
 from crescando.engine.scan.joins.reads import (
     JoinReads,
-    JoinRefusedError,
     read_stamp,
     refusal_kind,
 )
@@ -79,6 +78,7 @@ from crescando.engine.statement.operations import (
     singles,
 )
 from crescando.engine.statement.owned_ranges import WHOLE, check_owned, checked_ranges, coverage
+from crescando.engine.statement.relations import JoinRefusedError
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import Column, JoinShape, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns

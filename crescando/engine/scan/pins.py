@@ -162,7 +162,7 @@ class ScanPin:
             reads = [each for each in reads if not isinstance(each.shape, JoinShape)]
             reader = self._join_reader = self._join_reader or self._engine._new_reader()
             for table in {
-                x for each in joins for x in cast("JoinShape", each.shape).tables
+                x for each in joins for x in cast("JoinShape", each.shape).checked_tables
             } & self._versions.keys():
                 reader._attach(self._versions[table])
             results += (

@@ -123,7 +123,7 @@ class Shapes:
 
     def _find_equal(self, shape: Shape, tables: Tables) -> KnownShape:
         if isinstance(shape, JoinShape):
-            encoded, used = replace(shape, floats=False).encode(), shape.tables
+            encoded, used = replace(shape, floats=False).encode(), shape.checked_tables
         else:
             encoded, used = shape.encode(), (shape.table,)
         schemas = {table: tables[table].schema for table in used if table in tables}
@@ -143,6 +143,9 @@ class Shapes:
 def _planned(shape: Shape, schemas: Mapping[int, TableSchema]) -> ShapePlan | JoinPlan | Exception:
     try:
         if isinstance(shape, JoinShape):
+            for table, version in shape.assumed:
+                if table not in schemas or schemas[table].version != version:
+                    raise StaleShape(f"table {table} has been altered or dropped")
             return JoinPlan(shape, schemas)
         return make_plan(shape, schemas[shape.table])
     except (StaleShape, StatementError) as fault:

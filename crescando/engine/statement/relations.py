@@ -7,6 +7,7 @@ join name each column by `column_id`, which includes the number of its relation.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum
 from typing import Literal
 
 import msgspec
@@ -24,17 +25,34 @@ from crescando.engine.statement.shape import (
     decode_parameters,
     encode_parameters,
 )
+from crescando.errors import PluginError
 from crescando.schema import DataType, TableSchema
 
 RELATIONS_MAX = 32
 """Tables and subqueries in one join."""
 
 NO_JOINS = "this storage process cannot execute the join"
-NOT_LOCAL = "the join needs rows of other storage processes"
-NOT_SHARED = "the join needs reference tables that this storage process has not received yet"
-NOT_STORED = "the join needs tables of other storage processes"
-COPY_MISSING = "the join needs a copy of a table that this storage process does not have"
-"""The messages of refusals, by which the client chooses its next attempt."""
+
+
+class Lack(Enum):
+    """Why a storage process asks for copies of tables. The name is a `Failed.kind`."""
+
+    NOT_LOCAL = "the join needs rows of other storage processes"
+    NOT_SHARED = "the join needs reference tables that this storage process has not received yet"
+    NOT_STORED = "the join needs tables of other storage processes"
+    COPY_MISSING = "the join needs a copy of a table that this storage process does not have"
+
+
+class JoinRefusedError(PluginError):
+    """A storage process lacks rows that a join needs."""
+
+    def __init__(self, lack: Lack) -> None:
+        super().__init__(lack)
+        self.lack = lack
+
+    def __str__(self) -> str:
+        return str(self.lack.value)
+
 
 JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
 

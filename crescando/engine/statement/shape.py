@@ -269,6 +269,8 @@ class JoinShape(Shape, frozen=True, array_like=True):
     floats : bool
         Whether it may read any later state until it is answered, since no other request depends on its
         position. Its result reports the position that it has read.
+    assumed : tuple of (int, int)
+        The id and version of each table that it need not read, as long as that keeps its definition.
     """
 
     relation: bytes = b""
@@ -276,6 +278,12 @@ class JoinShape(Shape, frozen=True, array_like=True):
     copies: tuple[int, ...] = ()
     floats: bool = False
     may_reuse: bool = True  # type: ignore[misc]
+    assumed: tuple[tuple[int, int], ...] = ()
+
+    @property
+    def checked_tables(self) -> tuple[int, ...]:
+        """The ids of all tables on whose definitions it depends."""
+        return *self.tables, *dict(self.assumed)
 
 
 class FirstGroups(NamedTuple):

@@ -2,10 +2,11 @@
 
 `cutter` finds the largest parts that storage can run: the `fragments`. The client computes the `remainder`
 from their results. `key_filters` finds how one result can restrict the read of another, and `restrictions`
-turns it into parameters. `schedule` orders the reads, `reading` performs them on one state, and `plan` is the
-entry point.
+turns it into parameters. `schedule` orders the reads, `reading` performs them on one state, and `plan` runs
+all that. `planner` is the entry point.
 """
 
-from crescando.query.cut.plan import CutPlan, plan_select
+from crescando.query.cut.plan import CutPlan
+from crescando.query.cut.planner import plan_select
 
 __all__ = ["CutPlan", "plan_select"]

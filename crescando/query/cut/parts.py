@@ -21,7 +21,7 @@ from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
 from crescando.query.logical.substitution import used_fields
-from crescando.query.rewrite.simplification import simplified
+from crescando.query.rewrite.rules import simplified, typed_copy
 from crescando.query.typer import TypedColumn, Typing
 
 _Conditions = tuple[tuple[KeyFilter, KeyForm], ...]
@@ -29,6 +29,8 @@ _Conditions = tuple[tuple[KeyFilter, KeyForm], ...]
 
 class Parts:
     """The cut of a query, for the types of some parameter values. It is thread-safe.
+
+    If the query is not `rewritten` yet, the rules are applied for those types.
 
     Attributes
     ----------
@@ -42,10 +44,15 @@ class Parts:
     """
 
     def __init__(
-        self, context: PlanContext, query: plan.Query, values: ParamValues, conditions: Conditions
+        self,
+        context: PlanContext,
+        query: plan.Query,
+        rewritten: plan.Query | None,
+        values: ParamValues,
+        conditions: Conditions,
     ) -> None:
         self.context, self.conditions, typing = context, conditions, Typing(ParamValues(values))
-        self.root = root = simplified(query, typing)
+        self.root = root = typed_copy(rewritten, typing) if rewritten else simplified(query, typing)
         self._omits_columns = _stored_columns(root) < _stored_columns(query)
         cutter = Cutter(context, root, typing, conditions)
         self.fragments = cutter.fragments

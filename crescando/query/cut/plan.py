@@ -1,4 +1,4 @@
-"""Plans a statement that is a query, and runs one that has a remainder."""
+"""Runs a query that has a remainder."""
 
 from __future__ import annotations
 
@@ -10,14 +10,11 @@ from decimal import Decimal
 
 from msgspec.structs import replace
 
-from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
-from crescando.errors import QueryMemoryError, ReadFailedError, StatementError
+from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.template import PLANS_MAX, Params
-from crescando.expressions.draws import DRAWS
-from crescando.expressions.expression import CLOCKS
 from crescando.expressions.parameters import NOW
 from crescando.protocol.requests import ReadOutcome
 from crescando.query.cut.batches import BoundRead, direct_form
@@ -30,22 +27,17 @@ from crescando.query.cut.remainder import Answers
 from crescando.query.cut.schedule import Schedule
 from crescando.query.execute.analytic.extracts import copy_warnings
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin, has_duckdb
-from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.rounds import JoinStatistics
 from crescando.query.execute.merging import UnmergeableError
-from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, measured
+from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, measured, reason_of
 from crescando.query.execute.query_handle import n_rows_of
 from crescando.query.execute.running import StatementRun
-from crescando.query.execute.select import AnalyticPlan, plan_query
+from crescando.query.execute.select import AnalyticPlan
 from crescando.query.logical import plan, walk
-from crescando.query.logical.features import (
-    features,
-)
-from crescando.query.rewrite.simplification import SIMPLIFIABLE
 from crescando.sql.clock import CLOCK, Clock, current_time
 from crescando.sql.constant import Numeral
-from crescando.sql.information_schema import is_system_table
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 _OUT_OF_MEMORY = "53200"
@@ -53,45 +45,9 @@ _OUT_OF_MEMORY = "53200"
 INLINE_ROWS_MAX = 1_024
 """An event loop interprets a remainder itself if the fragments have at most this many rows."""
 
-_REPEATABLE = {*CLOCKS, *DRAWS, "unnest"}
-"""The invocations that have no effect, so that a query can start again after its cut has failed."""
-
 _DECLINED = (*FALLBACK_ERRORS, UnmergeableError, RecursionError)
 
 _DIRECT = Conditions(may_join=True, is_partitioned=False, defers_keys=False)
-
-
-def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) -> SqlPlan:
-    """Plan a statement, or a bound part of it, as one read, as a shared join, or else with a remainder."""
-    whole = plan_query(context, query, is_statement=is_statement)
-    if not isinstance(whole, AnalyticPlan):
-        return whole
-    require_one_state(each.schema for each in walk.scans(whole.logical))
-    if context.dispatcher.execution != "auto":
-        return whole
-    whole.reason = obstacle_to_cut(whole.logical)
-    cut = None if whole.reason else CutPlan(context, whole)
-    with suppress(UnshareableError, UnmergeableError, StatementError):
-        template = JoinTemplate(JoinQuery(whole.logical))
-        if template.is_connected() or not has_duckdb():
-            return SharedJoin(context, template, whole, cut)
-    return cut or whole
-
-
-def obstacle_to_cut(root: plan.Query) -> str | None:
-    """Return why a query cannot be cut, whatever its parameters."""
-    if not (tables := walk.scans(root)):
-        return "it reads no stored table"
-    if any(each.is_served or each.rows or is_system_table(each.schema) for each in tables):
-        return "it reads a system table"
-    for call in walk.invocations(root):
-        is_stable_routine = call.name == "routine" and call.routine and not call.routine.is_volatile
-        if call.name not in _REPEATABLE and not is_stable_routine:
-            return f"it calls {call.routine.name if call.routine else call.name}()"
-    for query in walk.queries(root):
-        if others := features(query) - SIMPLIFIABLE:
-            return f"no rewrite accepts its {min(others).name.lower().replace('_', ' ')}"
-    return None
 
 
 def _type_key(value: object) -> tuple[type, object]:
@@ -117,10 +73,8 @@ def _reveals_ddl(query: plan.Query, parts: Parts) -> bool:
 class _Cut:
     """The parts of a query, with what its recent executions have learned."""
 
-    def __init__(
-        self, context: PlanContext, query: plan.Query, values: ParamValues, conditions: Conditions
-    ) -> None:
-        self.parts = Parts(context, query, values, conditions)
+    def __init__(self, query: plan.Query, parts: Parts) -> None:
+        self.parts = parts
         self.reveals_ddl = _reveals_ddl(query, self.parts)
         self.schedule: Schedule | None = None
 
@@ -186,9 +140,9 @@ class CutPlan(SqlPlan):
     has_only_fragments = False
     """Whether an execution has shown that it copies no tables."""
 
-    def __init__(self, context: PlanContext, uncut: AnalyticPlan) -> None:
+    def __init__(self, context: PlanContext, uncut: AnalyticPlan, rewritten: plan.Query | None) -> None:
         super().__init__(context)
-        self._context, self.uncut = context, uncut
+        self._context, self.uncut, self._rewritten = context, uncut, rewritten
         self._cuts: dict[Hashable, _Cut | str] = {}
         """Each cut, or why there is none."""
         self._constants = ConstantCalls(uncut.logical)
@@ -267,7 +221,7 @@ class CutPlan(SqlPlan):
         except _DECLINED as error:
             if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
                 raise  # Whole tables would need more.
-            return _reason(error)
+            return reason_of(error)
 
     def _read(self, run: StatementRun, values: ParamValues, *, may_join: bool) -> tuple[_Cut, Reading]:
         cut = self._cut(values, may_join=may_join)
@@ -306,12 +260,13 @@ class CutPlan(SqlPlan):
         key = self._key(values, conditions)
         if (cut := self._cuts.get(key)) is None:
             try:
-                cut = _Cut(self._context, self._constants.root, values, conditions)
+                query = self._constants.root
+                cut = _Cut(query, Parts(self._context, query, self._rewritten, values, conditions))
                 if may_join and not conditions.defers_keys:
                     reads = (each.read for each in cut.parts.fragments.values())
                     self._joins = tuple(each for each in reads if isinstance(each, JoinTemplate))
             except (UnshareableError, UnmergeableError) as error:
-                cut = _reason(error)
+                cut = reason_of(error)
             if isinstance(cut, _Cut) and not (cut.parts.fragments and cut.parts.reduces):
                 reasons = [each.reason for each in cut.parts.fragments.values() if each.reason]
                 cut = ", and ".join(["storage can run no part that reduces the rows", *reasons[:1]])
@@ -323,14 +278,14 @@ class CutPlan(SqlPlan):
         )
         return cut
 
-    def obstacle(self, params: Params) -> str | None:
-        """Return why the query runs `uncut` with these parameters, if that is known before any read."""
+    def declined_paths(self, run: StatementRun, params: Params) -> list[str]:
+        """Add why the query runs `uncut` with these parameters, if that is known before any read."""
         try:
             values = self._values(params)
             self._cut(values, may_join=True).parts.remainder.programs.get(values)
         except _DECLINED as error:
-            return _reason(error)
-        return None
+            return [*self.declined, f"No cut: {reason_of(error)}"]
+        return list(self.declined)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the stages and the remainder."""
@@ -358,10 +313,6 @@ class CutPlan(SqlPlan):
         answer = self.uncut.run(run, params)
         total = measured(answer, time.perf_counter() - began)
         return [*self.uncut.explain(run, params), "Ran: DuckDB", f"Total: {total}"]
-
-
-def _reason(error: Exception) -> str:
-    return str(error).partition("\n")[0] or "storage cannot run its parts"
 
 
 def _remainder(run: StatementRun, parts: Parts, values: ParamValues, answers: Answers) -> tuple[Answer, str]:

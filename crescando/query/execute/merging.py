@@ -35,7 +35,6 @@ from crescando.query.logical.errors import NESTING_MAX, naming_errors
 from crescando.query.logical.laziness import indexed_columns, may_fail
 from crescando.query.typer.operators import GenericTyping, Typing
 from crescando.schema import DataType, TableSchema
-from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.constant import Numeral
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
@@ -47,7 +46,6 @@ _MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
 
 _SUM_FORMS = {"widen": "wide", "float8up": "checked"}
 
-_AGGREGATES = {*AGGREGATES, "percentile_cont", "percentile_disc"}
 
 _NULL = Literal(None)
 
@@ -218,7 +216,7 @@ class Select:
         """Return the types of a subquery's columns, unless they depend on parameters or it is invalid."""
         outputs = [each.term for each in query.pipeline.outputs]
         nested = [term for each in walk.queries_in(outputs) for term in each.terms()]
-        if not any(map(_is_typed_by_parameter, outputs + nested)):
+        if not any(map(is_typed_by_parameter, outputs + nested)):
             with suppress(StatementError):
                 return [each.type for each in self.typing.statement(query)]
         raise UnmergeableError("the types of a subquery's outputs are not fixed")
@@ -270,7 +268,7 @@ class Select:
         match target := reference.target:
             case plan.Field():
                 return ResolvedColumn(self.schema.column(target.name))
-            case plan.Aggregation(window=None, order=[], ignores_nulls=False) if target.name in _AGGREGATES:
+            case plan.Aggregation(window=None, order=[], ignores_nulls=False) if target.signature.in_storage:
                 return self._aggregate(target, reference.location)
             case plan.Invocation(name) if name in CLOCKS:
                 return call(name)
@@ -282,12 +280,12 @@ class Select:
 
     def _aggregate(self, target: plan.Aggregation, location: plan.Location) -> Expr:
         name, term = target.name, self.term(target.arguments[0]) if target.arguments else Literal(1)
-        if name in ("sum", "avg"):
+        if target.signature.method == "sum":
             if isinstance(term, Call) and term.op in _SUM_FORMS and len(term.args) == 1:
                 name, term = f"{_SUM_FORMS[term.op]}_{name}", term.args[0]
         elif target.within:
             name = _percentile(target).name
-        if target.is_distinct and name not in ("min", "max"):
+        if target.is_distinct and not target.signature.is_extreme:
             name += "_distinct"
         if is_holistic(name):
             self._admit_holistic()
@@ -358,7 +356,7 @@ _WRITTEN_NAMES = {"first_mode": "mode()", "array_agg": "array_agg() or an aggreg
 def _unsupported(operand: plan.Operand) -> str:
     """Return why storage cannot evaluate an operand."""
     match operand:
-        case plan.Aggregation(window=None) if operand.name in _AGGREGATES:
+        case plan.Aggregation(window=None) if operand.signature.in_storage:
             return f"{operand.name}() has ORDER BY or IGNORE NULLS"
         case plan.Aggregation(window=None) | plan.Invocation():
             return f"storage does not compute {_WRITTEN_NAMES.get(operand.name, operand.name + '()')}"
@@ -386,15 +384,15 @@ def _can_inline(clause: plan.With | None) -> bool:
     return not clause.may_recurse and all(x.is_used and not x.is_materialized for x in clause.tables)
 
 
-def _is_typed_by_parameter(term: Expr) -> bool:
+def is_typed_by_parameter(term: Expr) -> bool:
     """Return whether an expression has a parameter outside its casts and comparisons."""
     if isinstance(term, InList):
         return False
     if isinstance(term, Call):
         is_fixed = term.op == "cast" or term.op in COMPARISON_SYMBOLS
-        return not is_fixed and any(map(_is_typed_by_parameter, term.args))
+        return not is_fixed and any(map(is_typed_by_parameter, term.args))
     if isinstance(term, plan.Reference):
-        return any(map(_is_typed_by_parameter, plan.arguments(term.target)))
+        return any(map(is_typed_by_parameter, plan.arguments(term.target)))
     return bool(walk.parameters([term]))
 
 

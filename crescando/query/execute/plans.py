@@ -84,6 +84,8 @@ class SqlPlan:
         Whether it is a query that `direct_reads` may accept.
     has_run : bool
         Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
+    declined : tuple of str
+        For EXPLAIN, why the planner has taken none of the paths that precede this one.
     """
 
     is_immediate = False
@@ -91,6 +93,7 @@ class SqlPlan:
     needs_duckdb = False
     may_scan = False
     has_run = False
+    declined: tuple[str, ...] = ()
 
     def __init__(self, context: PlanContext) -> None:
         self.catalog, self.is_exact = context.catalog, context.is_exact
@@ -130,6 +133,10 @@ class SqlPlan:
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the execution without starting it."""
         raise NotImplementedError
+
+    def declined_paths(self, run: StatementRun, params: Params) -> list[str]:
+        """Return `declined`, with the reasons that depend on an execution."""
+        return list(self.declined)
 
     def values(self, params: Params | ParamValues) -> ParamValues:
         """Check the caller's parameters against the statement's."""
@@ -234,6 +241,11 @@ def access_paths(run: StatementRun, request: Request, *, skips_log: bool = False
         if plan.is_program and EXPLAINING.get().is_verbose:
             lines += indented(plan.listing)
     return indented(lines or [str(Explanations())])
+
+
+def reason_of(error: Exception) -> str:
+    """Return the line of EXPLAIN for an error that declines a path."""
+    return str(error).partition("\n")[0] or "storage cannot run it"
 
 
 def measured(result: Sized, seconds: float) -> str:

@@ -59,13 +59,14 @@ from crescando.query.execute.plans import (
     RequestPlan,
     SqlPlan,
     access_paths,
+    reason_of,
 )
 from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.query.logical.building import relation_names
 from crescando.query.logical.copying import copied
 from crescando.query.logical.plan import Query
-from crescando.query.rewrite.normalize import normalize
+from crescando.query.rewrite.rules import normalize_forms
 from crescando.query.rewrite.single_evaluation import evaluate_once
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
@@ -86,21 +87,20 @@ def plan_query(context: PlanContext, query: Query, *, is_statement: bool) -> Sql
     if not is_statement:
         context, query = replace(context, is_exact=True), copied(query)
     evaluate_once(query)
-    if context.dispatcher.execution == "auto":
-        normalize(query)
-    return _as_read(context, query, is_statement) or AnalyticPlan(context, query, is_statement=is_statement)
-
-
-def _as_read(context: PlanContext, query: Query, is_statement: bool) -> SqlPlan | None:
-    if context.dispatcher.execution == "auto":
-        with suppress(UnmergeableError):
-            select = Select(query)
-            if not select.names:
-                return _ConstantQuery(context, select)
-            if is_system_table(select.schema):
-                return _SystemQuery(context, select)
-            return TableQuery(context, select, is_lazy=is_statement)  # A part might never run.
-    return None
+    if context.dispatcher.execution != "auto":
+        return AnalyticPlan(context, query, is_statement=is_statement)
+    normalize_forms(query)
+    try:
+        select = Select(query)
+        if not select.names:
+            return _ConstantQuery(context, select)
+        if is_system_table(select.schema):
+            return _SystemQuery(context, select)
+        return TableQuery(context, select, is_lazy=is_statement)  # A part might never run.
+    except UnmergeableError as error:
+        whole = AnalyticPlan(context, query, is_statement=is_statement)
+        whole.declined = (f"No single read: {reason_of(error)}",)
+        return whole
 
 
 class AnalyticPlan(SqlPlan):
@@ -241,7 +241,7 @@ class TableQuery(RequestPlan):
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
         with suppress(UnmergeableError):
             context = self.context_for(catalog)
-            normalize(query := bind(context.parsed, catalog))
+            normalize_forms(query := bind(context.parsed, catalog))
             new = TableQuery(context, Select(query)).guard_names()
             # A view may now read another table. The dispatcher looks up the old one for a further resend.
             if self.schema.name in catalog and not is_system_table(new.schema):
@@ -279,9 +279,9 @@ class _SystemQuery(SqlPlan):
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         # No table's version would reveal that a view has been replaced.
         if select.view is not None:
-            raise UnmergeableError
+            raise UnmergeableError("it reads a system table through a view or subquery")
         if groups and (groups.keys or any(x.term is not None for x in groups.aggregates.values())):
-            raise UnmergeableError
+            raise UnmergeableError("it aggregates a system table")
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         select, values = self._select, self.values(params)

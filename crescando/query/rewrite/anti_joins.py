@@ -7,9 +7,10 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
 from crescando.query.logical.substitution import refresh, used_fields
 from crescando.query.rewrite.join_conditions import required_fields
+from crescando.query.typer import Typing
 
 
-def make_anti_joins(query: plan.Query) -> None:
+def make_anti_joins(query: plan.Query, _: Typing) -> None:
     """NOT EXISTS needs only the distinct keys of the other table, and not every match.
 
     Before: SELECT region FROM shops s LEFT JOIN sales a ON shop = s.id WHERE a.id IS NULL

@@ -89,7 +89,6 @@ def flatten(query: plan.Query, typing: Typing) -> None:
                     query.rewrite(flat.root)
     if query.subqueries:
         _fold_subqueries(query, typing)
-    refresh(query)
 
 
 def _remove_nested_joins(query: plan.Query, typing: Typing) -> None:
@@ -111,6 +110,7 @@ def _remove_nested_joins(query: plan.Query, typing: Typing) -> None:
         typing.source(scan := plan.SubqueryScan.of(inner))
         if is_regular(inner):
             flatten(inner, typing)
+            refresh(inner)
         outer = query.with_root(walk.replaced(query.root, joins[0], scan))
         uses = {x: plan.Reference(y, location) for x, y in zip(columns, scan.fields, strict=True)}
         query.rewrite(Substitution(uses, outer).query(outer).root)

@@ -45,7 +45,8 @@ def make_joins_inner(operator: plan.Unary) -> plan.Unary:
     Before: SELECT price FROM sales LEFT JOIN shops s ON s.id = shop WHERE region = 'north'
     After:  SELECT price FROM sales JOIN shops s ON s.id = shop WHERE region = 'north'
     """
-    if not any(isinstance(each, plan.Join) and each.side == "LEFT" for each in plan.operators(operator)):
+    joins = plan.operators(operator) if isinstance(operator.input, plan.Join) else []
+    if not any(isinstance(each, plan.Join) and each.side == "LEFT" for each in joins):
         return operator
     return replace(operator, input=_inner(operator.input, required_fields(_own_conditions(operator))))
 
@@ -66,7 +67,7 @@ def copy_constants_across_joins(operator: plan.Unary) -> plan.Operator:
     Before: SELECT region, price FROM sales JOIN shops s ON s.id = shop WHERE s.id = 3
     After:  SELECT region, price FROM sales JOIN shops s ON s.id = shop WHERE s.id = 3 AND shop = 3
     """
-    if (steps := walk.join_steps(operator.input)) is None:
+    if not isinstance(operator.input, plan.Join) or (steps := walk.join_steps(operator.input)) is None:
         return operator
     constants: dict[plan.Operand, Expr] = {}
     pairs = []

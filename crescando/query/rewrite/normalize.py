@@ -1,14 +1,8 @@
-"""Rules that remove forms without a meaning of their own.
-
-A rule takes an operator, whose inputs have been rewritten, and returns its replacement. A rule for an operand
-changes it in place, since expressions refer to it.
-"""
+"""Rules that remove forms without a meaning of their own."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from operator import is_
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -22,10 +16,7 @@ from crescando.query.logical.features import (
     Feature,
     has_only,
 )
-from crescando.query.rewrite.join_conditions import copy_constants_across_joins, make_joins_inner
-from crescando.sql.aggregates import AGGREGATES
-
-_EXTREMES = {"bool_and": "min", "every": "min", "bool_or": "max"}
+from crescando.schema import DataType
 
 _SORTED_FOR_READER = (
     SELECTION
@@ -41,32 +32,6 @@ _SORTED_FOR_READER = (
     }
 )
 """A query with only these has the same rows without its sort."""
-
-
-def normalize(root: plan.Query) -> None:
-    """Apply all rules, from the innermost query outwards."""
-    for query in reversed(walk.queries(root)):
-        for operand in query.operands:
-            for rule in RULES.get(type(operand), ()):
-                rule(operand)
-        query.rewrite(walk.transformed(query.root, _rewritten))
-
-
-def _rewritten(operator: plan.Operator) -> plan.Operator:
-    for rule in RULES.get(type(operator), ()):
-        operator = rule(operator)
-    return _with_simpler_joins(operator)
-
-
-def normalize_joins(query: plan.Query) -> None:
-    """Apply the rules for the conditions of joins again, after a query has gained tables or conditions."""
-    query.rewrite(walk.transformed(query.root, _with_simpler_joins))
-
-
-def _with_simpler_joins(operator: plan.Operator) -> plan.Operator:
-    if isinstance(operator, plan.Unary) and isinstance(operator.input, plan.Join):
-        return copy_constants_across_joins(make_joins_inner(operator))
-    return operator
 
 
 def unwrapped(query: plan.Query) -> plan.Query:
@@ -215,7 +180,8 @@ def drop_order_below_groups(groups: plan.GroupBy) -> plan.Operator:
             return replace(scan, query=scan.query.with_root(root))  # Other uses of a view keep its order.
         return scan
 
-    return walk.transformed(groups, unsorted) if all(x.name in AGGREGATES for x in groups.calls) else groups
+    ignores_order = all(each.signature.is_basic for each in groups.calls)
+    return walk.transformed(groups, unsorted) if ignores_order else groups
 
 
 def _unsorted(query: plan.Query) -> plan.Operator:
@@ -280,16 +246,7 @@ def lower_boolean_aggregates(aggregate: plan.Aggregation) -> None:
     Before: SELECT shop, bool_and(price > 1) FROM sales GROUP BY shop
     After:  SELECT shop, min((price > 1)::integer)::boolean FROM sales GROUP BY shop
     """
-    if aggregate.name in _EXTREMES and aggregate.window is None:
-        aggregate.name = _EXTREMES[aggregate.name]
+    signature = aggregate.signature
+    if signature.is_extreme and signature.result is DataType.BOOL and aggregate.window is None:
+        aggregate.name = str(signature.method)
         aggregate.arguments = [call("and", aggregate.arguments[0], True)]  # This still requires a Boolean.
-
-
-RULES: dict[type, list[Callable[[Any], Any]]] = {
-    plan.Subquery: [remove_parentheses, drop_clauses_of_tests, drop_constants_of_exists],
-    plan.Aggregation: [lower_boolean_aggregates],
-    plan.SubqueryScan: [skip_nested_scans],
-    plan.Join: [flip_joins, drop_null_matches, spell_elements],
-    plan.Filter: [spell_memberships, fold_subqueries_without_tables, spell_elements],
-    plan.GroupBy: [drop_order_below_groups],
-}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.expressions.binder.template import Params
-from crescando.query.cut.plan import CutPlan, plan_select
+from crescando.query.cut import CutPlan, plan_select
 from crescando.query.execute.joins.plan import SharedJoin
 from crescando.query.execute.joins.scheduler import JoinScheduler
 from crescando.query.execute.plans import PlanContext, SqlPlan

@@ -23,10 +23,12 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
 from crescando.engine.base import Failed, Partials, Results, Rows
+from crescando.engine.statement.relations import JoinRefusedError, Lack
 from crescando.engine.write_results import Written
 from crescando.errors import (
     ClosedError,
@@ -99,10 +101,17 @@ from crescando.types import MessageKind, ProcessId, Verdict
 CANCELLED_UNSENT = "the operation was cancelled before it was sent"
 
 _POSITION = attrgetter("position")
+
+
+def _join_refused(lack: Lack, _message: str) -> Exception:
+    return JoinRefusedError(lack)
+
+
 _ERRORS: dict[str, Callable[[str], Exception]] = {
     "schema": SchemaChanged,
     CONFLICT: ConflictError,
     "unsupported": PluginError,
+    **{each.name: partial(_join_refused, each) for each in Lack},
 }
 
 

@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 
 from crescando.engine.base import Failed
-from crescando.engine.statement.relations import NOT_STORED
+from crescando.engine.statement.relations import Lack
 from crescando.engine.statement.shape import (
     CallPayload,
     JoinShape,
@@ -214,7 +214,8 @@ class DeliveryDecoder:
                 operation = None
             if self._absent and operation is not None and self._lacks_tables(operation.shape):
                 position = at if reads_at is None else reads_at
-                self._fail(sender, Failed(number, position, scopes[scope], "unsupported", (), NOT_STORED))
+                lack = Lack.NOT_STORED
+                self._fail(sender, Failed(number, position, scopes[scope], lack.name, (), lack.value))
                 continue
             if operation is not None and high - low <= LARGE_BYTES:
                 plain.append(operation)

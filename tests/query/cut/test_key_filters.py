@@ -38,7 +38,7 @@ REDUCED = {
         f"SELECT buyer, {NOTES.format('code = o.code')} FROM orders o ORDER BY buyer LIMIT 6",
         48,
     ),
-    "an unused lateral join": ("SELECT count(note) FROM last_lines", 1),
+    "an unused lateral join": ("SELECT count(note), rank() OVER () FROM last_lines", 1),
     **{
         f"keys of {name}": (
             f"SELECT {NOTES.format(f'l.{name} = o.{name}')} FROM orders o WHERE buyer = 7",

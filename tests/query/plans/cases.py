@@ -3,7 +3,7 @@
 import ast
 import re
 from datetime import date
-from itertools import islice
+from itertools import dropwhile, islice
 from pathlib import Path
 from random import Random
 
@@ -77,7 +77,9 @@ def _without_details(lines):
 
 def _described(store, name, query):
     lines = _without_details(store.sql(f"EXPLAIN {query}").column("QUERY PLAN"))
-    return "\n".join([f"-- {name}", query, "", *lines]) + "\n"
+    verbose = store.sql(f"EXPLAIN VERBOSE {query}").column("QUERY PLAN")
+    logical = dropwhile(lambda line: line != "Logical plan:", verbose)
+    return "\n".join([f"-- {name}", query, "", *lines, *logical]) + "\n"
 
 
 def plans(store):

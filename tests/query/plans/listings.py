@@ -36,7 +36,7 @@ def open_shop():
 
 def listing(store, query):
     lines = store.sql(f"EXPLAIN VERBOSE {query}").column("QUERY PLAN")
-    return "\n".join(lines).partition("\nFallback:")[0]
+    return "\n".join(lines).partition("\nLogical plan:")[0].partition("\nFallback:")[0]
 
 
 def listings(store):

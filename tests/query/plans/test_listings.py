@@ -94,7 +94,7 @@ def test_nulls_and_row_errors_do_not_fail_a_listing(store, condition):
 def test_only_a_plain_explain_in_the_own_dialect_keeps_the_released_on_clause():
     with crescando.open() as own:
         own.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
-        query = "SELECT count(*) FROM t LEFT JOIN t u ON u.id = t.n WHERE t.id > 5"
+        query = "SELECT count(u.n) FROM t LEFT JOIN t u ON u.id = t.n WHERE t.id > 5"
         plain, verbose = (str(own.sql(f"EXPLAIN {each} {query}")) for each in ("", "VERBOSE"))
 
     assert "where t.id > 5\n    Left join t on col('t.n') == col('t.id')" in plain

@@ -4,8 +4,9 @@ from collections import Counter
 import pytest
 
 import crescando
-from crescando.query.rewrite import normalize
+from crescando.query.rewrite.rules import RULES
 from tests.query.plans.cases import PLANS, examples, fill_for_examples, plans
+from tests.query.rules import name_of
 
 EXAMPLES = examples()
 REPEATABLE = [name for name, (query, _) in EXAMPLES.items() if not re.search("random|nextval", query)]
@@ -24,10 +25,8 @@ def test_the_plans_are_those_that_were_reviewed(store):
     assert plans(store).splitlines() == PLANS.read_text("utf-8").splitlines(), hint
 
 
-def test_each_normalizing_rule_has_an_example():
-    rules = {f"normalize.{rule.__name__}" for each in normalize.RULES.values() for rule in each}
-
-    assert rules <= EXAMPLES.keys()
+def test_each_listed_rule_has_an_example():
+    assert set(map(name_of, RULES)) <= EXAMPLES.keys()
 
 
 @pytest.mark.parametrize("name", EXAMPLES)

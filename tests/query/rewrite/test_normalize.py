@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from crescando.query.rewrite import normalize
+from crescando.query.rewrite import normalize, rules
 from tests.sql.paths import in_duckdb, in_storage
 
 EXISTS = "SELECT id FROM shops s WHERE EXISTS (SELECT 1 FROM sales WHERE shop = s.id {})"
@@ -42,8 +42,9 @@ def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
     for query in CASES[rule]:
         assert Counter(in_storage(store, query)) == Counter(in_duckdb(store, query)), query
 
-    for kind, rules in normalize.RULES.items():
-        monkeypatch.setitem(normalize.RULES, kind, [each for each in rules if each is not rule])
+    # Some typed rules would have the same effect, but do not accept every query.
+    others = [each for each in rules.RULES if each.when is rules.Pass.FORMS and each.function is not rule]
+    monkeypatch.setattr(rules, "RULES", others)
     for query in CASES[rule]:
         assert "DuckDB" in store.sql(f"EXPLAIN {query}").rows()[0][0], query
 
@@ -59,7 +60,7 @@ def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
     ],
 )
 def test_conditions_simplify_joins(store, clauses, planned):
-    query = f"SELECT count(*) FROM sales a {clauses}"
+    query = f"SELECT count(region) FROM sales a {clauses}"
 
     assert planned in repr(store.sql(f"EXPLAIN {query}"))
     assert in_storage(store, query).rows() == in_duckdb(store, query).rows()

@@ -17,7 +17,7 @@ from crescando.engine.join_plan import JoinPlan
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_SHARED, decode_copy
+from crescando.engine.statement.relations import JoinRefusedError, Lack, decode_copy
 from crescando.engine.statement.shape import Column, Operation
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_scalars
@@ -27,10 +27,6 @@ from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, ProcessId
 
 COPY_BYTES_MAX = 256 << 20
 """The memory limit of an engine's copies of tables; the least recently used is evicted."""
-
-
-class JoinRefusedError(Exception):
-    """The engine lacks rows that a join needs. The message is one of those in `statement.relations`."""
 
 
 class TableCopy:
@@ -100,9 +96,9 @@ class JoinReads:
         if coverage(ranges, FULL_RING) != WHOLE and (missing := plan.placement.remote - set(shape.copies)):
             references = plan.placement.references
             if missing & references and coverage(ranges, REFERENCE_RANGE) != WHOLE:
-                raise JoinRefusedError(NOT_SHARED)
+                raise JoinRefusedError(Lack.NOT_SHARED)
             if missing - references and not _holds_rows(plan, own, ranges):
-                raise JoinRefusedError(NOT_LOCAL)
+                raise JoinRefusedError(Lack.NOT_LOCAL)
         triples = zip(shape.copies, sent[::2], sent[1::2], strict=True)
         copies = [self._copy(operation.sender, plan.schemas[x], token, data) for x, token, data in triples]
         states = {}
@@ -112,7 +108,7 @@ class JoinReads:
                 or copy.schema != plan.schemas[table]
                 or not copy.columns.keys() >= plan.stored[table]
             ):
-                raise JoinRefusedError(COPY_MISSING)
+                raise JoinRefusedError(Lack.COPY_MISSING)
             states[~table] = copy.state(frozenset(plan.stored[table]))
         return states
 
@@ -159,5 +155,5 @@ def read_stamp(read: Operation, schemas: Mapping[int, TableSchema], stamps: dict
 def refusal_kind(error: Exception) -> str:
     """Return the `Failed.kind` for an error of planning or admitting a join."""
     if isinstance(error, JoinRefusedError):
-        return "unsupported"
+        return error.lack.name
     return "schema" if isinstance(error, StaleShape) else "invalid"

@@ -157,7 +157,7 @@ class BoundJoin:
 
 
 class JoinTemplate:
-    """A query with its cached `BoundJoin` for each case.
+    """A query with its cached `BoundJoin` for each case. Its statement was `written` with some tables.
 
     Attributes
     ----------
@@ -167,9 +167,10 @@ class JoinTemplate:
         Equal for the statements that are likely to have one shape.
     """
 
-    def __init__(self, query: JoinQuery) -> None:
+    def __init__(self, query: JoinQuery, written: Sequence[TableSchema] = ()) -> None:
         self.query = query
         self.schemas = {x.source.id: x.source for x in query.all_tables if isinstance(x.source, TableSchema)}
+        self._assumed = {each.id: each.version for each in written if each.id not in self.schemas}
         self._bound: dict[Hashable, BoundJoin] = {}
         self._gathers: bool | None = None
         self._groups = groups = GroupClauses(query) if query.is_grouped or query.is_distinct else None
@@ -194,13 +195,6 @@ class JoinTemplate:
     def require_connected(self) -> None:
         """Raise `UnshareableError` unless equalities connect its tables, whatever their types."""
         self._outline_tree(dict.fromkeys(self.schemas, ASSUMED_ROWS))
-
-    def is_connected(self) -> bool:
-        """Return whether equalities connect its tables, whatever their types."""
-        with suppress(UnshareableError):
-            self.require_connected()
-            return True
-        return False
 
     def may_multiply_rows(self) -> bool:
         """Return whether it can have more rows than any of its tables."""
@@ -293,4 +287,5 @@ class JoinTemplate:
             names=-1,
             relation=root.encode(),
             tables=tuple(self.schemas),
+            assumed=tuple(self._assumed.items()),
         )

@@ -47,7 +47,9 @@ def run_locally(run: StatementRun, template: JoinTemplate, values: ParamValues) 
             raise run.expired()
         return ()
 
-    join = Operation(len(fetched) << 32, _SENDER, 0, bound.plan.shape, parameters, (FULL_RING,))
+    join = Operation(
+        len(fetched) << 32, _SENDER, 0, replace(bound.plan.shape, assumed=()), parameters, (FULL_RING,)
+    )
     return finish(_outcome(engine.execute([join], check_running), fetched[0][0].position))
 
 

@@ -41,6 +41,7 @@ from crescando.query.execute.plans import (
     SqlPlan,
     access_paths,
     indented,
+    reason_of,
 )
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan
@@ -160,6 +161,14 @@ class SharedJoin(SqlPlan):
             own = join_lines(run, self.template, self.values(params))
             return [*own, "Fallback:", *indented(lines), f"executor: {self._executor()}"]
         return lines
+
+    def declined_paths(self, run: StatementRun, params: Params) -> list[str]:
+        """Add why the join cannot run with these parameters and the present table sizes."""
+        try:
+            join_lines(run, self.template, self.values(params))
+        except FALLBACK_ERRORS as error:
+            return [*self.declined, f"No shared join: {reason_of(error)}"]
+        return list(self.declined)
 
     def _executor(self) -> str:
         copies = ", with copies of tables" if self._statistics.expects_copies else ""

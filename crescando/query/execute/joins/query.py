@@ -100,11 +100,13 @@ class JoinQuery(Select):
         outer: JoinQuery | None = None,
         typing: Typing | None = None,
         wanted: RowsWanted | None = None,
+        *,
+        was_join: bool = False,
     ) -> None:
         self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
         self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
-        self._needs_join = False
+        self._needs_join = was_join
         self._uncorrelated: list[Expr] = []
         super().__init__(query, outer, typing)
         if outer is None and not (self.names and (len(self.all_tables) > 1 or self._needs_join or wanted)):

@@ -22,7 +22,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.guard import GUARD
 from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.relations import COPY_MISSING, NOT_LOCAL, NOT_SHARED, NOT_STORED
+from crescando.engine.statement.relations import JoinRefusedError, Lack
 from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, encode_parameters
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.memory.guard import ClientGuard
@@ -44,7 +44,7 @@ RENEWAL_S = 0.5
 ATTEMPTS = 4
 """Batches with copies after which a join runs in DuckDB. Each may reach other replicas."""
 
-_LACKS = NOT_LOCAL, NOT_SHARED, NOT_STORED
+_LACKS = Lack.NOT_LOCAL, Lack.NOT_SHARED, Lack.NOT_STORED
 """The refusals that ask for copies, from the fewest tables to the most."""
 
 _COUNT = (Aggregate("count", None, "n"),)
@@ -56,7 +56,7 @@ class JoinStatistics:
     def __init__(self) -> None:
         self.copies = Copies()
         self._sizes: dict[int, tuple[int, float]] = {}
-        self._refusal, self._renewing_s = ("", 0.0), 0.0
+        self._refusal, self._renewing_s = (Lack.NOT_LOCAL, 0.0), 0.0
 
     @staticmethod
     def of(session: Dispatcher) -> JoinStatistics:
@@ -94,7 +94,7 @@ class JoinStatistics:
             sizes[table] = known[table][0]
         return sizes
 
-    def note_refusal(self, reason: str) -> None:
+    def note_refusal(self, reason: Lack) -> None:
         """Remember why a storage process has refused a join."""
         self._refusal = reason, time.monotonic() + CHOICE_S
 
@@ -108,10 +108,10 @@ class JoinStatistics:
         reason, _ = self._refusal
         if not self.expects_copies:
             return set()
-        if reason == NOT_STORED:
+        if reason == Lack.NOT_STORED:
             return set(bound.schemas) - {bound.shape.table}
         placement = bound.plan.placement
-        return placement.remote if reason == NOT_SHARED else placement.remote - placement.references
+        return placement.remote if reason == Lack.NOT_SHARED else placement.remote - placement.references
 
 
 @dataclass(eq=False, slots=True)
@@ -192,12 +192,12 @@ class JoinRound:
                 read.sent = pending
             self.cancel_unwanted()
             yield from reversed(sent)
-            refusals = {str(each.exception()) for each in sent}
-            is_repeated = COPY_MISSING in refusals
+            refusals = {x.lack for each in sent if isinstance(x := each.exception(), JoinRefusedError)}
+            is_repeated = Lack.COPY_MISSING in refusals
             for reason in filter(refusals.__contains__, _LACKS):
                 self._statistics.note_refusal(reason)
             for read, pending in zip(reads, sent, strict=True):
-                if str(pending.exception()) not in (*_LACKS, COPY_MISSING):
+                if not isinstance(pending.exception(), JoinRefusedError):
                     _finish(read, pending)
 
     def _bind(self, sizes: dict[int, int]) -> None:

@@ -1,4 +1,4 @@
-"""Applies the rules that make a whole plan read only what it needs, before it is cut."""
+"""Rules that spell out what a query leaves implicit, so that the later ones can rely on it."""
 
 from __future__ import annotations
 
@@ -7,55 +7,21 @@ from msgspec.structs import replace
 from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import evaluated_queries, outputs_of, with_outputs
-from crescando.query.logical.features import (
-    ORDINARY_SELECT,
-    SET_OPERATIONS,
-    Feature,
-    has_only,
-)
+from crescando.query.logical.building import outputs_of, with_outputs
 from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.regularity import is_regular
-from crescando.query.logical.substitution import refresh, used_fields
-from crescando.query.rewrite.anti_joins import make_anti_joins
-from crescando.query.rewrite.flattening import flatten
-from crescando.query.rewrite.normalize import normalize_joins, unwrapped
-from crescando.query.rewrite.pruning import prune
-from crescando.query.rewrite.pushdown import push_filters
-from crescando.query.rewrite.unsharing import unshared
+from crescando.query.logical.substitution import used_fields
+from crescando.query.rewrite.normalize import unwrapped
 from crescando.query.typer import Typing
 
-SIMPLIFIABLE = ORDINARY_SELECT | SET_OPERATIONS | {Feature.VALUES, Feature.INFERRED_GROUPS}
-"""What a plan can have at any depth, since the rules move conditions and columns between its queries."""
 
+def add_select_list(query: plan.Query, typing: Typing) -> None:
+    """Turn a query in parentheses into that query, or into a SELECT if it has clauses of its own.
 
-def simplified(query: plan.Query, typing: Typing) -> plan.Query:
-    """Return an equivalent plan, or raise the query's type errors. `typing` then has the columns of both."""
-    if any(not table.is_used for each in walk.queries(query) for table in walk.common_tables(each)):
-        typing.statement(query)
-    root = unshared(query)
-    typing.statement(root)
-    for each in evaluated_queries(root):
-        _add_select_list(refresh(each), typing)
-        _add_determined_keys(each)
-        if _is_ordinary_select(each):
-            flatten(each, typing)
-    for each in reversed(evaluated_queries(root)):
-        if _is_ordinary_select(each):
-            normalize_joins(each)
-            make_anti_joins(each)
-            push_filters(each, typing)
-    prune(root, typing)
-    typing.forget_queries()
-    return root
-
-
-def _is_ordinary_select(query: plan.Query) -> bool:
-    return query.pipeline.project is not None and has_only(query, ORDINARY_SELECT) and is_regular(query)
-
-
-def _add_select_list(query: plan.Query, typing: Typing) -> None:
-    """Turn a query in parentheses into that query, or into a SELECT if it has clauses of its own."""
+    Before: (SELECT id FROM sales ORDER BY price, id LIMIT 9) UNION (SELECT id FROM shops) ORDER BY 1
+    After:  SELECT id FROM ((SELECT id FROM sales ORDER BY price, id LIMIT 9) UNION SELECT id FROM shops) u
+            ORDER BY 1
+    """
     pipeline = query.pipeline
     if pipeline.project or not isinstance(scan := pipeline.source, plan.SubqueryScan):
         return
@@ -69,7 +35,7 @@ def _add_select_list(query: plan.Query, typing: Typing) -> None:
         query.rewrite(with_outputs(query, outputs).root)
 
 
-def _add_determined_keys(query: plan.Query) -> None:
+def add_determined_keys(query: plan.Query, _: Typing) -> None:
     """Group by the columns that a primary key determines, since a fragment has no such key.
 
     Before: SELECT region, count(*) FROM shops s JOIN sales ON shop < s.id GROUP BY s.id

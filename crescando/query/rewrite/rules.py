@@ -1,0 +1,152 @@
+"""The planner's rules in their order, and the driver that applies them before a path is chosen."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from enum import Enum, auto
+from functools import partial
+from typing import Any, NamedTuple, get_args
+
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import evaluated_queries
+from crescando.query.logical.features import ORDINARY_SELECT, SET_OPERATIONS, Feature, has_only
+from crescando.query.logical.regularity import is_regular
+from crescando.query.logical.substitution import refresh
+from crescando.query.rewrite import (
+    anti_joins,
+    completion,
+    flattening,
+    join_conditions,
+    normalize,
+    pruning,
+    pushdown,
+)
+from crescando.query.rewrite.unsharing import unshared
+from crescando.query.typer import Typing
+
+
+class Pass(Enum):
+    """A walk over the queries of a plan, each of which gets all rules of the pass in turn."""
+
+    FORMS = auto()
+    """From the innermost query outwards, in every plan. There are no types yet."""
+    OUTWARDS = auto()
+    """The same in a typed copy, in which each subquery has one reader."""
+    INWARDS = auto()
+    ROOT = auto()
+    """Only the outermost query, for a rule that walks the plan itself."""
+
+
+class Rule(NamedTuple):
+    """A function and the kind of its `subject`, which determines how it is called.
+
+    For an operator, it returns the replacement. It changes an operand in place, and likewise a query, with
+    which it also receives the `Typing`. A rule that `needs_select` sees only ordinary, regular SELECTs.
+    """
+
+    when: Pass
+    function: Callable[..., Any]
+    subject: Any = plan.Query
+    needs_select: bool = False
+
+    @property
+    def name(self) -> str:
+        """Its name in EXPLAIN and in tests."""
+        return self.function.__name__
+
+
+RULES = [
+    Rule(Pass.FORMS, normalize.remove_parentheses, plan.Subquery),
+    Rule(Pass.FORMS, normalize.drop_clauses_of_tests, plan.Subquery),
+    Rule(Pass.FORMS, normalize.drop_constants_of_exists, plan.Subquery),
+    Rule(Pass.FORMS, normalize.lower_boolean_aggregates, plan.Aggregation),
+    Rule(Pass.FORMS, normalize.skip_nested_scans, plan.SubqueryScan),
+    Rule(Pass.FORMS, normalize.flip_joins, plan.Join),
+    Rule(Pass.FORMS, normalize.drop_null_matches, plan.Join),
+    Rule(Pass.FORMS, normalize.spell_memberships, plan.Filter),
+    Rule(Pass.FORMS, normalize.fold_subqueries_without_tables, plan.Filter),
+    Rule(Pass.FORMS, normalize.spell_elements, plan.Filter | plan.Join),
+    Rule(Pass.FORMS, normalize.drop_order_below_groups, plan.GroupBy),
+    Rule(Pass.FORMS, join_conditions.make_joins_inner, plan.Unary),
+    Rule(Pass.FORMS, join_conditions.copy_constants_across_joins, plan.Unary),
+    Rule(Pass.OUTWARDS, completion.add_select_list),
+    Rule(Pass.OUTWARDS, completion.add_determined_keys),
+    Rule(Pass.OUTWARDS, flattening.flatten, needs_select=True),
+    Rule(Pass.INWARDS, join_conditions.make_joins_inner, plan.Unary, needs_select=True),
+    Rule(Pass.INWARDS, join_conditions.copy_constants_across_joins, plan.Unary, needs_select=True),
+    Rule(Pass.INWARDS, anti_joins.make_anti_joins, needs_select=True),
+    Rule(Pass.INWARDS, pushdown.push_filters, needs_select=True),
+    Rule(Pass.ROOT, pruning.prune),
+]
+
+SIMPLIFIABLE = ORDINARY_SELECT | SET_OPERATIONS | {Feature.VALUES, Feature.INFERRED_GROUPS}
+"""What a typed plan can have at any depth, since the rules move conditions and columns between queries."""
+
+Observer = Callable[[Rule, plan.Query, Typing | None, Callable[[], None]], None]
+"""Receives a rule, the whole plan, its types if it has any, and the function that applies the rule."""
+
+OBSERVER: ContextVar[Observer | None] = ContextVar("observer of rules", default=None)
+
+
+def normalize_forms(root: plan.Query) -> None:
+    """Apply the first pass in place."""
+    _run(Pass.FORMS, root, walk.queries(root)[::-1], None)
+
+
+def simplified(query: plan.Query, typing: Typing) -> plan.Query:
+    """Return a copy after the other passes, or raise a type error. `typing` then has the copy's columns."""
+    root = typed_copy(query, typing)
+    _run(Pass.OUTWARDS, root, evaluated_queries(root), typing)
+    _run(Pass.INWARDS, root, evaluated_queries(root)[::-1], typing)
+    _run(Pass.ROOT, root, [root], typing)
+    typing.forget_queries()
+    return root
+
+
+def typed_copy(query: plan.Query, typing: Typing) -> plan.Query:
+    """Return a copy whose queries can be changed in place, or raise a type error."""
+    if any(not table.is_used for each in walk.queries(query) for table in walk.common_tables(each)):
+        typing.statement(query)
+    root = unshared(query)
+    typing.statement(root)
+    return root
+
+
+def _run(when: Pass, root: plan.Query, queries: Sequence[plan.Query], typing: Typing | None) -> None:
+    rules, observer = [each for each in RULES if each.when is when], OBSERVER.get()
+    for query in queries:
+        if when is Pass.OUTWARDS:
+            refresh(query)  # Its subqueries have changed.
+        is_select, operators = False, plan.operators(query.root)
+        for rule in rules:
+            if rule.needs_select and not (is_select := is_select or _is_ordinary_select(query)):
+                continue
+            if query.root is not operators[-1]:
+                operators = plan.operators(query.root)
+            if observer is None:
+                _apply(rule, query, operators, typing)
+            else:
+                observer(rule, root, typing, partial(_apply, rule, query, operators, typing))
+
+
+def _is_ordinary_select(query: plan.Query) -> bool:
+    return query.pipeline.project is not None and has_only(query, ORDINARY_SELECT) and is_regular(query)
+
+
+_OPERANDS = get_args(plan.Operand)
+
+
+def _apply(rule: Rule, query: plan.Query, operators: Sequence[plan.Operator], typing: Typing | None) -> None:
+    """Apply a rule to all its subjects in one query, and derive again what depends on them."""
+    function, subject = rule.function, rule.subject
+    if subject is plan.Query:
+        function(query, typing)
+    elif subject in _OPERANDS:
+        for operand in query.operands:
+            if type(operand) is subject:
+                function(operand)
+    elif any(isinstance(each, subject) for each in operators):
+        query.rewrite(walk.transformed(query.root, lambda x: function(x) if isinstance(x, subject) else x))
+    if typing is not None and query.root is not operators[-1]:
+        refresh(query)
