@@ -97,6 +97,9 @@ class _SortOrder(NamedTuple):
 
 
 # Shared initial values, because every string constant gets a dictionary of its own.
+_SORT_OVERHEAD = 512
+"""The fixed cost of a sort, as a number of strings."""
+
 _NO_BYTES: U8 = np.zeros(0, np.uint8)
 _NO_RANKS: I32 = np.zeros(0, np.int32)
 _NOT_SORTED = _SortOrder(np.zeros(0, np.int32), np.zeros(0, np.uint64))
@@ -105,13 +108,15 @@ _NOT_SORTED = _SortOrder(np.zeros(0, np.int32), np.zeros(0, np.uint64))
 class Lineage:
     """Identifies the dictionaries in which equal codes mean equal strings: one and its views."""
 
-    __slots__ = ("__weakref__", "is_transient", "results")
+    __slots__ = ("__weakref__", "is_transient", "n_ranked", "results")
 
     def __init__(self) -> None:
         self.results: dict[Any, Any] = {}
         """The entries of `functions.cache`, which are freed with the last of those dictionaries."""
         self.is_transient = False
         """Whether it holds an intermediate result, whose functions are not worth caching."""
+        self.n_ranked = 0
+        """The cost, in strings, that `Dictionary.ranks_among` has spent to avoid sorting all of them."""
 
 
 class Dictionary:
@@ -475,6 +480,21 @@ class Dictionary:
         self.descriptor.clear()
         self._table = table
         self._n_hashed = n
+
+    def ranks_among(self, codes: NDArray[Any]) -> I32:
+        """Return ranks that order some codes among themselves, and mean nothing beside other ranks.
+
+        It sorts only their strings, until such calls have cost a fair part of sorting the dictionary.
+        """
+        spent = self.lineage.n_ranked + len(codes) + _SORT_OVERHEAD
+        if 2 * spent > self.n_strings - len(self._sorted.order) or not len(codes):
+            ranks: I32 = self.ranks()[codes]
+            return ranks
+        self.lineage.n_ranked = spent
+        used, index = np.unique(codes, return_inverse=True)
+        ranks = np.empty(len(used), np.int32)
+        ranks[sort_slices(self._heap, *self._slices(used))] = np.arange(len(used))
+        return ranks[index]
 
     def ranks(self) -> I32:
         """Return each code's rank in sort order. The caller must not modify the array."""

@@ -459,7 +459,7 @@ class Accumulator:
         """Return the row of each group's extreme, or of each of its distinct values, ordered by group."""
         if self._function == "count_distinct":
             return factorise([groups, *equality_keys(value)])[0]
-        return extreme_rows(groups, n_groups, value.keys(), greatest=self._function == "max")
+        return extreme_rows(groups, n_groups, value.local_keys(), greatest=self._function == "max")
 
     def _maybe_reduce(self) -> None:
         if self._function in DISTINCT_SUMS:

@@ -92,6 +92,10 @@ class Value:
             return ranks
         return order_keys(self.data)
 
+    def local_keys(self) -> NDArray[Any]:
+        """Like `keys`, for comparisons only between its own rows, which can be much cheaper."""
+        return self.get_dictionary().ranks_among(self.data) if self.type.is_textual else self.keys()
+
     def known(self) -> Mask:
         """Return a mask of the rows that are neither NULL nor ERROR."""
         shape = self.data.shape
@@ -272,7 +276,7 @@ def empty(kind: DataType) -> Value:
 
 def sort_keys(value: Value, *, is_descending: bool) -> list[I64]:
     """Return integer sort columns, most significant first. NULL sorts first in ascending order."""
-    keys = value.keys().astype(np.int64, copy=False)
+    keys = value.local_keys().astype(np.int64, copy=False)
     if value.valid is None:
         return [~keys if is_descending else keys]
     valid = value.valid.astype(np.int64)

@@ -424,3 +424,18 @@ def test_both_sets_of_kernels_find_the_same_places(seed: int, dtype: Any) -> Non
         assert ordered[first:last] == found
     for one, other in zip(search_order(*arguments), (low, high), strict=True):
         assert np.array_equal(one, other)
+
+
+def test_a_few_codes_are_ranked_without_sorting_the_dictionary_until_that_pays():
+    rng = np.random.default_rng(3)
+    strings = [f"a long common prefix {n}" for n in rng.permutation(10_000)]
+    dictionary, is_sorted = Dictionary(strings), []
+
+    for _ in range(12):
+        codes = rng.integers(0, 200, 100)
+        ranks = dictionary.ranks_among(codes)
+        assert [strings[x] for x in codes[ranks.argsort()]] == sorted(strings[x] for x in codes)
+        assert len(set(ranks)) == len(set(codes))
+        is_sorted.append(len(dictionary._sorted.order) > 0)
+
+    assert (is_sorted[0], is_sorted[-1]) == (False, True)
