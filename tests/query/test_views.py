@@ -93,7 +93,7 @@ DEFINITIONS = {x: (y, z) for x, y, z in re.findall(r"CREATE VIEW (\w+) (\(.*?\))
         ("SELECT id FROM orders WHERE user_id IN (SELECT id FROM adults)", JOIN),
         ("SELECT id FROM users u WHERE NOT EXISTS (SELECT * FROM large WHERE user_id = u.id)", JOIN),
         ("SELECT o.id, seven, next FROM orders o LEFT JOIN adults a ON a.id = o.user_id", DUCKDB),
-        ("SELECT u.id FROM users u LEFT JOIN sales s ON s.name = u.name WHERE s.id IS NULL", DUCKDB),
+        ("SELECT u.id FROM users u LEFT JOIN sales s ON s.name = u.name WHERE s.id IS NULL", JOIN),
         ("SELECT id FROM owners WHERE name IS NULL UNION SELECT 0", DUCKDB),
         ("SELECT count(*), max(total) FROM totals", JOIN),
         ("SELECT * FROM totals JOIN users ON id = user_id", JOIN),
@@ -154,7 +154,7 @@ def with_queries(definitions, query):
         ("SELECT * FROM (SELECT id + ? AS n FROM users)", DUCKDB),
         ("SELECT * FROM (SELECT id, id FROM users WHERE id < ?)", SCAN),
         ("WITH u AS MATERIALIZED (SELECT id FROM users WHERE id < ?) SELECT * FROM u", DUCKDB),
-        ("WITH u AS (SELECT id FROM users) SELECT id FROM users WHERE id < ?", DUCKDB),
+        ("WITH u AS (SELECT id FROM users) SELECT id FROM users WHERE id < ?", JOIN),
         (
             "SELECT id FROM users u WHERE id IN (SELECT * FROM (SELECT id FROM top WHERE id < age + ?))",
             DUCKDB,
