@@ -56,6 +56,10 @@ class CatalogRequests(ConfigRequests):
         self.catalog_changes: set[Future[Any]] = set()  # DDL requests that have not completed.
         self._tables: Catalog = {}
         self._stored = EMPTY_CATALOG
+        self.sole_config: Callable[[], StoreConfig | None] = lambda: None
+        """Returns the configuration of the only router, if that runs in this process."""
+        self._cached_config: StoreConfig | None = None
+        """A result of `sole_config` whose catalog is the cached one."""
         super().__init__(core, loop, transport, ended)
 
     def catalog(self) -> Catalog:
@@ -69,6 +73,9 @@ class CatalogRequests(ConfigRequests):
     def refresh_catalog(self) -> Future[Catalog]:
         """Fetch the leader's catalog and cache it."""
         done: Future[Catalog] = Future()
+        if self._has_current_catalog():
+            done.set_result(self._tables)
+            return done
 
         def accept(catalog: Catalog, *, is_last: bool) -> bool:
             resolve(done, catalog)
@@ -76,6 +83,12 @@ class CatalogRequests(ConfigRequests):
 
         self._schedule(partial(self._poll_catalog, done, accept), done)
         return done
+
+    def _has_current_catalog(self) -> bool:
+        """Return whether the leader would send the cached catalog, even after the pending requests."""
+        if self._cached_config is None or self._closed or self._futures or self._operations:
+            return False
+        return self._cached_config is self.sole_config()
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         """Create a table; the result is its schema with catalog ids."""
@@ -192,6 +205,8 @@ class CatalogRequests(ConfigRequests):
     def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
         def update_and_check(config: StoreConfig, *, is_last: bool) -> bool:
             self._set_catalog(config)
+            current = self.sole_config()
+            self._cached_config = current if current and current.catalog == config.catalog else None
             return check(self._tables, is_last=is_last)
 
         self._poll_config(done, update_and_check)

@@ -170,7 +170,7 @@ class Cluster(Administration):
         core = self._assembly.client(self._loop.call(make), self.routers())
         backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, core.me))
         backend.read_refusal, backend.reserves = self._read_refusal, self._reserves
-        backend.store_failure = self._failure
+        backend.store_failure, backend.sole_config = self._failure, self._routers.sole_config
         if (replica := self._processes.sole_replica) is not None:
             backend.read_directly, backend.scan_directly = replica.read, replica.scan
             backend.watch_directly = replica.watch

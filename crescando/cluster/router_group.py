@@ -18,6 +18,7 @@ from crescando.consensus.quorum import Membership
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
 from crescando.protocol.discovery import is_transient
 from crescando.routing.ecast.router import Router
+from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
 
@@ -34,6 +35,7 @@ class RouterGroup:
         self._loop = loop
         self._seed = seed
         self._removed: set[ProcessId] = set()  # Removed on request, and so not restarted.
+        self._started: list[ProcessId] = []
 
     def start(self, me: ProcessId) -> None:
         """Start a router; called in the loop's thread."""
@@ -46,6 +48,15 @@ class RouterGroup:
                 self.start(self._processes.next_incarnation(me))
 
         self._processes.run(core, ended=ended)
+        self._started.append(me)
+
+    def sole_config(self) -> StoreConfig | None:
+        """Return the current configuration if one router runs and no other ever has; for any thread."""
+        if len(self._started) != 1:
+            return None
+        process = self._processes[self._started[0]]
+        core = process.core
+        return core.mseq.config if process.is_running and isinstance(core, Router) else None
 
     def members(self) -> tuple[ProcessId, ...]:
         """Return the members after the latest change; called in the loop's thread."""

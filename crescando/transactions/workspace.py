@@ -123,8 +123,13 @@ class Workspace:
             else:
                 kind = KeyedOverlay if schema.primary_key else KeylessOverlay
                 overlay = kind(layout, ReadSet(self.sender), locker)
+            overlay.has_all_rows = self._is_empty(schema) and not schema.primary_key
             self.overlays[schema.name] = overlay
         return overlay
+
+    def _is_empty(self, schema: TableSchema) -> bool:
+        """Return whether the transaction has created a table, and has stored no rows in it."""
+        return self.draft is not None and schema.id in self.draft.empty_tables
 
     def overlay_for(self, request: Request) -> Overlay:
         """Return the overlay of a request's table."""

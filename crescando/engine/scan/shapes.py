@@ -115,7 +115,7 @@ class Shapes:
     def forget_programs_of(self, table: int) -> bool:
         """Drop those that read a table, and return whether any others remain."""
         self.kept.forget(table)
-        entries = list(self._entries.values())
+        entries = [each for each in list(self._entries.values()) if each.prepared]
         for each in entries:
             if table in dict(each.versions):
                 each.prepared = None

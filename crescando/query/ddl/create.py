@@ -60,7 +60,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
         answer = plan_row_source(context, bind(context.parsed, context.catalog, node.expression)).run(
             run, params
         )
-        outputs = _outputs(replace(context.parsed, tree=node.expression.copy()), answer, context.catalog)
+        outputs = _outputs(context, answer)
     schema = with_initial_access(_schema(node, name, outputs, context.catalog), context.catalog, role)
     for key in schema.enforced:
         if isinstance(key, ForeignKey) and key.table in context.catalog:
@@ -80,21 +80,28 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
         raise
     if answer is not None:
         _fill(run, name, answer)
+        run.n_created_rows = len(answer)
 
 
-def _outputs(query: Parsed, answer: Answer, catalog: Catalog) -> tuple[ColumnDef, ...]:
+def _outputs(context: PlanContext, answer: Answer) -> tuple[ColumnDef, ...]:
     """Return the query's columns. A plain string column keeps its declared type."""
     declared = [""] * len(answer.names)
-    with suppress(StatementError):  # A parameter may not fit the type that is assumed for it.
-        declared = [
-            each.declared if each.type is DataType.STRING else "" for each in describe(query, catalog)
-        ]
+    node = context.parsed.tree
+    typed = {n for n, each in enumerate(_column_elements(node)) if "to" in each.args}
+    if any(kind is DataType.STRING and n not in typed for n, kind in enumerate(answer.types)):
+        with suppress(StatementError):  # A parameter may not fit the type that is assumed for it.
+            described = describe(replace(context.parsed, tree=node.expression.copy()), context.catalog)
+            declared = [each.declared if each.type is DataType.STRING else "" for each in described]
     columns = zip(answer.names, answer.types, declared, strict=True)
     return tuple(ColumnDef(name, kind, declared=spelling) for name, kind, spelling in columns)
 
 
+def _column_elements(node: Node) -> list[Node]:
+    return [each for each in node.expressions if each.key == "add column"]
+
+
 def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Catalog) -> TableSchema:
-    columns = [each for each in node.expressions if each.key == "add column"]
+    columns = _column_elements(node)
     spare = ColumnDef("", DataType.STRING)  # The insertion reports that the query has too few columns.
     types = [
         x.args["to"].value if "to" in x.args else (*outputs[n : n + 1], spare)[0]

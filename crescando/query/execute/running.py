@@ -53,6 +53,7 @@ class StatementRun:
         "is_atomic",
         "is_ddl",
         "may_change",
+        "n_created_rows",
         "planned_for",
         "table_locks",
         "timeout_s",
@@ -69,6 +70,7 @@ class StatementRun:
         """Where its work in DuckDB waits for its turn; by default that starts at once."""
         self.table_locks: TableLocks | None = None
         """The locks that a write has taken before its reads."""
+        self.n_created_rows: int | None = None
         self._step: Any = None  # The handle or `Cancellation` of the current step.
 
     @property
@@ -140,6 +142,11 @@ class StatementHandle(_Handle[Any]):
     def __del__(self) -> None:
         if not self._is_read and not self._dispatcher.is_forked:
             self._future.add_done_callback(_log_failure)
+
+    @property
+    def n_created_rows(self) -> int | None:
+        """The number of rows with which CREATE TABLE AS has filled its table; otherwise None."""
+        return self._run.n_created_rows
 
     @ends_work
     def cancel(self) -> None:

@@ -329,9 +329,14 @@ class Statement:
         return self._body, []
 
 
-def check_syntax(text: str) -> None:
-    """Raise an error, with SQLSTATE 42601 or 0A000 only if the statement fails whatever the tables are."""
-    Statement(text)
+def check_syntax(text: str) -> str:
+    """Return the kind of a statement. Raise 42601 or 0A000 only if it fails whatever the tables are."""
+    return Statement(text).kind
+
+
+def is_definition(text: str) -> bool:
+    """Return whether a statement begins like DDL. It can still be a command of the server."""
+    return _first_word(text) in _DEFINITIONS
 
 
 def _too_deep() -> PostgresError:

@@ -62,6 +62,8 @@ class Draft:
     ----------
     is_used : bool
         Whether the store has been asked to hold anything.
+    empty_tables : set of int
+        The tables that the transaction has created, and of which the store has no rows yet.
     error : CrescandoError or None
         Why the transaction cannot continue.
     """
@@ -76,6 +78,7 @@ class Draft:
         self._rows = BufferedRows(sender, overlays, self.catalog)
         self.dispatcher = DraftDispatcher(self._home, self)
         self._saved = WeakSet[Definitions]()
+        self.empty_tables: set[int] = set()
         self._process = self._backend.process
         self._mutex = threading.RLock()
         self.is_used = self._is_closed = self._is_copying = False
@@ -103,6 +106,7 @@ class Draft:
             key if new is None or key in before else self._create(new, new.name): new
             for key, new in changes.tables.items()
         }
+        self.empty_tables |= tables.keys() - before.keys()
         self._update(Definitions(tables, changes.originals))
 
     def _prepare(self, before: dict[int, TableSchema], changes: Definitions) -> bool:
@@ -226,6 +230,7 @@ class Draft:
     def _settle(self, name: str) -> None:
         """Give a held table stored rows that include its buffered writes, and that nobody else needs."""
         table, overlays = self.catalog.current()[name], self._rows.overlays
+        self.empty_tables.discard(table.id)
         self._bypass_snapshot([table.id])
         if self._is_private(table.id):
             with self._uninterrupted():

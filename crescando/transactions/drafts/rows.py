@@ -93,12 +93,14 @@ class BufferedRows:
     def flush(self, name: str, target: TableSchema) -> Steps[int]:
         """Apply a table's buffered writes to a hidden table, which has the rows that they were made for."""
         overlay = self.overlays[name]
-        return Ending(self._sender, [overlay]).claiming(self._write(overlay.log, target))
+        return Ending(self._sender, [overlay]).claiming(
+            self._write([bound_to(x, target) for x in overlay.log])
+        )
 
-    def _write(self, log: list[Request], target: TableSchema) -> Steps[int]:
+    def _write(self, log: list[Request]) -> Steps[int]:
         position = 0
         for start in range(0, len(log), FLUSHED_MAX):
-            for each in self._sender.send([bound_to(x, target) for x in log[start : start + FLUSHED_MAX]]):
+            for each in self._sender.send(log[start : start + FLUSHED_MAX]):
                 yield each
                 # Another session has changed the original before it was locked.
                 if any(count.rejected for count in each.result().counts):
@@ -108,16 +110,17 @@ class BufferedRows:
 
     def for_commit(self) -> Steps[tuple[list[RecordedRead], list[Request]]]:
         """Flush the hidden tables, and return the reads and writes of the others."""
+        hidden = {name: x for name, x in self.overlays.items() if self._catalog.is_new(x.layout.schema.id)}
+        log = [bound_to(write, each.layout.schema) for each in hidden.values() for write in each.log]
+        yield from Ending(self._sender, list(hidden.values())).claiming(self._write(log))
+        for name in hidden:
+            del self.overlays[name]
         writes = []
-        for name, overlay in list(self.overlays.items()):
-            if self._catalog.is_new((schema := overlay.layout.schema).id):
-                yield from self.flush(name, schema)
-                del self.overlays[name]
-                continue
+        for overlay in list(self.overlays.values()):
             for each in (overlay, *overlay.probes.values()):
                 yield from each.compact_reads()
             self._keep_reads(overlay)
-            writes += [bound_to(each, schema) for each in overlay.writes()]
+            writes += [bound_to(each, overlay.layout.schema) for each in overlay.writes()]
         reads = []
         for read in self._reads:
             assert read.check.schema is not None

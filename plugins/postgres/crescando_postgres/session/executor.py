@@ -20,7 +20,6 @@ from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.diagnosis import concerns_value
 from crescando.sql.postgres.statements import Translated
-from crescando.sql.printer import quoted_name
 from crescando.sql.tree import Node, Parsed
 from crescando_postgres import catalog, messages
 from crescando_postgres.access.checks import tree_of
@@ -361,19 +360,15 @@ class Executor:
             transaction.open()
         self.interrupts.is_changing = not transaction.is_open
         clock = owned_by(self.settings.clock, owner)
-        await self.interrupts.wait(self._submit(plan, parameters, self._session(plan), clock))
+        handle = self._submit(plan, parameters, self._session(plan), clock)
+        await self.interrupts.wait(handle)
         if transfer:
             await self._change_access(AccessCommand(translated.tag, transfer))
         if translated.tag != "SELECT":
             return Result(translated.tag)
         ending = [each.value for each in scan(plan.text, POSTGRES) if each.kind == "word"][-3:]
-        if translated.target not in before and ending != ["with", "no", "data"]:
-            # The tag has the number of rows, which the store does not return. The table exists in any case.
-            with suppress(CrescandoError):
-                [(n,)] = await self._store.sql_nowait(
-                    f"SELECT count(*) FROM {quoted_name(translated.target)}"
-                )
-                return Result(f"SELECT {n}")
+        if handle.n_created_rows is not None and ending != ["with", "no", "data"]:
+            return Result(f"SELECT {handle.n_created_rows}")
         return Result("CREATE TABLE AS")
 
     async def _change_access(self, command: AccessCommand) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from crescando.sql.parser.copy import Copy
-from crescando.sql.postgres.statements import check_syntax
+from crescando.sql.postgres.statements import check_syntax, is_definition
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.scripts import ScriptStatement
 from crescando_postgres.errors import PgError, within
@@ -23,14 +23,13 @@ def check_script(statements: list[ScriptStatement], translator: PostgresTranslat
 
     def check(text: str) -> None:
         kind = ""
-        with suppress(PgError):  # The translation is cached, so a statement that has one is parsed only once.
-            kind = translator.translate(text, schemas).kind
-        if kind == "other":
+        if not is_definition(text):
+            with suppress(PgError):  # The translation is cached, so the statement is parsed only once.
+                kind = translator.translate(text, schemas).kind
+        if (kind or check_syntax(text)) == "other":
             for part in _parts(text):
                 with within(text, part):
                     check(part)
-        elif kind in ("", "ddl"):
-            check_syntax(text)
 
     for statement, start in statements:
         try:
