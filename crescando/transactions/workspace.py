@@ -185,7 +185,7 @@ class Workspace:
     def confirm(self, schema: TableSchema) -> Steps[None]:
         """Raise `SchemaChanged` if the first statement on a table is outdated, although it reads no row."""
         overlay = self.overlays.get(schema.name)
-        if self.sender.snapshot is None and not (overlay and overlay.is_used):
+        if self.sender.snapshot is None and not (overlay and overlay.is_used) and not self._is_empty(schema):
             layout = layout_of(self.home, schema)
             if self.locker is not None:
                 after, nothing = self.locker.read_after(schema.id), layout.nothing

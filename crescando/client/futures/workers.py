@@ -27,6 +27,9 @@ _EXIT_WAIT_S = 2.0
 
 SPARES_MAX = 32
 
+LINGER_S = 0.05
+"""In a server, a thread that cannot become a spare waits this long for the next statement of a script."""
+
 
 class _Worker(threading.Thread):
     """A thread of a `WorkerPool`."""
@@ -60,6 +63,11 @@ class _Spares:
         """Keep threads after their work, until `release`."""
         with self._lock:
             self._owners.add(owner)
+
+    @property
+    def are_wanted(self) -> bool:
+        """Whether any owner keeps threads."""
+        return bool(self._owners)
 
     def release(self, owner: object = None) -> None:
         """Remove an owner, or else all of them, and end the idle threads."""
@@ -108,12 +116,16 @@ class WorkerPool:
         self._lock = threading.Lock()
         self._waiting: deque[tuple[Future[Any], Callable[[], Any]]] = deque()
         self._n_threads = 0
+        self._submitted: threading.Condition | None = None
+        """Wakes the only thread of a sequential pool while it lingers."""
         self.is_sequential = size == 1
 
     def submit(self, future: Future[T], function: Callable[[], T]) -> None:
         """Complete `future` with the function's result, unless it is cancelled before its turn."""
         with self._lock:
             self._waiting.append((future, function))
+            if self._submitted is not None:
+                self._submitted.notify()
         self._start_worker()
 
     def resize(self, change: int) -> None:
@@ -138,6 +150,9 @@ class WorkerPool:
         """Run the waiting functions, as one of the pool's threads."""
         while True:
             with self._lock:
+                if not self._waiting and self.is_sequential and not self.is_daemon and SPARES.are_wanted:
+                    self._submitted = self._submitted or threading.Condition(self._lock)
+                    self._submitted.wait(LINGER_S)
                 if not self._waiting or self._n_threads > self._size:
                     self._n_threads -= 1
                     return
@@ -147,6 +162,7 @@ class WorkerPool:
                     future.set_result(function())
                 except BaseException as error:  # noqa: BLE001  # The waiter receives it.
                     future.set_exception(error)
+            del future, function  # A lingering thread must not retain a result.
 
 
 @contextmanager

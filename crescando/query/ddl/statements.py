@@ -8,6 +8,7 @@ from dataclasses import replace
 from crescando.catalog.names import namespace_of
 from crescando.client.data.answer import Answer
 from crescando.client.execution import temporary
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.query import views
@@ -19,7 +20,7 @@ from crescando.query.ddl.create import create_table
 from crescando.query.ddl.locks import lock_tables
 from crescando.query.ddl.qualifiers import with_stored_names
 from crescando.query.execute.plans import PlanContext, SqlPlan
-from crescando.query.execute.running import StatementRun
+from crescando.query.execute.running import COMPLETED, StatementHandle, StatementRun
 from crescando.schema import DataType, TableSchema
 from crescando.sql.parser.reuse import REUSE
 from crescando.sql.tree import Node, Parsed
@@ -95,6 +96,13 @@ class Definition(SqlPlan):
         self.parsed = context.parsed
         self._context, self._key = context, context.parsed.tree.key
         self.is_write = self._key in _CHANGES or self._key == "create table"
+
+    def try_submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle | None:
+        """Complete maintenance at once. It has no effect, and PostgreSQL's binder has checked its names."""
+        if not (self._context.is_postgres and self._key in ("analyze", "reindex", "vacuum")):
+            return None
+        dispatcher.check_usable()
+        return StatementHandle(StatementRun(dispatcher, 0.0), COMPLETED)
 
     def run(self, run: StatementRun, params: Params) -> Answer | None:
         values = self.values(params)

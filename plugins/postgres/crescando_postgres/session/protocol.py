@@ -434,7 +434,8 @@ class Session:
         if tag:
             self._output.write(messages.command_complete(tag))
         if not is_last:
-            await self._output.drain()
+            if len(self._output.buffer) >= CHUNK_BYTES:
+                await self._output.drain()
             await asyncio.sleep(0)  # Commands never wait, so a long script would keep the loop.
             self._activity.transaction_s = self._activity.transaction_s or time()
 
