@@ -389,6 +389,8 @@ class Processes:
 
         def deliver() -> None:
             self._n_scanning -= n_cycles
+            if n_cycles and self.sole_replica is not None and self.sole_replica.has_waiting_scans:
+                cast(Storage, hosted.core).on_waiting_scan()
             if error is None:
                 self._finish(hosted, pump, result)
             else:

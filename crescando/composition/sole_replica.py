@@ -128,6 +128,11 @@ class SoleReplica:
             self._n_skipped[id(shape)] = SKIPPED_SEARCHES
         return rows
 
+    @property
+    def has_waiting_scans(self) -> bool:
+        """Whether scans wait for the replica to open."""
+        return bool(self._postponed)
+
     def runs_inline(self, work: CycleWork, engine: Engine) -> bool:
         """Return whether a cycle should run in the loop, flush included. No other process waits for that."""
         is_quick = self._is_sole and work.is_small and self._cycle_s < INLINE_S

@@ -14,6 +14,7 @@ from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
+from crescando.roles.storage import maintenance
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork
 from crescando.roles.storage.scheduler.deferred import Slice
@@ -121,6 +122,30 @@ def test_a_scan_waits_for_the_cycle_that_logs_a_write(store, observer, pool, mon
     is_early = future.done()
     may_end.set()
     assert (future.result(), is_early, observer.n_answered) == ([(7, 7)], has_bug, before + 1)
+
+
+@pytest.mark.parametrize("store", [True], indirect=True)
+def test_a_checkpoint_pauses_for_scans(store, observer, pool, monkeypatch):
+    read, processes = reader(store, observer, QUERIES["read"]), store.cluster._processes
+    (storage,) = (each.core for each in processes.values() if isinstance(each.core, Storage))
+    has_begun, may_end, run = threading.Event(), threading.Event(), maintenance.MaintenanceWork.run
+
+    def held(*arguments, **options):
+        has_begun.set()
+        may_end.wait(WAIT_S)
+        return run(*arguments, **options)
+
+    monkeypatch.setattr(maintenance.MaintenanceWork, "run", held)
+    monkeypatch.setattr(maintenance, "ACTIVE_S", WAIT_S)
+    checkpoint = pool.submit(store.cluster.checkpoint)
+    assert has_begun.wait(WAIT_S)
+    storage._pacer = pacer = maintenance.MaintenancePacer(storage.limits.copy_s)  # It knows of no clients.
+    scan = pool.submit(read)
+    until(lambda: processes.sole_replica.has_waiting_scans, "the scan arrives")
+    may_end.set()
+    checkpoint.result()
+    assert scan.result() == [(0, 0)]
+    assert pacer.due_s > 0
 
 
 def busy_process(position, has_empty_queue):

@@ -414,6 +414,11 @@ class Storage:
         if self.persistence is not None and result.journal is not None:
             self.persistence.on_executed(result.journal)
 
+    def on_waiting_scan(self) -> None:
+        """Record that a scan which bypasses the log waits for the running cycle, so clients are active."""
+        if self._cycle_budget is None:
+            self._pacer.on_operations(0.0, self._now_s)
+
     def _on_maintained(self, now_s: float) -> None:
         self._pacer.on_maintenance(now_s - self._busy_since_s, now_s)
         for job in self._size_requests:
