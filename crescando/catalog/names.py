@@ -175,10 +175,17 @@ def namespace_of(name: str, catalog: Container[str]) -> Namespace:
     marker = marker_of(name)
     if marker == DATABASE_ENTRY:
         return Namespace(name.removeprefix(marker))
-    if "." not in name or not (found := _PREFIX.match(name, len(marker))):
-        return PUBLIC
+    namespace = _namespace_at(name, len(marker)) if "." in name else None
+    return namespace if namespace and namespace.has_prefix_in(catalog) else PUBLIC
+
+
+@lru_cache(maxsize=4096)
+def _namespace_at(name: str, start: int) -> Namespace | None:
+    """Parse the prefix of a name. Each change of the catalog does so for all entries."""
+    if not (found := _PREFIX.match(name, start)):
+        return None
     namespace = Namespace(*map(_unquoted, found.groups(DATABASE)))
-    return namespace if namespace.prefix == found[0] and namespace.has_prefix_in(catalog) else PUBLIC
+    return namespace if namespace.prefix == found[0] else None
 
 
 def local_name_of(name: str, catalog: Container[str]) -> str:

@@ -344,7 +344,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def _inherited_counters(self, tables: Sequence[TableSchema]) -> tuple[Counter, ...]:
         """Return the counters; a copy that replaces a table takes over those that it has not set itself."""
-        successors = self.successors(tables)
+        successors = self.successors(tables) if self.counters else {}
         moved = (x._replace(table=successors[x.table]) for x in self.counters if x.table in successors)
         return tuple(sorted({(x.table, x.column): x for x in (*moved, *self.counters)}.values()))
 

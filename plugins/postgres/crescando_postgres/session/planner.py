@@ -121,7 +121,8 @@ class Planner:
     async def refresh(self) -> Schemas:
         """Fetch the schemas; the cached ones may lack another server's DDL."""
         self._interrupts.check()
-        return await self._interrupts.run(self._store.schemas_nowait())
+        fetched = self._store.schemas_nowait()
+        return await (fetched if fetched.done() else self._interrupts.run(fetched))
 
     def _translate(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan:
         return self._settings.clock.run(self._plan, text, declared, schemas)
