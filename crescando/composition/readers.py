@@ -236,7 +236,7 @@ class Readers:
             return False
         same = [x for each in self._waiting[:] if each.reads[0][0] is shape for x in each.executions[:1]]
         # Those that await a result cost nothing, and the next is likely to join them.
-        if not same or any(each.binding.wait for each in same):
+        if not same or any(each.binding.is_wait_over is not None for each in same):
             return False
         return executors.takes_log(same[0].prepared, len(same))
 

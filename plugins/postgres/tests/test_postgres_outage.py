@@ -2,6 +2,7 @@
 
 import psycopg
 
+from crescando.backend.catalog import CatalogRequests
 from crescando.backend.config import ConfigRequests
 from crescando.errors import NoQuorumError
 
@@ -33,6 +34,7 @@ def test_outage_is_not_a_missing_object(fresh_server, monkeypatch):
         monkeypatch.context() as patch,
     ):
         connection.execute("CREATE TABLE flights (id int PRIMARY KEY)")
+        patch.setattr(CatalogRequests, "_has_current_catalog", lambda _: False)  # As with remote routers.
         patch.setattr(ConfigRequests, "_fetch_config", lambda _, done, __: done.set_exception(outage))
         for statement in STATEMENTS:
             for is_prepared in (False, True):

@@ -1,6 +1,7 @@
 """With default thresholds, refreshes scan little, share one computation, and stay within their memory."""
 
 import itertools
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import numpy as np
@@ -8,6 +9,9 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.composition.readers import Readers
+from crescando.engine.parallel import SERIAL
+from crescando.engine.scan import executors
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.reuse import awaiting, refresh
 from crescando.errors import QueryMemoryError
@@ -64,6 +68,17 @@ def finish(executions):
     for _ in range(2 * awaiting.POLLS_MAX):
         advance(executions, 1_000_000)
     return [sorted(rows_of(each.results[0][0])) for each in executions]
+
+
+def test_scans_that_await_a_result_are_no_crowd(store, engine, monkeypatch):
+    executions, readers = begun(store, engine, executors.TEAM), Readers(1, SERIAL, print)
+    readers._waiting = [SimpleNamespace(reads=[(TOTALS,)], executions=[each]) for each in executions]
+    monkeypatch.setattr(executors, "takes_log", lambda *_: True)
+    assert readers.is_crowded(TOTALS)
+    for each in executions:
+        each.proceed()
+    assert not readers.is_crowded(TOTALS)
+    finish(executions)
 
 
 @pytest.mark.parametrize(
