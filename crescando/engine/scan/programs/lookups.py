@@ -19,6 +19,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask
 from crescando.engine.expressions.repeats import skeleton
 from crescando.engine.expressions.values import Value
+from crescando.engine.functions.registry import FAMILY_OF
 from crescando.engine.functions.vectors import interpreted
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import calls_in
@@ -38,6 +39,10 @@ ENTRIES_MAX, STRING_ENTRIES_MAX = 1 << 18, 1 << 22
 _AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 16, 1 << 10
 """Each miss also fills entries in advance, four times as many as the one before, up to these numbers.
 Check with ``bench-functions``."""
+
+_PARSED_PER_AHEAD = 8
+"""A run of JSON documents is filled ahead by one for so many needed ones, since parsing those beyond the end
+of a scanned period costs more than the suspensions that it saves."""
 
 _DENSE_MIN = 1 << 7
 """So many missing entries in a run show that the scan needs most of the following ones too.
@@ -124,6 +129,8 @@ class MemoLookup:
         ranges = [(x.operand.low, x.operand.high, x.operand.is_nullable, x.grain) for x in digits]
         self._name = msgspec.msgpack.encode((without_indexes, ranges, scale, is_key))
         is_interpreted = any(map(interpreted, calls_in([on_digits])))
+        has_json = any(FAMILY_OF.get(each.op) == "json" for each in calls_in([on_digits]))
+        self._parses_documents = has_json and documents is not None
         self._ahead_max = _INTERPRETED_AHEAD_MAX if is_interpreted else _AHEAD_MAX
 
     def emit(self, assembler: Assembler) -> Operand:
@@ -248,9 +255,12 @@ class MemoLookup:
         is_run = missing[-1] - missing[0] < 4 * len(missing)
         is_dense = is_run and len(missing) >= _DENSE_MIN
         n_ahead_max = _AHEAD_MAX if is_dense else self._ahead_max
-        memo.n_ahead = min(max(4 * memo.n_ahead, 8 * len(missing)), n_ahead_max)
+        n_filled = memo.n_ahead = min(max(4 * memo.n_ahead, 8 * len(missing)), n_ahead_max)
+        if is_dense and self._parses_documents:
+            memo.n_ahead = min((memo.n_dense + len(missing)) // _PARSED_PER_AHEAD, n_ahead_max)
+            n_filled = len(missing) + memo.n_ahead
         if is_dense and not binding.is_join:
-            self._count_dense(memo)
+            self._count_dense(memo, n_filled)
         first = int(missing[-1]) + 1 if is_run else memo.cursor
         if not is_run:
             memo.cursor = first + memo.n_ahead
@@ -260,9 +270,9 @@ class MemoLookup:
             exists &= digit.exists(binding, numbers)
         return indices[exists]
 
-    def _count_dense(self, memo: Memo) -> None:
+    def _count_dense(self, memo: Memo, n_filled: int) -> None:
         """Leave the shape to cycles if its executions keep filling large memos."""
-        n_before, memo.n_dense = memo.n_dense, memo.n_dense + memo.n_ahead
+        n_before, memo.n_dense = memo.n_dense, memo.n_dense + n_filled
         if n_before < _LARGE_ENTRIES <= memo.n_dense:
             self._facts.large_memos[self._term] += 1
             if self._facts.large_memos[self._term] > _LARGE_MEMOS_MAX:
