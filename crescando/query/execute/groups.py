@@ -13,7 +13,6 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Resent, merged_groups
-from crescando.engine.expressions.ties import ties_of
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.shape import Column, ColumnRef, FirstGroups, Kind, Projection, Shape
@@ -29,11 +28,12 @@ from crescando.expressions.expression import (
     with_children,
 )
 from crescando.expressions.values.columns import take
-from crescando.expressions.values.spellings import canonical_column, sortable_column
+from crescando.expressions.values.spellings import canonical_column
 from crescando.memory.pool import POOL, SMALL_BYTES
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultPage
-from crescando.protocol.result_block import FEW_ROWS, TupleBlock
+from crescando.protocol.result_block import TupleBlock
 from crescando.query.execute.bounds import row_bounds
+from crescando.query.execute.late_sort_keys import sort_column
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.laziness import may_fail
@@ -268,30 +268,12 @@ class GroupClauses:
         for term, is_descending, source, is_null_test in self._sort_keys:
             if source is None:
                 assert rows is not None
-                breaks_ties = keys and is_costly_key(term) and rows.n_rows > FEW_ROWS
-                column = _tie_breaker(term, keys, rows, n_wanted) if breaks_ties else rows.compute(term)
-                keys.append((column, is_descending))
+                keys.append((sort_column(term, keys, rows, n_wanted), is_descending))
             elif not is_null_test:
                 keys.append((sources[source], is_descending))
             elif (valid := sources[source].valid) is not None:
                 keys.append((Column(DataType.BOOL, ~valid), is_descending))
         return keys
-
-
-def _tie_breaker(
-    term: Expr, earlier: Sequence[tuple[Column, bool]], rows: RowEvaluator, n_wanted: int | None
-) -> Column:
-    """Compute a costly sort key. It is arbitrary where the earlier ones decide."""
-    rows.compute(term.children()[0])  # The string can fail in any row.
-    words = [
-        word
-        for column, is_descending in earlier
-        for word in sort_keys(from_column(sortable_column(column)), is_descending=is_descending)
-    ]
-    ties = ties_of(words, rows.n_rows, n_wanted)
-    if not len(ties.rows):
-        return Column(DataType.INT64, ties.places)
-    return take(rows.take(ties.rows).compute(term), ties.places)
 
 
 def _draws(term: Expr) -> bool:

@@ -47,6 +47,7 @@ from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.effects import plan_effects
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.late_outputs import LateOutputs
+from crescando.query.execute.late_sort_keys import LateSortKeys
 from crescando.query.execute.merging import (
     Select,
     UnmergeableError,
@@ -187,11 +188,15 @@ class TableQuery(RequestPlan):
         template = Template(Kind.READ, select.where, tuple(("", term) for _, term in items))
         if select.order_by:
             template, self._order = with_sort_keys(template, select.order_by, select.schema)
-        return replace(template, outputs=(*items, *template.outputs[self._n_outputs :]))
+        outputs = (*items, *template.outputs[self._n_outputs :])
+        self._late_keys = LateSortKeys(outputs, () if select.has_limit else self._order, self._n_outputs)
+        return replace(template, outputs=tuple(self._late_keys.outputs))
 
     def _finisher(self, values: ParamValues, offset: int, limit: int | None) -> Finish[Answer]:
         if self._groups is None:
             finish = rows_answer(self._n_outputs, self._order, offset, limit)
+            if self._late_keys.terms:
+                finish = partial(self._late_keys.finish, offset)
             return partial(self._late.finish, finish, values) if self._late else finish
         if self._groups.is_count and not offset and limit != 0:
             return partial(count_row_answer, self._groups.names)

@@ -28,9 +28,10 @@ def rarely_needed_keys(query: plan.Query, type_of: Callable[[Expr], DataType]) -
     return [
         term
         for at, term in enumerate(terms)
-        if is_costly_key(term) and any(_rarely_ties(type_of(walk.without_aliases(x))) for x in terms[:at])
+        if is_costly_key(term) and any(rarely_ties(type_of(walk.without_aliases(x))) for x in terms[:at])
     ]
 
 
-def _rarely_ties(kind: DataType) -> bool:
+def rarely_ties(kind: DataType) -> bool:
+    """Return whether a type is usual for times and measurements, as opposed to categories."""
     return kind in TIMESTAMPS or (kind.is_numeric and not kind.is_integer)

@@ -2,11 +2,13 @@
 
 from random import Random
 
+import psycopg
 import pytest
 from test_postgres_follow_meaning import LOCALES, differences, follow  # noqa: F401
 
 import crescando
-from crescando.engine.functions import collations
+from crescando.engine.functions import collations, json_vectors
+from tests.engine.compiled import using
 from tests.scale import full_only, scaled
 
 TABLE = r"""
@@ -76,7 +78,10 @@ def sort(rng):
         return term + rng.choice(["", " DESC", " NULLS FIRST", " DESC NULLS LAST"])
 
     first, string = rng.choice(["at", "n", "g", "exact"]), rng.choice(["s", "upper(s)", "s || g"])
-    order, limit = f"{key(first)}, {key(string)}", rng.choice(["", "LIMIT 5", "LIMIT 40 OFFSET 7", "LIMIT 0"])
+    order, limit = (
+        f"{key(first)}, {key(string)}",
+        rng.choice(["", "LIMIT 5", "LIMIT 40 OFFSET 7", "LIMIT 0", "OFFSET 3"]),
+    )
     rows = rng.choice(
         ["t", "t", "(SELECT * FROM t WHERE id < 0) t", "t JOIN (SELECT id FROM t) o USING (id)"]
     )
@@ -107,6 +112,7 @@ def test_only_tied_or_returned_strings_get_a_key(follow, monkeypatch):  # noqa: 
     queries = [
         "SELECT DISTINCT ON (id / 2) id FROM t ORDER BY id / 2, exact DESC, u",
         "SELECT u FROM t GROUP BY u ORDER BY max(at), u LIMIT 2",
+        "SELECT id FROM t ORDER BY exact DESC, u",
     ]
     assert differences(pair, queries) == []
     assert 0 < len(calls) < 10
@@ -123,3 +129,51 @@ def test_a_document_that_is_stored_as_written_is_normalized_within_a_built_one()
         ):
             query = f"SELECT jsonb_build_array(d), jsonb_agg(d) OVER () FROM ({rows}) x (n, d) WHERE n = 1"
             assert store.sql(query).rows() == [('[{"a": 2, "bb": 1}]',) * 2]
+
+
+@pytest.mark.real_thresholds
+def test_a_scan_of_a_period_parses_few_documents_beyond_it(monkeypatch):
+    sliced, sizes = json_vectors.distinct_slices, []
+    monkeypatch.setattr(json_vectors, "distinct_slices", lambda x: sizes.append(len(x.data)) or sliced(x))
+    with using("numba"), crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY, d jsonb)")
+        store.sql("INSERT INTO t SELECT i, jsonb_build_object('a', i) FROM generate_series(1, 20000) i")
+        query = "SELECT sum((d ->> 'a')::int) FROM t WHERE id BETWEEN 5000 AND 5999"
+        assert store.sql(query).rows() == [(sum(range(5000, 6000)),)]
+    assert 1000 <= sum(sizes) < 1500
+
+
+def test_lists_and_builders_take_parameters_and_can_be_stored(source_server, fresh_server):
+    patterns = ["a%", "%b", "NULL", "", "{,}", r"x\_", '"', " é"]
+    listed, places = ", ".join(f"'{each}'" for each in patterns), ", ".join(["%s"] * len(patterns))
+    script = f"""
+        CREATE TABLE w (s text CHECK (s LIKE ANY (ARRAY[{listed}])),
+            d jsonb DEFAULT jsonb_build_array(1, 'a'));
+        CREATE VIEW v AS SELECT jsonb_build_object('ss', s, 'd', d)
+            FROM w WHERE s ILIKE ANY (ARRAY[{listed}]);
+        INSERT INTO w SELECT unnest(ARRAY['ab', 'NULL', '', '{{,}}', 'x_', '"', ' é', NULL])"""
+    statements = [
+        (f"SELECT s, reverse(s) NOT LIKE ALL (ARRAY[{places}]) FROM w", patterns),
+        ("SELECT s, reverse(s) LIKE ANY (%s::text[]) FROM w", [[None, *patterns]]),
+        ("SELECT s, s ~ ANY ('{^a,c,d,e,f,g,h,L$}'), 'b' ~ ALL ('{b,b,b,b,b,b,.}') FROM w", None),
+        (
+            "UPDATE w SET d = jsonb_build_object(%s::text, %s::text, 'n', %s, 'd', d) RETURNING d",
+            ["kk", None, 1e20],
+        ),
+        ("SELECT v::text FROM v", None),
+        ("SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = 'w_s_check'", None),
+    ]
+    with (
+        source_server.database() as database,
+        database.connect() as theirs,
+        psycopg.connect(fresh_server.url, autocommit=True) as ours,
+    ):
+        for each in (ours, theirs):
+            each.execute(script)
+            with pytest.raises(psycopg.errors.CheckViolation):
+                each.execute("INSERT INTO w VALUES ('xy')")
+            with pytest.raises(psycopg.errors.InvalidRegularExpression):
+                each.execute("SELECT s ~ ANY ('{c,d,e,f,g,h,(}') FROM w")
+        for statement in statements:
+            given, expected = (sorted(map(repr, each.execute(*statement))) for each in (ours, theirs))
+            assert given == expected, statement
