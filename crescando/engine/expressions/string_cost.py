@@ -16,6 +16,7 @@ from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.functions import GROWING as GROWING
+from crescando.engine.functions.series import SeriesSize
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.engine.statement.shape import Apply, Parameter, Term
 
@@ -76,7 +77,11 @@ class _Estimate:
         if not term.type.is_textual:
             return 0.0
         size: Any = _FORMATTED_MAX if term.op == "cast" else 0.0
-        if term.op in FUNCTIONS and (estimate := FUNCTIONS[term.op].size) is not None:
+        estimate = FUNCTIONS[term.op].size if term.op in FUNCTIONS else None
+        if isinstance(estimate, SeriesSize) and not calls(term.args, GROWING | SEARCHING):
+            size = estimate.of_values(*(self._evaluate(each, self._frame) for each in term.args))
+            size = size if self._per_row else float(size.max(initial=0))
+        elif estimate is not None:
             pairs = zip(term.args, sizes, strict=True)
             size = estimate(*(self._count(arg) if arg.type.is_integer else each for arg, each in pairs))
         else:

@@ -19,6 +19,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.functions import array_vectors as vectors
 from crescando.engine.functions.array_packing import element_type
 from crescando.engine.functions.registry import FUNCTIONS, Function, Signature, define, register
+from crescando.engine.functions.series import SeriesSize, number_lengths
 from crescando.engine.functions.signatures import constant_of, screened_arrays
 from crescando.engine.functions.vectors import map_distinct
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause, Types, type_error
@@ -166,7 +167,10 @@ def _series(first: int, last: int, step: int = 1) -> _Array | Cause:
 
 
 @define(
-    "arrays", "array_decimal_series", "_: numeric numeric numeric? -> _numeric", size=lambda *_: ELEMENTS_MAX
+    "arrays",
+    "array_decimal_series",
+    "_: numeric numeric numeric? -> _numeric",
+    size=SeriesSize(number_lengths, element_bytes=16),
 )
 def _decimal_series(first: Decimal, last: Decimal, step: Decimal = Decimal(1)) -> _Array | Cause:
     """The numerics of `generate_series`."""

@@ -28,10 +28,11 @@ from crescando.datatypes.temporal.units import (
     rounded_timestamp,
 )
 from crescando.datatypes.temporal.zones import offset_string, zone_of
-from crescando.engine.functions import iso_times
+from crescando.engine.functions import iso_times, series
 from crescando.engine.functions import time_vectors as vectors
 from crescando.engine.functions.intervals import make_time
 from crescando.engine.functions.registry import define
+from crescando.schema import DataType
 
 _define = partial(define, "times")
 
@@ -161,12 +162,21 @@ def _rounded(stored: int, digits: int) -> int:
     return _checked(rounded_timestamp(stored, digits))
 
 
-def _series_size(*_: object) -> float:
-    return 9.0 * ELEMENTS_MAX
+_SERIES_SIZE = series.SeriesSize(series.time_lengths, element_bytes=9)
 
 
-@_define("timestamp_series", "_: timestamp timestamp interval -> _timestamp", size=_series_size)
-@_define("instant_series", "_: timestamptz timestamptz interval zone -> _timestamptz", size=_series_size)
+@_define(
+    "timestamp_series",
+    "_: timestamp timestamp interval -> _timestamp",
+    size=_SERIES_SIZE,
+    vector=partial(series.times, DataType.TIMESTAMP_NTZ),
+)
+@_define(
+    "instant_series",
+    "_: timestamptz timestamptz interval zone -> _timestamptz",
+    size=_SERIES_SIZE,
+    vector=partial(series.times, DataType.TIMESTAMP),
+)
 def _series(start: int, stop: int, step: Span, zone: str = "UTC") -> list[int]:
     """The values of `generate_series`."""
     if not (size := intervals.length(step)):
