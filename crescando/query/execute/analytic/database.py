@@ -180,6 +180,8 @@ class Database:
             known = self.root.execute("SELECT name FROM duckdb_optimizers()").fetchall()
             names = ",".join(name for (name,) in known if name in _FRAGILE_OPTIMIZERS)
             self.root.execute(f"SET disabled_optimizers = '{names}'")
+        # With a short input, DuckDB would search by only one bound of a range, and test half of all pairs.
+        self.root.execute("SET GLOBAL merge_join_threshold = 0")
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
     def run(self, program: CompiledQuery, tables: list[Pages], cancellation: Cancellation) -> list[Column]:

@@ -10,6 +10,7 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.values import Value, concatenate
+from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.query.execute.interpreter.domains import Runs
 from crescando.query.execute.interpreter.expressions import Expressions
@@ -18,6 +19,7 @@ from crescando.query.execute.interpreter.vectors import (
     UnimplementedError,
     VectorRows,
     bounded,
+    converted,
     identities,
     numbered,
     padded,
@@ -77,14 +79,42 @@ def _comparison(
             op = _NULL_SAFE
         case _:
             return None
-    if not _share_keys(a.type, b.type):
+    are_times = a.type in TEMPORAL and b.type in TEMPORAL
+    if not (are_times or _share_keys(a.type, b.type)):
         return None
     sources = [each.source for each in condition.inputs.values()]
     for sides, symbol in ((((a, left), (b, right)), _MIRRORED[op]), (((b, left), (a, right)), op)):
         if all(sources[n] in rows.values for term, rows in sides for n in _columns(term)):
             first, second = (expressions.part(condition, term, _columns(term), rows) for term, rows in sides)
+            if are_times and first.type is not second.type:
+                kind = second.type if second.type.is_timestamp else first.type
+                first, second = converted(first, kind, left.n_rows), converted(second, kind, right.n_rows)
             return _Comparison(condition, first, symbol, second)
     return None
+
+
+def _searchable(
+    expressions: Expressions, left: VectorRows, right: VectorRows, conditions: Sequence[TypedExpression]
+) -> tuple[list[_Comparison], list[_Comparison], list[TypedExpression]]:
+    """Divide conditions into equalities, bounds on one value of the right rows, and all others."""
+    found = [x for each in conditions if (x := _comparison(expressions, each, left, right))]
+    equalities, bounds = [x for x in found if x.is_equality], [x for x in found if not x.is_equality]
+    bounds = [each for each in bounds if _is_same(each.right, bounds[0].right)]
+    others = [x for x in conditions if all(x is not each.condition for each in (*equalities, *bounds))]
+    return equalities, bounds, others
+
+
+def _is_same(a: Value, b: Value) -> bool:
+    """Compare vectors without a dictionary. Each bound on an expression evaluates that anew."""
+    return a is b or (np.array_equal(a.data, b.data) and np.array_equal(a.known(), b.known()))
+
+
+def partner_runs(
+    expressions: Expressions, left: VectorRows, right: VectorRows, conditions: Sequence[TypedExpression]
+) -> tuple[I64, Runs] | None:
+    """Return an order of the right rows with one run of partners for each left row, if one is known."""
+    equalities, bounds, others = _searchable(expressions, left, right, conditions)
+    return None if others else _runs(equalities, bounds, left.n_rows, right.n_rows, None)
 
 
 def _pairs(
@@ -95,6 +125,18 @@ def _pairs(
     wanted: FirstPartners | None = None,
 ) -> Pairs:
     """Return the pairs that satisfy some equalities, and some `bounds` on one value of the right rows."""
+    order, runs = _runs(equalities, bounds, n_left, n_right, wanted)
+    lefts, places = runs.pairs()
+    return lefts, np.sort(lefts * n_right + order[places]) - lefts * n_right if bounds else order[places]
+
+
+def _runs(
+    equalities: Sequence[_Comparison],
+    bounds: Sequence[_Comparison],
+    n_left: int,
+    n_right: int,
+    wanted: FirstPartners | None,
+) -> tuple[I64, Runs]:
     both = [concatenate([each.left, each.right], [n_left, n_right]) for each in equalities]
     firsts, ids = numbered(identities(both), n_left + n_right)
     if bounds:
@@ -108,8 +150,7 @@ def _pairs(
     for each in (*equalities, *bounds):
         if each.left.valid is not None and each.op != _NULL_SAFE:
             runs = Runs(runs.starts, runs.sizes * each.left.valid)
-    lefts, places = runs.pairs()
-    return lefts, np.sort(lefts * n_right + order[places]) - lefts * n_right if bounds else order[places]
+    return order, runs
 
 
 def _element_pairs(
@@ -220,12 +261,7 @@ def joined(
             conditions = [other for other in conditions if other is not each]
             break
     if pairs is None:
-        found = [x for each in conditions if (x := _comparison(expressions, each, left, right))]
-        equalities, bounds = [x for x in found if x.is_equality], [x for x in found if not x.is_equality]
-        bounds = [each for each in bounds if each.right is bounds[0].right]
-        conditions = [
-            x for x in conditions if all(x is not each.condition for each in (*equalities, *bounds))
-        ]
+        equalities, bounds, conditions = _searchable(expressions, left, right, conditions)
         pairs = _pairs(equalities, bounds, left.n_rows, right.n_rows, None if conditions else wanted)
     lefts, rights = pairs
     for condition in conditions:

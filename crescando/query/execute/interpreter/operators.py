@@ -26,6 +26,7 @@ from crescando.query.execute.interpreter.domains import (
     runs_of,
 )
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
+from crescando.query.execute.interpreter.group_joins import GroupJoin, group_join_of, group_joined
 from crescando.query.execute.interpreter.groups import grouped
 from crescando.query.execute.interpreter.joins import (
     FirstPartners,
@@ -59,7 +60,7 @@ _HALVINGS_MAX = 4
 """DuckDB is faster for a correlated query with more rows than these allow."""
 
 _SEARCHED_FACTOR = 16
-"""A correlated limit can have this many times the usual input, since DuckDB would build all its pairs."""
+"""A correlated limit or a `GroupJoin` can have this many times the usual input, since it builds few pairs."""
 
 _Conditions = list[TypedExpression]
 
@@ -73,6 +74,7 @@ class _Steps(NamedTuple):
     width: int
     """The number of values that it computes per row."""
     unnested: Sequence[plan.Invocation]
+    group_join: GroupJoin | None
 
 
 class Steps(dict[plan.Query, _Steps]):
@@ -96,6 +98,7 @@ class Steps(dict[plan.Query, _Steps]):
             walk.tests_of(pipeline.window_filter),
             len(pipeline.outputs) + len(pipeline.calls),
             unnested,
+            group_join_of(query),
         )
         return steps
 
@@ -193,14 +196,10 @@ class Interpreter:
     def _pipeline(self, query: plan.Query, domain: VectorRows | None) -> Result:
         self._check()
         steps, pipeline, expressions = self._steps[query], query.pipeline, self._expressions
-        pending = self._typed(steps.row_tests) if steps.row_tests else []
-        rows = self._source(pipeline.source, pending, domain)
-        if domain is not None:
-            rows = self._with_owners(rows, pending, domain, first_rows(expressions, query, rows))
-        if pending:
-            rows = expressions.filtered(pending, rows)
-        if pipeline.aggregate:
-            rows = grouped(expressions, pipeline.aggregate, rows, domain)
+        rows = self._group_join(steps.group_join, steps.row_tests) if steps.group_join else None
+        if rows is None:
+            rows = self._rows_or_groups(query, steps.row_tests, domain)
+        if steps.group_tests:
             rows = expressions.filtered(self._typed(steps.group_tests), rows)
         bounded(rows.n_rows, steps.width)
         if pipeline.window:
@@ -212,6 +211,30 @@ class Interpreter:
         if pipeline.distinct or pipeline.sort or pipeline.limit:
             return chosen(expressions, query, rows)
         return projected(expressions, query, rows)
+
+    def _rows_or_groups(
+        self, query: plan.Query, tests: Sequence[Expr], domain: VectorRows | None
+    ) -> VectorRows:
+        pipeline, expressions = query.pipeline, self._expressions
+        pending = self._typed(tests) if tests else []
+        rows = self._source(pipeline.source, pending, domain)
+        if domain is not None:
+            rows = self._with_owners(rows, pending, domain, first_rows(expressions, query, rows))
+        if pending:
+            rows = expressions.filtered(pending, rows)
+        return grouped(expressions, pipeline.aggregate, rows, domain) if pipeline.aggregate else rows
+
+    def _group_join(self, operator: GroupJoin, tests: Sequence[Expr]) -> VectorRows | None:
+        """Return the groups of a join, or None if they need its pairs."""
+        join, pending = operator.join, self._typed(tests)
+        conditions = self._typed(walk.tests_of(join))
+        if join.side != "LEFT":
+            conditions = pending = conditions + pending
+        left = self._source(join.left, pending, None)
+        if join.side == "LEFT" and pending:
+            return None
+        right = self._source(join.right, conditions, None)
+        return group_joined(self._expressions, operator, left, right, conditions)
 
     def _typed(self, tests: Sequence[Expr]) -> _Conditions:
         return [self._typing.expression(each, DataType.BOOL) for each in tests]
@@ -361,7 +384,10 @@ class Interpreter:
 
 
 def _has_search(root: plan.Query) -> bool:
-    return any(each.outer and each.pipeline.sort and each.pipeline.limit for each in walk.queries(root))
+    return any(
+        (each.outer and each.pipeline.sort and each.pipeline.limit) or group_join_of(each)
+        for each in walk.queries(root)
+    )
 
 
 def _selected(scan: plan.SubqueryScan, result: Result) -> Result:
