@@ -14,11 +14,13 @@ from typing import Any
 
 import numpy as np
 
+from crescando.datatypes.arrays import LAYOUTS
 from crescando.datatypes.vardecimal import PLACES_MAX, UNROUNDED, rescaled, scale_of
 from crescando.engine.expressions.arithmetic import Checked
 from crescando.engine.expressions.values import Value, errors_where, merge_errors
+from crescando.engine.functions.array_packing import element_type
 from crescando.engine.functions.registry import define
-from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.functions import TEMPORAL, Cause
 
 _SIGNIFICANT, _GUARD_DIGITS = 16, 12
 _LOG10_E = 0.434294481903252
@@ -209,9 +211,29 @@ def _bucket(x: float, first: float, last: float, count: int) -> int | Cause:
     return int(bucket[0]) if error is None else Cause(int(error[0]))
 
 
+def _searched_buckets(x: Value, arrays: Value) -> Checked | None:
+    """Search one ascending array of integers or times."""
+    if not (x.type.is_integer or x.type in TEMPORAL) or element_type(arrays.type).is_textual:
+        return None
+    if len(arrays.data) != 1 or not (arrays.known()[0] and len(x.data)):
+        return None
+    elements = LAYOUTS[arrays.type].load(arrays.get_dictionary().decode(arrays.data)[0])
+    if None in elements or list(elements) != sorted(elements):
+        return None
+    bounds = np.array(elements, np.int64)
+    first, last = bounds.searchsorted([x.data.min(), x.data.max()], "right")
+    if first == last:  # Neighboring rows tend to share a bucket.
+        return np.full(len(x.data), first, np.int32), None
+    return bounds.searchsorted(x.data, "right").astype(np.int32), None
+
+
 @define("mathematics", "float8_array_bucket", "width_bucket: float8 _float8 -> int4")
 @define(
-    "mathematics", "array_bucket", *(f"width_bucket: {x} _{x} -> int4" for x in ("int4", "int8", "numeric"))
+    "mathematics",
+    "array_bucket",
+    *(f"width_bucket: {x} _{x} -> int4" for x in ("int4", "int8", "numeric")),
+    *(f"_: {x} _{x} -> int4" for x in ("date", "timestamp", "timestamptz")),
+    vector=_searched_buckets,
 )
 def _array_bucket(x: Any, bounds: list[Any]) -> int | Cause:
     """The number of ascending `bounds` that are at most `x`."""

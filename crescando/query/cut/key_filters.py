@@ -24,8 +24,10 @@ from crescando.query.logical.features import (
     has_only_at_any_depth,
 )
 from crescando.query.logical.laziness import is_strict
-from crescando.query.logical.regularity import is_regular
+from crescando.query.logical.regularity import has_regular_calls
 from crescando.query.logical.substitution import Substitution
+from crescando.query.rewrite.divisions import Division
+from crescando.query.rewrite.first_rows import RowsWanted, rows_wanted
 from crescando.query.rewrite.flattening import definitions_of
 from crescando.query.rewrite.pushdown import OnRows, on_input_rows
 from crescando.query.rewrite.uniqueness import always_has_one_row
@@ -77,6 +79,17 @@ class Keys(NamedTuple):
     """Whether they include its value for a row of NULLs, which stands for a subquery without a result."""
 
 
+class Buckets(NamedTuple):
+    """A correlated query needs only the `wanted` rows between each two keys of its `n_tests` inequalities.
+
+    With ``sent > p.sent ORDER BY price LIMIT 3``, the values of ``p.sent`` divide the rows into buckets. An
+    outer row sees a bucket entirely or not at all, so only the three cheapest rows of each can be chosen.
+    """
+
+    wanted: RowsWanted
+    n_tests: int
+
+
 class KeyTest(NamedTuple):
     """A fragment needs only the rows whose `probe` compares by `op` with one of the `keys`."""
 
@@ -85,6 +98,7 @@ class KeyTest(NamedTuple):
     probe_type: DataType
     op: str
     keys: Keys
+    buckets: Buckets | None = None
 
 
 class _FilterPosition(NamedTuple):
@@ -106,10 +120,10 @@ def key_tests(
     """
     finder = _Finder(remainder, fragments, typing)
     for query in remainder:
-        if has_only(query, ORDINARY_SELECT) and is_regular(query):
+        if has_only(query, ORDINARY_SELECT) and has_regular_calls(query):
             with suppress(StatementError):  # An expression has become too large.
                 finder.visit(query)
-    return list(finder.tests.values())
+    return list((finder.tests | finder.bucket_tests).values())
 
 
 class _Finder:
@@ -118,6 +132,7 @@ class _Finder:
     ) -> None:
         self._remainder, self._fragments, self._typing = remainder, fragments, typing
         self.tests: dict[tuple[object, ...], KeyTest] = {}
+        self.bucket_tests: dict[tuple[object, ...], KeyTest] = {}
         self._places: dict[plan.Field, _FilterPosition] = {}
         for query in remainder:
             if has_only(query, ORDINARY_SELECT):
@@ -143,6 +158,42 @@ class _Finder:
         for step in walk.join_steps(query.pipeline.source) or ():
             if isinstance(step.item, plan.SubqueryScan) and not step.is_left:
                 self._add_existence(step.item.query, set(query.pipeline.source.columns()))
+        if query.outer and isinstance(scan := query.pipeline.source, plan.SubqueryScan):
+            self._add_buckets(query, scan)
+
+    def _add_buckets(self, query: plan.Query, scan: plan.SubqueryScan) -> None:
+        """Add `Buckets` to the inequalities of a correlated query that reads only the rows of a fragment."""
+        if scan.query not in self._fragments or not scan.query.pipeline.only_filters:
+            return
+        tests, others = {}, []
+        for condition in map(walk.without_aliases, walk.tests_of(query.pipeline.row_filter)):
+            if test := self._bucket_test(condition, scan):
+                tests[_name_of(test)] = test
+            else:
+                others.append(condition)
+        if not tests:
+            return
+        wanted = rows_wanted(query, Division(scan, (), (), others), self._remainder[0], has_buckets=True)
+        if wanted is None:
+            return
+        places = [self._targets_in(scan, each, "=") for each in (*wanted.partition, wanted.order.term)]
+        if all(places):
+            *partition, key = (each[0].term for each in places)
+            (order,) = walk.with_keys([wanted.order], lambda _: key)
+            buckets = Buckets(RowsWanted(partition, order, wanted.n_rows), len(tests))
+            self.bucket_tests |= {name: test._replace(buckets=buckets) for name, test in tests.items()}
+
+    def _bucket_test(self, condition: Expr, scan: plan.SubqueryScan) -> KeyTest | None:
+        """Return the test for an inequality between a fragment and outer columns, of integers or times."""
+        for probe, op, key in _comparisons(condition):
+            if op in ("=", NULL_SAFE) or not walk.fields([key]).isdisjoint(scan.fields):
+                continue
+            if walk.fields([probe]).issubset(scan.fields) and (keys := self._keys_of(key)):
+                for fragment, term in self._targets_of(probe, op):
+                    kind, key_type = self._typing.column(term).type, self._typing.column(keys.term).type
+                    if _can_compare(kind, op, key_type) and not (kind.is_decimal or key_type.is_decimal):
+                        return KeyTest(fragment, term, kind, op, keys)
+        return None
 
     def _add_condition(self, condition: Expr, filtered: Container[object]) -> None:
         """Use a condition without which no row of the `filtered` columns contributes to the result."""
@@ -169,7 +220,7 @@ class _Finder:
 
     def _add_existence(self, inner: plan.Query, filtered: Container[object]) -> None:
         """Use the correlation of a subquery that must have a row."""
-        if inner.outer and has_only(inner, _EMPTY_WITHOUT_INPUT) and is_regular(inner):
+        if inner.outer and has_only(inner, _EMPTY_WITHOUT_INPUT) and has_regular_calls(inner):
             own = inner.pipeline.source.columns()
             for condition in map(walk.without_aliases, walk.tests_of(inner.pipeline.row_filter)):
                 match condition:
@@ -208,8 +259,8 @@ class _Finder:
             probe_type, key_type = self._typing.column(probe).type, self._typing.column(keys.term).type
             key_type = key_type.descriptor.element or key_type if keys.are_elements else key_type
             if fragment is not keys.scan.query and _can_compare(probe_type, op, key_type):
-                name = fragment, identity_of(probe), op, identity_of(keys.term)
-                self.tests[name] = KeyTest(fragment, probe, probe_type, op, keys)
+                test = KeyTest(fragment, probe, probe_type, op, keys)
+                self.tests[_name_of(test)] = test
 
     def _place_of(self, term: Expr) -> _FilterPosition | None:
         """Return the one scan whose rows determine an expression."""
@@ -292,8 +343,16 @@ class _Finder:
         return self._keys_of(Substitution(definitions).term(term))
 
 
+def _name_of(test: KeyTest) -> tuple[object, ...]:
+    return test.fragment, identity_of(test.probe), test.op, identity_of(test.keys.term)
+
+
 def _passes_on_values(query: plan.Query) -> bool:
-    return query.pipeline.project is not None and has_only(query, _PASSING_ON_VALUES) and is_regular(query)
+    return (
+        query.pipeline.project is not None
+        and has_only(query, _PASSING_ON_VALUES)
+        and has_regular_calls(query)
+    )
 
 
 def _is_full(operator: plan.Operator) -> bool:

@@ -12,8 +12,8 @@ from crescando.expressions.binder.template import PLANS_MAX
 from crescando.query.cut.cutter import Conditions, Cutter
 from crescando.query.cut.fragments import Fragment, Read, read_of
 from crescando.query.cut.key_filters import KeyTest, key_tests
-from crescando.query.cut.remainder import Remainder
-from crescando.query.cut.restrictions import KeyFilter, KeyForm, Restriction
+from crescando.query.cut.remainder import Remainder, is_slow_in_duckdb
+from crescando.query.cut.restrictions import KeyFilter, KeyForm, Restriction, first_rows_of
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.merging import UnmergeableError
@@ -56,6 +56,7 @@ class Parts:
         self._omits_columns = _stored_columns(root) < _stored_columns(query)
         cutter = Cutter(context, root, typing, conditions)
         self.fragments = cutter.fragments
+        self._needs_interpreter = any(is_slow_in_duckdb(each, typing) for each in cutter.remainder)
         tests = key_tests(list(cutter.remainder), self.fragments, typing)
         staged = _staged(root, self.fragments, tests)
         _detach_inputs(cutter.remainder, {*self.fragments, *staged})
@@ -75,7 +76,9 @@ class Parts:
 
     @property
     def reduces(self) -> bool:
-        """Whether it reads less than copies of its tables would."""
+        """Whether it reads less than copies of its tables would, or avoids what DuckDB does slowly."""
+        if self._needs_interpreter:
+            return True
         has_constant_keys = any(each.source in self.stages for each in self.filters)
         return (
             self._omits_columns or has_constant_keys or any(each.reduces for each in self.fragments.values())
@@ -95,9 +98,10 @@ class Parts:
         if key not in self._restricted:
             conditions = [each.condition(form) for each, form in key]
             query, read = fragment.query.with_root(walk.with_row_filter(fragment.query, conditions)), None
+            wanted = first_rows_of(restrictions) or fragment.wanted
             with suppress(UnmergeableError, UnshareableError, StatementError):
                 read, _ = read_of(
-                    self.context, query, Typing(values), fragment.wanted, may_join=self.conditions.may_join
+                    self.context, query, Typing(values), wanted, may_join=self.conditions.may_join
                 )
             known = self._restricted if len(self._restricted) < PLANS_MAX + len(self.filters) else {}
             self._restricted = {**known, key: read}

@@ -19,7 +19,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import wait
 from crescando.query.cut.batches import BoundRead, read_batch
 from crescando.query.cut.parts import Parts
-from crescando.query.cut.restrictions import Restriction
+from crescando.query.cut.restrictions import Restriction, with_buckets
 from crescando.query.cut.schedule import Schedule
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
@@ -127,7 +127,7 @@ class Reading:
         while unread := [each for each in self._parts.fragments if each not in self.answers]:
             queries = self._schedule.next_reads(self.answers) if self._schedule else unread
             for each in queries:
-                self._restrict(each)
+                self._restrict(dispatcher, each)
             if len(queries) < len(unread) and not is_one_state:
                 watches.append(self._watch(dispatcher, queries))
             elif not _are_unchanged(watches):
@@ -161,7 +161,7 @@ class Reading:
                 self.answers[query], _ = stage.run(self._run, self._values, self.answers)
                 self.seconds[query] = time.perf_counter() - began
 
-    def _restrict(self, query: plan.Query) -> None:
+    def _restrict(self, dispatcher: Dispatcher, query: plan.Query) -> None:
         """Choose the read of a fragment, given the keys that are known."""
         fragment, schedule, found = self._parts.fragments[query], self._schedule, []
         bytes_max = self._run.dispatcher.home.backend.request_bytes_max // _LISTS_PER_REQUEST
@@ -172,6 +172,9 @@ class Reading:
                     restriction := each.restriction(keys, schedule.keys_max(query), bytes_max)
                 ):
                     found.append(restriction)
+        # Buckets make the read a shared join, which does not see a transaction's writes.
+        if schedule and found and not isinstance(dispatcher, TransactionDispatcher):
+            found = with_buckets(found, schedule.keys_max(query), bytes_max)
         values = ParamValues(self._values)
         for restriction in found:
             values.update(restriction.parameters)

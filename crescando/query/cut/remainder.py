@@ -8,6 +8,7 @@ from time import perf_counter
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
@@ -18,10 +19,12 @@ from crescando.query.execute.analytic.database import installed_database
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.query import run_interruptibly
 from crescando.query.execute.interpreter import DeclinedError, Interpreter, Steps, UnimplementedError
+from crescando.query.execute.interpreter.group_joins import group_join_of
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.typer import KeptTypes, TypedColumn, Typing
+from crescando.schema import DataType
 from crescando.types import Position
 
 _RESERVING_ROWS_MIN = 1 << 12
@@ -128,6 +131,18 @@ class Remainder:
         except DeclinedError as error:
             return not isinstance(error, UnimplementedError)
         return True
+
+
+def is_slow_in_duckdb(query: plan.Query, typing: Typing) -> bool:
+    """Return whether the interpreter is worth reading whole tables again, although DuckDB could keep them.
+
+    DuckDB calls back for the array of each row, and for each frame's sum of floats or numerics.
+    """
+    lists = (each for each in query.operands if isinstance(each, plan.Invocation) and each.name == "unnest")
+    if any(walk.fields(each.arguments) for each in lists) or group_join_of(query):
+        return True
+    sums = [each for each in query.pipeline.calls if each.window and each.signature.method == "sum"]
+    return any(typing.call(each).result in (DataType.FLOAT64, VARDECIMAL) for each in sums)
 
 
 def _position(answers: Answers) -> Position:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.datatypes.arrays import array_type
 from crescando.engine.expressions.python_values import python_value, python_values
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.statement.shape import Column
@@ -22,10 +23,15 @@ from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
+from crescando.query.rewrite.first_rows import RowsWanted
 from crescando.query.typer import KeptTypes, TypedColumn
+from crescando.schema import DataType
 
 _KEY_BYTES = 10
 """What a key adds to a request, apart from its characters."""
+
+_BUCKET_ROWS_MIN = 8
+"""Ranking the rows of smaller buckets costs more than returning them."""
 
 
 class KeyForm(Enum):
@@ -34,6 +40,8 @@ class KeyForm(Enum):
     LIST = auto()
     BOUNDS = auto()
     """As their least and their greatest."""
+    BUCKETS = auto()
+    """As bounds, and as the borders of `key_filters.Buckets`."""
 
 
 class KeyFilter:
@@ -48,6 +56,7 @@ class KeyFilter:
     def __init__(self, test: KeyTest, number: int, columns: Sequence[TypedColumn], types: KeptTypes) -> None:
         self.test, self.source, self.target = test, test.keys.scan.query, test.fragment
         self._listed, self._low, self._high = (f"\0{name} {number}" for name in ("keys", "low", "high"))
+        self._borders = f"\0borders {number}"
         scan, term = test.keys.scan, test.keys.term
         self._key: int | Remainder
         if field := walk.as_field(term):
@@ -73,6 +82,23 @@ class KeyFilter:
         else:
             test = call(op, probe, Placeholder(self._low if op in (">", ">=") else self._high))
         return connect("or", test, probe.is_null()) if op == NULL_SAFE else test
+
+    def bucket(self) -> Expr:
+        """Return the number of a row's bucket."""
+        probe, kind = self.test.probe, self._border_type
+        return call("array_bucket", probe.cast(kind), Placeholder(self._borders).cast(array_type(kind)))
+
+    @property
+    def _border_type(self) -> DataType:
+        return DataType.INT64 if self.test.probe_type.is_integer else self.test.probe_type
+
+    def borders(self, keys: Column) -> dict[int | str, Any] | None:
+        """Return the parameter of `bucket`, the first value of each bucket, unless one is out of range."""
+        firsts = keys.values + 1 if self.test.op in (">", "<=") else keys.values
+        borders = Column(self._border_type, firsts)
+        if firsts[-1] < keys.values[-1] or _constant(borders, -1) is None:
+            return None
+        return {self._borders: tuple(python_values(borders))}
 
     def keys(self, run: StatementRun, values: ParamValues, answers: Answers) -> Column | None:
         """Return the distinct keys without NULL, or None if they cannot be computed."""
@@ -139,6 +165,33 @@ class Restriction(NamedTuple):
         """Return whether it also keeps the rows for other keys."""
         if keys is None or not len(keys):
             return keys is not None
-        if self.form is KeyForm.LIST:
+        if self.form is not KeyForm.BOUNDS:
             return set(keys.to_list()).issubset(self.keys.to_list())
         return bool(self.keys.values[0] <= keys.values[0] and keys.values[-1] <= self.keys.values[-1])
+
+
+def with_buckets(restrictions: list[Restriction], keys_max: int, bytes_max: int) -> list[Restriction]:
+    """Add borders to the restrictions of one read, if all inequalities have keys, but not too many."""
+    bounds = [each for each in restrictions if each.filter.test.buckets and each.form is KeyForm.BOUNDS]
+    if not bounds or not (buckets := bounds[0].filter.test.buckets) or len(bounds) < buckets.n_tests:
+        return restrictions
+    n_borders = sum(len(each.keys) for each in bounds)
+    n_partitions = max((len(each.keys) for each in restrictions if each.filter.is_equality), default=1)
+    if n_borders * n_partitions * _BUCKET_ROWS_MIN > keys_max or n_borders * _KEY_BYTES > bytes_max:
+        return restrictions
+    found = [each for each in restrictions if not each.filter.test.buckets]
+    for each in bounds:
+        if (borders := each.filter.borders(each.keys)) is None:
+            return restrictions
+        found.append(each._replace(form=KeyForm.BUCKETS, parameters=each.parameters | borders))
+    return found
+
+
+def first_rows_of(restrictions: Sequence[Restriction]) -> RowsWanted | None:
+    """Return the rows that a read needs, if its restrictions have buckets."""
+    filters = [each.filter for each in restrictions if each.form is KeyForm.BUCKETS]
+    if not filters or not (buckets := filters[0].test.buckets):
+        return None
+    return buckets.wanted._replace(
+        partition=[*buckets.wanted.partition, *(each.bucket() for each in filters)]
+    )

@@ -36,6 +36,16 @@ def returns_sets(query: plan.Query) -> bool:
 def is_regular(query: plan.Query) -> bool:
     """Return whether a query is known to use aggregates, windows and DISTINCT as the standard allows."""
     pipeline = query.pipeline
+    if pipeline.distinct and pipeline.sort and not pipeline.distinct.keys:
+        shown = {identity_of(walk.without_aliases(each.term)) for each in pipeline.outputs}
+        if not all(_depends_on(key, shown, (), has_groups=False) for key in pipeline.sort.terms()):
+            return False
+    return has_regular_calls(query)
+
+
+def has_regular_calls(query: plan.Query) -> bool:
+    """Like `is_regular`, but DISTINCT can be sorted by other columns, as after storage has computed a key."""
+    pipeline = query.pipeline
     if query.negative_position or has_outer_aggregate(query):
         return False
     groups = pipeline.aggregate
@@ -47,10 +57,6 @@ def is_regular(query: plan.Query) -> bool:
             return False
     if any(each.window for each in _calls(walk.tests_of(pipeline.group_filter))):
         return False
-    if pipeline.distinct and pipeline.sort and not pipeline.distinct.keys:
-        shown = {identity_of(walk.without_aliases(each.term)) for each in pipeline.outputs}
-        if not all(_depends_on(key, shown, (), has_groups=False) for key in pipeline.sort.terms()):
-            return False
     return groups is None or is_grouped_properly(query, groups)
 
 

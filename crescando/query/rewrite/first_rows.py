@@ -40,10 +40,13 @@ class RowsWanted(NamedTuple):
     n_rows: Expr
 
 
-def rows_wanted(query: plan.Query, division: Division, root: plan.Query) -> RowsWanted | None:
+def rows_wanted(
+    query: plan.Query, division: Division, root: plan.Query, *, has_buckets: bool = False
+) -> RowsWanted | None:
     """Return which rows of its lower part a query within `root` needs, unless it needs all.
 
-    Storage applies the bound on the rank, and may return further rows.
+    Storage applies the bound on the rank, and may return further rows. If it `has_buckets`, the caller adds
+    keys to the partition.
 
     Before: SELECT DISTINCT ON (shop) shop, price FROM sales ORDER BY shop, id DESC
     After:  SELECT DISTINCT ON (shop) shop, price
@@ -55,7 +58,7 @@ def rows_wanted(query: plan.Query, division: Division, root: plan.Query) -> Rows
         return None
     if pipeline.distinct and pipeline.sort and has_only(query, _FIRST_OF_EACH_KEY):
         return _wanted(division, [*keys, *pipeline.distinct.keys], pipeline.sort.keys, Literal(1))
-    if keys and pipeline.sort and pipeline.limit and has_only(query, _LIMITED):
+    if (keys or has_buckets) and pipeline.sort and pipeline.limit and has_only(query, _LIMITED):
         n_rows = rows_through(pipeline.limit)
         return None if n_rows is None else _wanted(division, keys, pipeline.sort.keys, n_rows)
     if not has_only(query, _RANKED):
