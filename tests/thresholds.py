@@ -24,6 +24,7 @@ from tests.query.rules import counting_rules
 LOWERED = {
     "query.cut.plan": {"INLINE_ROWS_MAX": 4},
     "query.cut.remainder": {"_RESERVING_ROWS_MIN": 8},
+    "query.cut.restrictions": {"_BUCKET_ROWS_MIN": 0},
     "query.cut.schedule": {"SMALL_ROWS": 0, "_KEYS_MIN": 4},
     "query.execute.analytic.connections": {"_JOINED_ROWS_MAX": 16},
     "query.execute.analytic.database": {"_BATCH_ROWS": 64},
@@ -33,7 +34,6 @@ LOWERED = {
     "query.execute.analytic.terms": {"LIST_MAX": 2, "_JUNCTION_MAX": 4},
     "query.execute.groups": {"WIDE_KEY_BYTES": 0},
     "query.execute.late_sort_keys": {"_ROWS_MIN": 2},
-    "query.execute.interpreter.aggregates": {"_VISITS_MAX": 512},
     "query.execute.interpreter.expressions": {"_STRING_BYTES_MAX": 16_384, "_INLINE_STRING_BYTES_MAX": 256},
     "query.execute.interpreter.lists": {"_BYTES_MAX": 4_096},
     "query.execute.interpreter.groups": {"_SETS_MAX": 4},

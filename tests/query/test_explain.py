@@ -59,7 +59,7 @@ def test_no_path_is_declined_if_the_session_requires_duckdb(store):
 
 @pytest.mark.parametrize(
     ("window", "is_interpreted"),
-    [("rank() OVER (ORDER BY count(*))", True), ("ntile(2) OVER (ORDER BY shop)", False)],
+    [("rank() OVER (ORDER BY count(*))", True), ("bit_or(shop) OVER ()", False)],
 )
 def test_a_line_names_the_interpreter_if_it_computes_the_remainder(store, window, is_interpreted):
     for explain in ("EXPLAIN", "EXPLAIN ANALYZE"):

@@ -59,6 +59,13 @@ def signature_of(term: Expr) -> str:
     return identity_of(with_columns(term, spelled))
 
 
+def _frame_offsets(term: Expr) -> list[Expr]:
+    match term:
+        case plan.Reference(target=plan.Aggregation(window=plan.Over(frame=plan.WindowFrame() as frame))):
+            return [offset for offset, _ in frame.bounds if offset is not None]
+    return []
+
+
 class Split:
     """One division of a query. `type_of` returns the type of an expression over the query's FROM clause.
 
@@ -132,7 +139,10 @@ class Split:
         if self._can_export(term) and not is_sum_form and (not is_operand or walk.is_self_typed(term)):
             return self._export(term)
         is_call = not isinstance(term, plan.Reference)
-        return self._with_arguments(term, lambda each: self._above(each, is_operand=is_call))
+        offsets = set(map(id, _frame_offsets(term)))  # They are added to the sort key.
+        return self._with_arguments(
+            term, lambda each: self._above(each, is_operand=is_call or id(each) in offsets)
+        )
 
     def _with_arguments(self, term: Expr, convert: walk.Convert) -> Expr:
         converted = walk.with_arguments(term, convert)

@@ -41,9 +41,6 @@ from crescando.schema import DataType
 
 _EXACT_FLOAT_MAX = (1 << 53) - 1
 
-_VISITS_MAX = 1 << 24
-"""The total size of the ranges of a maximum, which visits all their rows."""
-
 _MEMBERS_PER_ROW = 4
 """This many members of a window's frames cost about as much as a row with several columns."""
 
@@ -66,12 +63,17 @@ class Ranges(NamedTuple):
         return self.stops - self.starts
 
     def maxima(self, numbers: NDArray[Any]) -> I64:
-        """Return the greatest of the non-negative numbers of each range, or 0."""
-        sizes = self.sizes()
-        if sizes.sum() > _VISITS_MAX:
-            raise DeclinedError
-        bounds = np.stack([self.starts, self.stops], axis=1).ravel()
-        return np.where(sizes > 0, np.maximum.reduceat(np.append(numbers[self.order], 0), bounds)[::2], 0)
+        """Return the greatest of the non-negative numbers of each range, or 0.
+
+        Two overlapping runs cover a range, if their width is the greatest power of two that fits into it.
+        """
+        sizes, found = self.sizes(), np.zeros(len(self.starts), np.int64)
+        of_runs, width, longest = numbers[self.order], 1, sizes.max(initial=0)
+        while width <= longest:
+            own = np.flatnonzero((sizes >= width) & (sizes < 2 * width))
+            found[own] = np.maximum(of_runs[self.starts[own]], of_runs[self.stops[own] - width])
+            of_runs, width = np.maximum(of_runs[:-width], of_runs[width:]), 2 * width
+        return found
 
     def members(self) -> Members:
         """Return the rows of each range, in their order."""

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Hashable
+from typing import Literal, NamedTuple
 
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.unpacked import concatenated
 from crescando.engine.expressions.values import Value, concatenate
-from crescando.expressions.expression import Expr
+from crescando.expressions.expression import Expr, identity_of
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.domains import OWNER
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
+from crescando.query.execute.interpreter.range_frames import key_and_bound
 from crescando.query.execute.interpreter.vectors import (
+    DeclinedError,
     UnimplementedError,
     VectorRows,
     keys_of,
@@ -20,17 +24,19 @@ from crescando.query.execute.interpreter.vectors import (
     ordered,
     padded,
 )
-from crescando.query.logical import plan
+from crescando.query.logical import plan, walk
 from crescando.schema import DataType
 
 _BOUNDS = "UNBOUNDED PRECEDING", "PRECEDING", "CURRENT ROW", "FOLLOWING", "UNBOUNDED FOLLOWING"
+
+_Side = Literal["left", "right"]
 
 
 class _Window:
     """The rows in the order of a window. All other arrays, and the results, are in that order."""
 
     def __init__(self, expressions: Expressions, over: plan.Over, rows: VectorRows) -> None:
-        self._expressions, self._frame, self._rows = expressions, over.frame, rows
+        self._expressions, self._over, self._rows = expressions, over, rows
         n_rows, keys = rows.n_rows, expressions.sort_keys(over.order, rows)
         self._places = np.arange(n_rows)
         values = [rows.values[OWNER]] if OWNER in rows.values else []
@@ -46,11 +52,17 @@ class _Window:
             self._partitions = Ranges(self.order, starts, starts + n_rows)
         self._ranks = ranks[self.order]
         self._peers = self._runs(self._ranks)
+        self._frames = self._all_frames()  # DuckDB reports an invalid frame even if the function ignores it.
 
     def _runs(self, ids: I64) -> Ranges:
         sizes = np.bincount(ids)
         stops = sizes.cumsum()[ids]
         return Ranges(self.order, stops - sizes[ids], stops)
+
+    def serves(self, over: plan.Over) -> bool:
+        """Return whether another OVER clause is known to equal its own."""
+        terms = [*over.partition, *(each.term for each in over.order)]
+        return all(map(walk.is_scalar, terms)) and _identity(over) == _identity(self._over)
 
     def unsorted(self, value: Value) -> Value:
         """Return a result in the original order of the rows."""
@@ -59,25 +71,44 @@ class _Window:
         return value.take(places)
 
     def result(self, call: plan.Aggregation) -> Value:
-        frames = self._frames()  # DuckDB reports an invalid frame even if the function ignores it.
         if not (call.signature.needs_window and call.signature.method):
-            return aggregated(self._expressions, call, self._rows, frames)
+            return aggregated(self._expressions, call, self._rows, self._frames)
         if call.is_distinct or call.order or call.ignores_nulls or call.filter is not None:
             raise UnimplementedError
         if call.signature.method == "neighbor":
             return self._neighbours(call)
         if call.signature.method == "frame row":
-            return self._end_of_frame(call, frames)
-        ranks = {"row_number": self._places, "rank": self._peers.starts, "dense_rank": self._ranks}[call.name]
-        return Value(DataType.INT64, ranks - ranks[self._partitions.starts] + 1)
+            return self._row_of_frame(call)
+        return self._rank(call)
 
-    def _end_of_frame(self, call: plan.Aggregation, frames: Ranges) -> Value:
-        (argument,) = self._expressions.typing.call(call).arguments
-        places, has_rows = (
-            frames.starts if call.name == "first_value" else frames.stops - 1,
-            frames.sizes() > 0,
-        )
-        index = np.where(has_rows, self.order[places * has_rows], -1)
+    def _rank(self, call: plan.Aggregation) -> Value:
+        starts, sizes = self._partitions.starts, self._partitions.sizes()
+        match call.name:
+            case "percent_rank":
+                return Value(DataType.FLOAT64, (self._peers.starts - starts) / np.maximum(sizes - 1, 1))
+            case "cume_dist":
+                return Value(DataType.FLOAT64, (self._peers.stops - starts) / sizes)
+            case "ntile":  # The first buckets have one row more than the others.
+                (size, n_larger), places = (
+                    np.divmod(sizes, self._positive(call.arguments[0])),
+                    self._places - starts,
+                )
+                buckets = np.maximum(places // (size + 1), (places - n_larger) // np.maximum(size, 1))
+                return Value(DataType.INT64, buckets + 1)
+        ranks = {"row_number": self._places, "rank": self._peers.starts, "dense_rank": self._ranks}[call.name]
+        return Value(DataType.INT64, ranks - ranks[starts] + 1)
+
+    def _positive(self, term: Expr) -> int:
+        if not (count := self._expressions.row_count(term)):
+            raise DeclinedError
+        return count
+
+    def _row_of_frame(self, call: plan.Aggregation) -> Value:
+        argument, frames = self._expressions.typing.call(call).arguments[0], self._frames
+        n_skipped = self._positive(call.arguments[1]) - 1 if call.arguments[1:] else 0
+        places = frames.stops - 1 if call.name == "last_value" else frames.starts + n_skipped
+        has_row = frames.sizes() > n_skipped
+        index = np.where(has_row, self.order[places * has_row], -1)
         return padded(self._expressions.typed(argument, self._rows), index)
 
     def _neighbours(self, call: plan.Aggregation) -> Value:
@@ -92,28 +123,56 @@ class _Window:
         index = np.where(is_inside, self.order[places * is_inside], n_rows + self.order if default else -1)
         return padded(concatenate([value, *default], [n_rows, n_rows]) if default else value, index)
 
-    def _frames(self) -> Ranges:
-        if self._frame is None:
+    def _all_frames(self) -> Ranges:
+        if (frame := self._over.frame) is None:
             return Ranges(self.order, self._partitions.starts, self._peers.stops)
-        (first, start), (last, end) = self._frame.bounds
+        (first, start), (last, end) = frame.bounds
         is_valid = start in _BOUNDS[:-1] and end in _BOUNDS[max(_BOUNDS.index(start), 1) :]
-        if self._frame.exclusion or not is_valid:
+        if frame.exclusion or not is_valid or (frame.unit == "GROUPS" and not self._over.order):
             raise UnimplementedError
-        if self._frame.unit == "ROWS":
-            starts, stops = self._places, self._places + 1
-        elif self._frame.unit == "RANGE" and first is None and last is None:
-            starts, stops = self._peers.starts, self._peers.stops
-        else:
-            raise UnimplementedError
-        starts = self._moved(starts, first, start)
-        return Ranges(self.order, starts, np.maximum(self._moved(stops, last, end), starts))
+        starts, stops = (
+            self._edges(frame.unit, first, start, "left"),
+            self._edges(frame.unit, last, end, "right"),
+        )
+        return Ranges(self.order, starts, np.maximum(stops, starts))
 
-    def _moved(self, places: I64, offset: Expr | None, bound: str) -> I64:
-        if bound == "CURRENT ROW":
-            return places
-        distance = self._rows.n_rows if offset is None else self._expressions.row_count(offset)
-        moved = places - distance if bound.endswith("PRECEDING") else places + distance
-        return np.clip(moved, self._partitions.starts, self._partitions.stops)
+    def _edges(self, unit: str, offset: Expr | None, bound: str, side: _Side) -> I64:
+        """Return the position on the left of each frame's first row, or on the right of its last one."""
+        partitions, sign = self._partitions, -1 if bound.endswith("PRECEDING") else 1
+        if bound.startswith("UNBOUNDED"):
+            return partitions.starts if sign < 0 else partitions.stops
+        if unit == "RANGE" and offset is not None:
+            return self._range_edges(offset, side, is_following=sign > 0)
+        distance = 0 if offset is None else sign * self._expressions.row_count(offset)
+        if unit == "ROWS":
+            edges = self._places + (distance + 1 if side == "right" else distance)
+        else:
+            edges = self._ranks.searchsorted(self._ranks + distance, side)
+        return np.clip(edges, partitions.starts, partitions.stops)
+
+    def _range_edges(self, offset: Expr, side: _Side, *, is_following: bool) -> I64:
+        """Rank the bounds together with the sort keys, so that one search serves all partitions."""
+        if len(self._over.order) != 1:
+            raise UnimplementedError
+        (order,), rows, n_rows = self._over.order, self._rows, self._rows.n_rows
+        if not n_rows:
+            raise DeclinedError  # An invalid offset is an error even without rows.
+        key, is_added = self._expressions.value(order.term, rows), is_following != order.is_descending
+        values = key_and_bound(self._expressions, key, offset, rows, is_added=is_added)
+        both = concatenated([each.take(self.order) for each in values], [n_rows, n_rows])
+        keys = keys_of(both, is_descending=order.is_descending, are_nulls_first=order.are_nulls_first)
+        _, ranks = numbered([np.tile(self._partitions.starts, 2), *keys], 2 * n_rows)
+        return ranks[:n_rows].searchsorted(ranks[n_rows:], side)
+
+
+def _identity(over: plan.Over) -> Hashable:
+    """Return what is equal only for equal windows."""
+    order = tuple((identity_of(x.term), x.is_descending, x.are_nulls_first) for x in over.order)
+    keys = tuple(map(identity_of, over.partition)), order
+    if (frame := over.frame) is None:
+        return keys
+    bounds = (bound if offset is None else (identity_of(offset), bound) for offset, bound in frame.bounds)
+    return *keys, frame.unit, frame.exclusion, *bounds
 
 
 class _Sorted(NamedTuple):
@@ -129,7 +188,11 @@ def with_windows(expressions: Expressions, operator: plan.Window, rows: VectorRo
     found, last = VectorRows(dict(rows.values), rows.n_rows), None
     for call in operator.calls:
         assert call.window is not None
-        window = _Window(expressions, call.window, rows)
+        window = (
+            last.window
+            if last and last.window.serves(call.window)
+            else _Window(expressions, call.window, rows)
+        )
         value = window.result(call)
         if not (call.window.partition or call.window.order):
             found.values[call] = value

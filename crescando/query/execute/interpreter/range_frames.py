@@ -1,0 +1,83 @@
+"""Computes the values at which a RANGE frame begins or ends, such as ``sent - interval '1 day'``."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.values import Value
+from crescando.expressions.expression import Call, Expr
+from crescando.expressions.interval import UNITS, parts_of
+from crescando.expressions.parameters import UNBOUND
+from crescando.query.execute.interpreter.expressions import Expressions, coerced
+from crescando.query.execute.interpreter.vectors import (
+    DeclinedError,
+    UnimplementedError,
+    VectorRows,
+    applied,
+    converted,
+)
+from crescando.schema import DataType
+
+_TIME_STEPS = "add_months", "date_add", "add_micros"
+"""In the order in which the parts of an interval are added."""
+
+
+def key_and_bound(
+    expressions: Expressions, key: Value, offset: Expr, rows: VectorRows, *, is_added: bool
+) -> tuple[Value, Value]:
+    """Return a sort key, and that key plus or minus an offset, in one type. A NULL key has a NULL bound."""
+    n_rows = rows.n_rows
+    if key.type is DataType.DATE:
+        key = converted(key, DataType.TIMESTAMP_NTZ, n_rows)
+    if key.type.is_timestamp:
+        bound, steps = key, _interval_steps(expressions, offset, rows)
+        for op in _TIME_STEPS:
+            if op in steps:
+                amount = Value(DataType.INT64, steps[op] if is_added else -steps[op])
+                bound = applied(op, key.type, [bound, amount], n_rows)
+        return key, bound
+    if parts_of(offset):
+        raise UnimplementedError
+    size = _size(expressions, offset, rows)
+    column = expressions.typing.column(offset)
+    if size.type.is_float and not key.type.is_float and column.constant is not UNBOUND:
+        size = coerced(size, column, VARDECIMAL, n_rows)  # A literal such as 0.1 is exact next to such a key.
+    kind = _number_type(key.type, size.type)
+    key, size = converted(key, kind, n_rows), converted(size, kind, n_rows)
+    return key, applied("+" if is_added else "-", kind, [key, size], n_rows)
+
+
+def _number_type(key: DataType, offset: DataType) -> DataType:
+    if key.is_float:
+        return DataType.FLOAT64
+    if offset.is_float or not key.is_numeric:
+        raise UnimplementedError
+    return DataType.INT64 if key.is_integer and offset.is_integer else VARDECIMAL
+
+
+def _size(expressions: Expressions, term: Expr, rows: VectorRows) -> Value:
+    """Evaluate a number that must be finite and not negative."""
+    size = expressions.value(term, rows)
+    if not (size.type.is_numeric and size.known().all()):
+        raise DeclinedError
+    floats = converted(size, DataType.FLOAT64, rows.n_rows).data
+    if not (np.isfinite(floats) & (floats >= 0)).all():
+        raise DeclinedError
+    return size
+
+
+def _interval_steps(expressions: Expressions, offset: Expr, rows: VectorRows) -> dict[str, I64]:
+    """Return the amount for each of `_TIME_STEPS` in a sum of intervals."""
+    match offset:
+        case Call(op="+", args=(a, b)):
+            first, second = (_interval_steps(expressions, each, rows) for each in (a, b))
+            if first.keys().isdisjoint(second):
+                return first | second
+        case Call(args=(written,)) if len(parts := parts_of(offset)) == 1 and parts[0][1] is written:
+            (op, factor), amount = UNITS[parts[0][0]], _size(expressions, written, rows)
+            if not amount.type.is_integer or (amount.data > np.iinfo(np.int64).max // factor).any():
+                raise DeclinedError
+            return {op: amount.data.astype(np.int64) * factor}
+    raise UnimplementedError
