@@ -38,6 +38,7 @@ from crescando.query.execute.interpreter.vectors import (
 )
 from crescando.query.logical import plan
 from crescando.schema import DataType
+from crescando.sql.aggregates import SIGNATURES
 
 _EXACT_FLOAT_MAX = (1 << 53) - 1
 
@@ -124,18 +125,19 @@ def aggregated(
     expressions: Expressions, call: plan.Aggregation, rows: VectorRows, ranges: Ranges | GroupingSetGroups
 ) -> Value:
     """Return an aggregate of each range."""
-    name, method, arguments = call.name, call.signature.method, Arguments(expressions, call, rows)
+    name, signature = call.name, SIGNATURES[call.name]
+    method, arguments = signature.method, Arguments(expressions, call, rows)
     if method == "list":
         return listed(arguments, ranges.members())
     if method in ("mode", "percentile"):
         return _of_sorted_rows(arguments, ranges.members())
-    if method is None or call.signature.needs_window:
+    if method is None or signature.needs_window:
         raise UnimplementedError
     if not call.arguments:
         return _counts(arguments.is_kept, ranges)
     value = arguments.summand() if method == "sum" else arguments.value()
     is_counted = both_valid(value.valid, arguments.is_kept)
-    if call.signature.is_extreme:
+    if method in ("min", "max"):
         is_counted = np.ones(rows.n_rows, np.bool_) if is_counted is None else is_counted
         return _extremes(value, is_counted, ranges, is_greatest=method == "max")
     if call.is_distinct:

@@ -198,7 +198,14 @@ class Interpreter:
         steps, pipeline, expressions = self._steps[query], query.pipeline, self._expressions
         rows = self._group_join(steps.group_join, steps.row_tests) if steps.group_join else None
         if rows is None:
-            rows = self._rows_or_groups(query, steps.row_tests, domain)
+            pending = self._typed(steps.row_tests) if steps.row_tests else []
+            rows = self._source(pipeline.source, pending, domain)
+            if domain is not None:
+                rows = self._with_owners(rows, pending, domain, first_rows(expressions, query, rows))
+            if pending:
+                rows = expressions.filtered(pending, rows)
+            if pipeline.aggregate:
+                rows = grouped(expressions, pipeline.aggregate, rows, domain)
         if steps.group_tests:
             rows = expressions.filtered(self._typed(steps.group_tests), rows)
         bounded(rows.n_rows, steps.width)
@@ -211,18 +218,6 @@ class Interpreter:
         if pipeline.distinct or pipeline.sort or pipeline.limit:
             return chosen(expressions, query, rows)
         return projected(expressions, query, rows)
-
-    def _rows_or_groups(
-        self, query: plan.Query, tests: Sequence[Expr], domain: VectorRows | None
-    ) -> VectorRows:
-        pipeline, expressions = query.pipeline, self._expressions
-        pending = self._typed(tests) if tests else []
-        rows = self._source(pipeline.source, pending, domain)
-        if domain is not None:
-            rows = self._with_owners(rows, pending, domain, first_rows(expressions, query, rows))
-        if pending:
-            rows = expressions.filtered(pending, rows)
-        return grouped(expressions, pipeline.aggregate, rows, domain) if pipeline.aggregate else rows
 
     def _group_join(self, operator: GroupJoin, tests: Sequence[Expr]) -> VectorRows | None:
         """Return the groups of a join, or None if they need its pairs."""

@@ -26,6 +26,7 @@ from crescando.query.execute.interpreter.vectors import (
 )
 from crescando.query.logical import plan, walk
 from crescando.schema import DataType
+from crescando.sql.aggregates import SIGNATURES
 
 _BOUNDS = "UNBOUNDED PRECEDING", "PRECEDING", "CURRENT ROW", "FOLLOWING", "UNBOUNDED FOLLOWING"
 
@@ -52,7 +53,10 @@ class _Window:
             self._partitions = Ranges(self.order, starts, starts + n_rows)
         self._ranks = ranks[self.order]
         self._peers = self._runs(self._ranks)
-        self._frames = self._all_frames()  # DuckDB reports an invalid frame even if the function ignores it.
+        if over.frame is None:
+            self._frames = Ranges(self.order, self._partitions.starts, self._peers.stops)
+        else:  # DuckDB reports an invalid frame even if the function ignores it.
+            self._frames = self._frames_of(over.frame)
 
     def _runs(self, ids: I64) -> Ranges:
         sizes = np.bincount(ids)
@@ -71,13 +75,14 @@ class _Window:
         return value.take(places)
 
     def result(self, call: plan.Aggregation) -> Value:
-        if not (call.signature.needs_window and call.signature.method):
+        signature = SIGNATURES[call.name]
+        if not (signature.needs_window and signature.method):
             return aggregated(self._expressions, call, self._rows, self._frames)
         if call.is_distinct or call.order or call.ignores_nulls or call.filter is not None:
             raise UnimplementedError
-        if call.signature.method == "neighbor":
+        if signature.method == "neighbor":
             return self._neighbours(call)
-        if call.signature.method == "frame row":
+        if signature.method == "frame row":
             return self._row_of_frame(call)
         return self._rank(call)
 
@@ -123,9 +128,7 @@ class _Window:
         index = np.where(is_inside, self.order[places * is_inside], n_rows + self.order if default else -1)
         return padded(concatenate([value, *default], [n_rows, n_rows]) if default else value, index)
 
-    def _all_frames(self) -> Ranges:
-        if (frame := self._over.frame) is None:
-            return Ranges(self.order, self._partitions.starts, self._peers.stops)
+    def _frames_of(self, frame: plan.WindowFrame) -> Ranges:
         (first, start), (last, end) = frame.bounds
         is_valid = start in _BOUNDS[:-1] and end in _BOUNDS[max(_BOUNDS.index(start), 1) :]
         if frame.exclusion or not is_valid or (frame.unit == "GROUPS" and not self._over.order):
