@@ -64,6 +64,7 @@ from crescando.expressions.expression import (
     Literal,
     Placeholder,
     ResolvedColumn,
+    conjuncts,
     resolve,
 )
 from crescando.expressions.interval import DAY_US, UNITS, parts_of, steps_of
@@ -148,6 +149,7 @@ class Binder:
         self._columns: dict[int, ColumnDef] = {}
         """The columns that have been bound, by id."""
         self._row_key = row_key
+        self._filters: list[Expr] = []
         self._draws: list[tuple[Call, Term]] = []
         self._values = values
         self._now: Any = values.get(NOW.key)
@@ -167,6 +169,11 @@ class Binder:
                 f"a predicate is needed, but {expression!r} is {term.type.value}; compare it with something"
             )
         return term
+
+    def row_filter(self, expression: Expr) -> Term:
+        """Bind a predicate that only selects rows, and so need not fail for a row that it rejects."""
+        self._filters = list(conjuncts(expression))
+        return self.predicate(expression)
 
     def projection(self, expression: Expr) -> Term:
         """Bind an output column or an aggregate's argument."""
@@ -516,7 +523,11 @@ class Binder:
             if sides[0] is not args[0] and any(getattr(x, "type", None) is TIME_TYPE for x in (left, right)):
                 # The rewritten sum would wrap around midnight.
                 raise TypeMismatchError("times can be subtracted only in PostgreSQL's dialect")
-            return self._as_range(self._comparison(op, left, right, expression), first)
+            comparison = self._comparison(op, left, right, expression)
+            if (ranged := self._as_range(comparison, first)) is not comparison or sides[0] is not args[0]:
+                return ranged
+            varying = args[1] if isinstance(left, _Untyped) or is_constant(left) else args[0]
+            return self._as_epoch_range(comparison, first, expression, varying)
         if op == "cast":
             return self._cast(expression)
         if plugins.is_plugin(op):
@@ -644,7 +655,17 @@ class Binder:
         # A draw shares its slots with its other occurrences.
         return bound if isinstance(bound, _Untyped) or self._draws else folded(bound, self.slots, first)
 
-    def _as_range(self, comparison: Term, first: int) -> Term:
+    def _as_epoch_range(self, comparison: Term, first: int, expression: Call, varying: Expr) -> Term:
+        """Invert a conversion that can fail. The rows in the range are still converted, for their errors."""
+        if id(expression) not in map(id, self._filters):
+            return comparison
+        if (ranged := self._as_range(comparison, first, inverts_epochs=True)) is comparison:
+            return comparison
+        with self._decimal_context(expression):
+            converted = self._typed(varying, None)
+        return _apply("and", ranged, _constant_truth(converted, truth=True))
+
+    def _as_range(self, comparison: Term, first: int, *, inverts_epochs: bool = False) -> Term:
         """Apply `as_range` to a comparison whose parameters are ``slots[first:]``."""
         if not self.derives_ranges or self._draws or not isinstance(comparison, Apply):
             return comparison
@@ -652,7 +673,7 @@ class Binder:
         if is_constant(left):
             op, left, right = _MIRRORED[op], right, left
         try:
-            return as_range(op, left, right, self.slots, first) or comparison
+            return as_range(op, left, right, self.slots, first, inverts_epochs) or comparison
         except Rebind:
             self.is_reusable &= all(each.is_fixed for each in self.slots[first:])
             return comparison

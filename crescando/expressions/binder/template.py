@@ -155,7 +155,7 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
     assignments = tuple(_assignment(binder, schema, name, term) for name, term in template.assignments)
     if generates := bool(assignments) and any(each.generated for each in schema.columns):
         assignments = with_generated_assignments(binder, schema, assignments)
-    where = None if template.where is None else binder.predicate(template.where)
+    where = None if template.where is None else binder.row_filter(template.where)
     shape = Shape(
         kind=template.kind,
         table=schema.id,

@@ -32,7 +32,9 @@ _LENGTHS = {**MICROS, "day": DAY, "week": 7 * DAY}
 _YEARS = (DataType.INT64, DataType.decimal(DIGITS_MAX))
 
 
-def as_range(op: str, term: Term, constant: Term, slots: list[Slot], first: int) -> Term | None:
+def as_range(
+    op: str, term: Term, constant: Term, slots: list[Slot], first: int, inverts_epochs: bool
+) -> Term | None:
     """Return the range for ``term op constant``, and replace ``slots[first:]``; None if it has another form.
 
     Raises `Rebind` if no range is equivalent for the present values.
@@ -41,7 +43,7 @@ def as_range(op: str, term: Term, constant: Term, slots: list[Slot], first: int)
     while isinstance(column, Apply) and (operand := _operand(column)) is not None:
         steps.append(column)
         column = operand
-    conversion = epoch_conversion(column) if isinstance(column, Apply) else None
+    conversion = epoch_conversion(column) if inverts_epochs else None
     if conversion is not None:
         column = conversion.column
     elif not (isinstance(column, ColumnRef) and column.type in TEMPORAL):

@@ -79,6 +79,25 @@ def test_bounds_around_clock_changes_select_the_rows_of_postgres(ours, referee, 
             assert ours.execute(query).fetchall() == referee.execute(query).fetchall(), query
 
 
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO epochs VALUES (1, 1e18)",
+        "SELECT to_timestamp(seconds) < '2000-01-01Z' FROM epochs",
+        "SELECT count(*) FROM epochs WHERE '2000-01-01Z' < to_timestamp(seconds)",
+        "DELETE FROM epochs WHERE to_timestamp(seconds) > '2000-01-01Z'",
+        "DELETE FROM epochs WHERE NOT to_timestamp(seconds) < '2000-01-01Z'",
+    ],
+)
+def test_an_epoch_that_is_no_time_passes_no_condition(ours, referee, statement):  # noqa: F811
+    for db in referee, ours:
+        db.execute("DROP TABLE IF EXISTS epochs")
+        db.execute("CREATE TABLE epochs (seconds int8, due int8 CHECK (to_timestamp(due) > '2000-01-01Z'))")
+        db.execute("INSERT INTO epochs VALUES (1e18)")
+        with pytest.raises(psycopg.DataError):
+            db.execute(statement)
+
+
 def test_moving_bounds_on_converted_times_reuse_results(fresh_server, monkeypatch):
     monkeypatch.setattr(refresh, "WORK_MIN", 0)
     seconds = 1_735_689_600 + 60 * np.arange(160_000)

@@ -56,7 +56,7 @@ class _TreeBinder(JoinBinder):
         """Those of the keys without constants, which are the same at each use."""
 
     def conjunction(self, conditions: Sequence[Expr]) -> Term | None:
-        return self.predicate(connect("and", *conditions)) if conditions else None
+        return self.row_filter(connect("and", *conditions)) if conditions else None
 
     def is_lookup(self, key: Key) -> bool:
         """Return whether an equality can be the key of a join. It adds no slots."""
