@@ -263,7 +263,10 @@ class RowEvaluator(ColumnRows):
 
     def where(self, predicate: Expr | None) -> RowEvaluator:
         """Return the rows on which a predicate is true."""
-        return self if predicate is None else self.take(self.matching(predicate))
+        if predicate is None:
+            return self
+        columns = _rows_of(self.columns, self.matching(predicate))
+        return RowEvaluator(self._names, columns, self._clause, self._parameters, self._bound)
 
     def take(self, rows: np.ndarray) -> RowEvaluator:
         """Return some of the rows."""

@@ -14,9 +14,8 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value
-from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions import FUNCTIONS, SeriesSize
 from crescando.engine.functions import GROWING as GROWING
-from crescando.engine.functions.series import SeriesSize
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.engine.statement.shape import Apply, Parameter, Term
 

@@ -11,6 +11,7 @@ from pkgutil import iter_modules
 
 from crescando._moved import old_names
 from crescando.engine.functions.registry import FUNCTIONS, GROWING, NAMES, OVERLOADS, Function, Signature
+from crescando.engine.functions.series import SeriesSize as SeriesSize
 from crescando.engine.statement.functions import Cause
 
 __all__ = ["FUNCTIONS", "GROWING", "NAMES", "OVERLOADS", "Cause", "Function", "Signature"]
