@@ -377,7 +377,7 @@ def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
     prepared = SimpleNamespace(is_join=False, n_apart=0, program_s=0.001, reusing_share=0)
     scan = readers.ReplicaScan(
         reads=[(shape, ())],
-        executions=[SimpleNamespace(prepared=prepared, binding=SimpleNamespace(wait=None))],
+        executions=[SimpleNamespace(prepared=prepared, binding=SimpleNamespace(is_wait_over=None))],
     )
     threads.submit([scan] * (readers.executors.WORTH_THE_LOG + 1))
     assert (threads.is_crowded(shape), threads.is_crowded(object())) == (True, False)

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 PAGE = (Path(__file__).parents[3] / "docs" / "guides" / "scaling-reads.md").read_text(encoding="utf-8")
 ONE_HOST, BACK, _ = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 (ADDED,) = re.findall(r"`(crescando add-node .*? db4:7422)`", PAGE)
-(URL,) = re.findall(r"```text\n(.*?)\n```", PAGE)
+(URL,) = re.findall(r"```text\n(postgresql:.*?)\n```", PAGE)
 
 
 @pytest.fixture

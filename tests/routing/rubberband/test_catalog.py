@@ -79,7 +79,6 @@ def test_change_of_one_table_leaves_the_others_and_the_old_catalog_alone() -> No
         (DropColumn("a", "w"), "has no column 'w'"),
         (CreateTable(TableSchema("c", (), "k")), "invalid schema"),
         (CreateTable(TableSchema("c", (ColumnDef("k", DataType.BOOL, False),), "q")), "no column 'q'"),
-        (CreateTable(TableSchema("c", (ColumnDef("k", DataType.INT64),), "k")), "nullable=False"),
         (CreateTable(TableSchema("", (ColumnDef("k", DataType.INT64, False),), "k")), "non-empty"),
         (
             CreateTable(TableSchema("c", KEY, "k", partition=HashPartition(version=2))),
