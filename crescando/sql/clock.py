@@ -33,11 +33,12 @@ class Clock(NamedTuple):
 
     def run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with this clock."""
-        token = CLOCK.set(self)
+        outer = CLOCK.get()
         try:
+            CLOCK.set(self)  # Before the block, a `KeyboardInterrupt` would leave it set.
             return function(*arguments)
         finally:
-            CLOCK.reset(token)
+            CLOCK.set(outer)
 
 
 ACTUAL = Clock()
