@@ -82,4 +82,5 @@ def test_the_calls_do_not_depend_on_the_rows(n_rows):
     totals = column_of(VARDECIMAL, rng.choices([None, *CHOICES[VARDECIMAL]], k=n_rows))
     keys = [(totals, True), (names, False), (names, False)]
     with using("numba"):
+        sort_and_slice([names, totals], keys, 10, 0, 2)  # The first call loads the kernels.
         assert count_calls(sort_and_slice, [names, totals], keys, 10, 0, 2)[1] <= 30
