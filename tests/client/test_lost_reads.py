@@ -19,7 +19,7 @@ def outcome(read):
         return "lost"
 
 
-def test_only_the_write_of_its_own_session_fails_a_read():
+def outcomes_of_the_writers_reads():
     with crescando.open(storages=2, replication=2, timeout_s=120) as store:
         store.sql("CREATE TABLE t (id INTEGER PRIMARY KEY)")
         store.sql("CREATE TABLE log (id INTEGER PRIMARY KEY)")
@@ -33,8 +33,15 @@ def test_only_the_write_of_its_own_session_fails_a_read():
         writes = [writer.table("t").insert({"id": [3]}), store.table("log").insert({"id": [1]})]
 
         assert list(map(outcome, others)) == [2] * 24
-        assert set(map(outcome, own)) == {2, "lost"}
+        outcomes = set(map(outcome, own))
+        assert outcomes <= {2, "lost"}
         assert [each.result().affected for each in writes] == [1, 1]
+        return outcomes
+
+
+def test_only_the_write_of_its_own_session_fails_a_read():
+    # No read is lost if the failure is noticed before the write is sent.
+    assert any(outcomes_of_the_writers_reads() == {2, "lost"} for _ in range(5))
 
 
 @pytest.mark.parametrize("locks", [False, True])

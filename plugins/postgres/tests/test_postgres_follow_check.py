@@ -13,6 +13,7 @@ from postgres_pair import TABLES, WAIT_S, rows
 from postgres_source import SourceServer
 
 from benchmarks.peers.databases.postgres_server import program_folder
+from tests.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 HOSTILE = '"a""; \\q :x\t\'é\nDROP TABLE keyed; --"'
@@ -181,7 +182,12 @@ def test_the_estimate_is_near_the_memory_of_a_follower(pair, shape):
     table = f"CREATE TABLE t AS SELECT i, {columns} FROM generate_series(1, {n_rows}) i"
     pair.start(f"{table}; ALTER TABLE t ADD PRIMARY KEY (i)")
     pair.check()
-    used = sum(each.get("memory_bytes", 0) for each in pair.store.cluster.statistics().values())
     estimate = check(pair.source.url, "p").table_bytes["public.t"]
-    print(f"{shape}: {estimate:,} bytes estimated, {used:,} used")
-    assert 0.6 < estimate / used < 1.6
+
+    def used():
+        return sum(each.get("memory_bytes", 0) for each in pair.store.cluster.statistics().values())
+
+    # The counter holds the last measurement, which can be from the middle of the copy.
+    until(lambda: estimate < 1.6 * used(), lambda: f"{estimate:,} bytes are near {used():,}")
+    print(f"{shape}: {estimate:,} bytes estimated, {used():,} used")
+    assert estimate > 0.6 * used()
