@@ -201,7 +201,7 @@ _dispatchers: WeakValueDictionary[int, Dispatcher] = WeakValueDictionary()
 
 
 def forget_plans() -> None:
-    """Give all sessions of the process empty statement caches, after a function has been replaced.
+    """Invalidate the statement caches of all sessions in the process, after a function has been replaced.
 
     Clearing would not suffice: a statement that holds its own plan compares the identity of the cache.
     """
