@@ -7,6 +7,9 @@ RE2 cannot distinguish the start of a word from its end. For ``\m`` and ``\M`` t
 *padded*: every character outside a word is enclosed in newlines, so that a word begins where a line does.
 RE2's words are also ASCII. If a collation has further letters, any word boundary needs padding, which then
 encloses those letters in underscores too.
+
+RE2 has no lookahead or lookbehind. Such constraints at either end of a pattern are matched separately, at the
+start and at the possible ends of each match of the rest.
 """
 
 from __future__ import annotations
@@ -14,10 +17,10 @@ from __future__ import annotations
 import math
 import re
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from itertools import count
-from typing import Any
+from itertools import takewhile
+from typing import Any, NamedTuple
 
 from crescando.datatypes.registry import DataError
 from crescando.engine import guard
@@ -26,7 +29,7 @@ from crescando.engine.regex import syntax
 from crescando.engine.regex.alphabets import OWN, alphabet_of
 from crescando.engine.regex.chains import Approximation
 from crescando.engine.regex.classes import NAMED, NEWLINE, Ranges, contains, union, without
-from crescando.engine.regex.syntax import Characters, Constraint, Group, Node, Repeat
+from crescando.engine.regex.syntax import Characters, Constraint, Group, Lookaround, Node, Repeat
 
 WORK_MAX = 1 << 27
 """The limit on the bytes of a string times the size of a pattern, which bounds one search."""
@@ -84,12 +87,41 @@ def _built(source: str, captures: bool, is_longest: bool, is_large: bool) -> Any
     return re2.compile(source.encode(), options)
 
 
+class _Assertion(NamedTuple):
+    """A `Lookaround` as a pattern for RE2, which reads at most `n_bytes`."""
+
+    source: str
+    is_behind: bool
+    is_negated: bool
+    n_bytes: float
+
+
+class _Budget:
+    """Limits the searches in one string, and lets their statement be cancelled."""
+
+    def __init__(self, size: int) -> None:
+        self._bytes_left, self._n_searches = REPEATED_WORK_MAX / size, 0
+
+    def count_search(self, n_bytes: float = 0) -> None:
+        WORK.calls += 1
+        self._n_searches += 1
+        if self._n_searches % CALLS_PER_CHECK == 0:
+            guard.check()
+        self.count_bytes(n_bytes)
+
+    def count_bytes(self, n_bytes: float) -> None:
+        self._bytes_left -= n_bytes
+        if self._bytes_left < 0:
+            raise DataError(*_TOO_LONG)
+
+
 class CompiledPattern:
     """A valid pattern. `source` is its translation, which alone decides a match if `is_plain`."""
 
     def __init__(self, pattern: str, flags: str, collation: str = "") -> None:
         alphabet = alphabet_of(collation)
-        parser = syntax.PatternParser(pattern, flags, alphabet)
+        # Only reads have a collation. A logged write that was refused must fail again when it is replayed.
+        parser = syntax.PatternParser(pattern, flags, alphabet, allows_lookaround=bool(collation))
         tree, self.n_groups, n_ranges = parser.tree, parser.n_groups, _size(parser.tree, 1, math.inf)
         self.size = n_ranges if alphabet is OWN else _size(tree, 1, _CLASS_SIZE_MAX)
         if self.size > syntax.SIZE_MAX or n_ranges > _COLLATED_RANGES_MAX:
@@ -102,7 +134,9 @@ class CompiledPattern:
         if self._is_padded and not parser.constraints.isdisjoint("^$"):
             boundaries = "word boundaries" if self._letters else r"\m and \M"
             raise syntax.unsupported(f"{boundaries} together with newline-sensitive anchors")
-        self.is_plain = not (self._is_padded or self._is_large or "Y" in parser.constraints)
+        first, last = _lookarounds(tree)
+        self._at_start, self._at_end = list(map(self._assertion, first)), list(map(self._assertion, last))
+        self.is_plain = not (self._is_padded or self._is_large or "Y" in parser.constraints or first or last)
         self._is_lazy = _is_lazy(tree)
         self._overrun = _CHARACTER_BYTES_MAX * (_width if self._is_lazy else _overrun)(tree)
         self._numbers: list[int] = []
@@ -119,12 +153,17 @@ class CompiledPattern:
         self.bytes_max = WORK_MAX // self.size
         """The size of the longest string that may be searched."""
 
+    def _assertion(self, node: Lookaround) -> _Assertion:
+        body, is_behind = self._written(node.body, False), "<" in node.kind
+        source = rf"\C*{body}" if is_behind else body
+        return _Assertion(source, is_behind, "!" in node.kind, _CHARACTER_BYTES_MAX * _width(node.body))
+
     def _alternatives(self, branches: list[list[Node]], is_lazy: bool) -> str:
         return "|".join(["".join([self._written(x, is_lazy) for x in each]) for each in branches])
 
     def _written(self, node: Node, is_lazy: bool) -> str:
         if isinstance(node, Constraint):
-            return _CONSTRAINTS[node.kind]
+            return "" if isinstance(node, Lookaround) else _CONSTRAINTS[node.kind]
         if isinstance(node, Characters):
             return _padded_class(node.ranges, self._letters) if self._is_padded else _class(node.ranges)
         if isinstance(node, Repeat):
@@ -177,22 +216,57 @@ class CompiledPattern:
 
     def spans(self, data: bytes, at: int = 0) -> Iterator[Span]:
         """Yield the successive matches from an offset. Raises `DataError` at `REPEATED_WORK_MAX`."""
-        work, n_searches = 0.0, count(1)
+        budget = _Budget(self.size)
         while at <= len(data):
-            WORK.calls += 1 + self.n_groups
-            if next(n_searches) % CALLS_PER_CHECK == 0:
-                guard.check()
+            WORK.calls += self.n_groups
+            budget.count_search()
             if (found := self._finder.search(data, at)) is None:
                 return
             start, end = found.span()
-            if self._is_lazy:
+            if self._at_start or self._at_end:
+                budget.count_bytes(min(len(data) - start, end - start + self._overrun))
+                if (end := self._asserted_end(data, start, end, budget)) is None:
+                    at = start + 1
+                    continue
+            elif self._is_lazy:
                 end = self._earliest_end(data, start, end)
             if start < end or not self._splits_character(data, start):
                 yield start, end
-                work += min(len(data) - end, self._overrun) * self.size
-                if work > REPEATED_WORK_MAX:
-                    raise DataError(*_TOO_LONG)
+                budget.count_bytes(min(len(data) - end, self._overrun))
             at = end + (start == end)
+
+    def _asserted_end(self, data: bytes, start: int, end: int, budget: _Budget) -> int | None:
+        """Return the preferred end of the matches from `start` that satisfy all assertions."""
+        if not self._all_hold(self._at_start, data, start, budget):
+            return None
+        if not self._at_end:
+            return self._earliest_end(data, start, end) if self._is_lazy else end
+        ends = self._ends_ascending(data, start, budget) if self._is_lazy else self._ends(data, start, budget)
+        return next((each for each in ends if self._all_hold(self._at_end, data, each, budget)), None)
+
+    def _ends(self, data: bytes, start: int, budget: _Budget) -> Iterator[int]:
+        """Yield the ends of all matches from an offset, beginning with the last."""
+        longest, limit = _built(self.source, False, True, self._is_large), len(data)
+        while limit >= start and (found := longest.match(data, start, limit)):
+            budget.count_search(found.end() - start)
+            yield found.end()
+            limit = found.end() - 1
+
+    def _ends_ascending(self, data: bytes, start: int, budget: _Budget) -> Iterator[int]:
+        for end in range(start, next(self._ends(data, start, budget)) + 1):
+            budget.count_search(end - start)
+            if self._finder.fullmatch(data, start, end):
+                yield end
+
+    def _all_hold(self, assertions: Sequence[_Assertion], data: bytes, at: int, budget: _Budget) -> bool:
+        for each in assertions:
+            pattern = _built(each.source, False, False, self._is_large)
+            n_bytes = int(min(each.n_bytes, at if each.is_behind else len(data) - at))
+            budget.count_search(n_bytes)
+            found = pattern.fullmatch(data, at - n_bytes, at) if each.is_behind else pattern.match(data, at)
+            if (found is None) != each.is_negated:
+                return False
+        return True
 
     def _earliest_end(self, data: bytes, start: int, end: int) -> int:
         def ends_by(limit: int) -> bool:
@@ -215,6 +289,20 @@ class CompiledPattern:
             for index, number in enumerate(self._numbers, 1):
                 spans[number] = found.span(index)
         return spans
+
+
+def _lookarounds(tree: Group) -> tuple[list[Lookaround], list[Lookaround]]:
+    """Return those at the start of a pattern and those at its end. Raises `DataError` if it has others."""
+
+    def leading(nodes: Sequence[Node]) -> list[Lookaround]:
+        constraints = takewhile(lambda each: isinstance(each, Constraint), nodes)
+        return [each for each in constraints if isinstance(each, Lookaround)]
+
+    found = [node for each in tree.branches for node in each if isinstance(node, Lookaround)]
+    first, last = leading(tree.branches[0]), leading(tree.branches[0][::-1])
+    if found and (tree.branches[1:] or len(first) + len(last) < len(found)):
+        raise syntax.unsupported_lookaround()
+    return first, found[len(first) :]
 
 
 def _class(ranges: Ranges) -> str:
@@ -251,6 +339,8 @@ def _size(node: Node, n_copies: int, class_size_max: float) -> int:
     if isinstance(node, Group):
         sizes = (_size(x, n_copies, class_size_max) for each in node.branches for x in each)
         return n_copies * len(node.branches) + sum(sizes)
+    if isinstance(node, Lookaround):
+        return _size(node.body, n_copies, class_size_max)
     n_ranges = len(node.ranges) if isinstance(node, Characters) else 1
     return n_copies * max(int(min(n_ranges, class_size_max)), 1)
 

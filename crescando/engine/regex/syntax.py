@@ -9,6 +9,7 @@ from itertools import chain
 from crescando.datatypes.registry import DataError
 from crescando.engine.regex.alphabets import OWN, Alphabet
 from crescando.engine.regex.classes import ANY, NAMED, NEWLINE, Ranges, complement, union
+from crescando.engine.statement.functions import Cause
 
 SIZE_MAX = 10_000
 """The most characters of a pattern, and the most ranges after its bounded repetitions are written out."""
@@ -33,6 +34,13 @@ class Constraint:
     """A condition on a position: the letter of its escape, or ``^`` and ``$`` for the ends of a line."""
 
     kind: str
+
+
+@dataclass(frozen=True, slots=True)
+class Lookaround(Constraint):
+    """A lookahead or lookbehind constraint. Its kind is ``?=``, ``?!``, ``?<=`` or ``?<!``."""
+
+    body: Group
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +74,11 @@ def unsupported(feature: str) -> DataError:
     return DataError("0A000", f"{feature} are not supported in regular expressions")
 
 
+def unsupported_lookaround() -> DataError:
+    """Return the error for a `Lookaround` that is refused."""
+    return DataError(Cause.LOOKAROUND.sqlstate, Cause.LOOKAROUND.message)
+
+
 def _invalid(problem: str) -> DataError:
     return DataError("2201B", f"invalid regular expression: {problem}")
 
@@ -73,12 +86,15 @@ def _invalid(problem: str) -> DataError:
 class PatternParser:
     """Reads a pattern into `tree`, and notes which `constraints` it has. Raises `DataError`."""
 
-    def __init__(self, pattern: str, flags: str, alphabet: Alphabet = OWN) -> None:
+    def __init__(
+        self, pattern: str, flags: str, alphabet: Alphabet = OWN, *, allows_lookaround: bool = False
+    ) -> None:
         if wrong := set(flags) - _FLAGS:
             raise DataError("22023", f'invalid regular expression option: "{min(wrong)}"')
         if len(pattern) > SIZE_MAX:
             raise too_complex()
         self._pattern, self._at, self._alphabet = pattern, 0, alphabet
+        self._allows_lookaround, self._captures = allows_lookaround, True
         self.n_groups = 0
         self.constraints: set[str] = set()
         if "q" not in flags:
@@ -171,9 +187,9 @@ class PatternParser:
 
     def _atom(self, character: str, depth: int) -> Node:
         if character == "(":
-            if self._accept("?=", "?!", "?<=", "?<!"):
-                raise unsupported("lookahead and lookbehind constraints")
-            if self._accept("?:"):
+            if kind := self._accept("?=", "?!", "?<=", "?<!"):
+                return self._lookaround(kind, depth)
+            if self._accept("?:") or not self._captures:
                 return self._group(0, depth + 1)
             self.n_groups += 1
             return self._group(self.n_groups, depth + 1)
@@ -188,6 +204,15 @@ class PatternParser:
         if character == ".":
             return Characters(complement(self._excluded) if self._excluded else ANY)
         return self._set(ord(character))
+
+    def _lookaround(self, kind: str, depth: int) -> Lookaround:
+        if depth or not self._allows_lookaround:
+            raise unsupported_lookaround()
+        self.constraints.add(kind)
+        self._captures = False
+        body = self._group(0, depth + 1)
+        self._captures = True
+        return Lookaround(kind, body)
 
     def _constraint(self, kind: str) -> Constraint:
         self.constraints.add(kind)

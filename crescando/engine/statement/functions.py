@@ -144,7 +144,8 @@ _CAUSES = {
     Cause.BACK_REFERENCE: ("0A000", "back references are not supported in regular expressions"),
     Cause.LOOKAROUND: (
         "0A000",
-        "lookahead and lookbehind constraints are not supported in regular expressions",
+        "lookahead and lookbehind constraints are not supported in regular expressions, "
+        "except at either end of a pattern in a query of followed tables",
     ),
     Cause.INVALID_JSON: ("22P02", "invalid input syntax for type json"),
     Cause.WRONG_JSON_TYPE: (
