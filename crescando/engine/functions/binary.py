@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import base64
+import binascii
 import hashlib
 import re
 import zlib
 from collections.abc import Callable
 from functools import cache, partial
 
+import numpy as np
+
 from crescando.datatypes import bytea
 from crescando.datatypes.registry import DataError
+from crescando.engine.columns.string_heap import StringArray
+from crescando.engine.expressions.values import Value, distinct_codes, new_dictionary
 from crescando.engine.functions.formatting import check_length
 from crescando.engine.functions.registry import define
+from crescando.engine.functions.vectors import Computed, constant_of, is_small
+from crescando.engine.statement.functions import STRING_LENGTH_MAX
+from crescando.schema import DataType
 
 _define = partial(define, "binary")
 
@@ -78,7 +86,20 @@ def _format(name: str) -> _Format:
     return _FORMATS[name.lower()]
 
 
-@_define("encode", "encode: bytea text -> text", size=lambda data, _: 4 * data)
+def _encode_columns(data: Value, name: Value) -> Computed | None:
+    """Encode in the format `hex`, in which applications look up their hashes."""
+    dictionary = data.get_dictionary()
+    if is_small(data) or constant_of(name) != "hex" or 2 * dictionary.longest > STRING_LENGTH_MAX:
+        return None
+    used, index = distinct_codes(data.data, len(dictionary))
+    strings = dictionary.take(used)
+    digits = np.frombuffer(bytearray(binascii.hexlify(strings.heap.data)), np.uint8)
+    encoded = new_dictionary(DataType.STRING)
+    codes = encoded.intern_array(StringArray(digits, 2 * strings.offsets.astype(np.int64)))
+    return codes[index], None, encoded
+
+
+@_define("encode", "encode: bytea text -> text", size=lambda data, _: 4 * data, vector=_encode_columns)
 def _encode(data: bytes, name: str) -> str:
     """Bytes in the format `hex`, `base64` or `escape`."""
     check_length(len(data))
