@@ -288,11 +288,22 @@ class _Finder:
 
     def _keys_of(self, term: Expr) -> Keys | None:
         """Return a superset of the values of an expression, apart from NULL."""
+        match term:
+            case plan.Reference(target=plan.Subquery("VALUE", inner)) if inner.outer:
+                return self._keys_of_extreme(inner)
         match [each for each in plan.operands([term]) if not walk.is_clock(each)]:
             case [plan.Subquery("VALUE") as subquery]:
                 return self._keys_with(subquery, term)
         place = self._place_of(term)
         return None if place is None else self._keys_in(place.scan, term)
+
+    def _keys_of_extreme(self, query: plan.Query) -> Keys | None:
+        """Like `_keys_of`, for a correlated ``min`` or ``max``, whose result is among its arguments."""
+        if _passes_on_values(query):
+            match query.pipeline.outputs[0].term:
+                case plan.Reference(target=plan.Aggregation() as call) if call.signature.is_extreme:
+                    return self._keys_of(walk.without_aliases(call.arguments[0]))
+        return None
 
     def _keys_with(self, subquery: plan.Subquery, term: Expr) -> Keys | None:
         """Like `_keys_of`, for an expression of one scalar subquery."""

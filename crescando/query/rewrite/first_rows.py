@@ -1,8 +1,8 @@
 """Finds the queries that need only the first rows of each partition.
 
-Those have DISTINCT ON, a filtered rank, or a limit for each outer row. Such a query has the same result on
-any part of its input that includes those rows and their ties. A further row may get too low a rank there,
-but never one that passes the filter.
+Those have DISTINCT ON, a filtered rank, or a limit or extreme for each outer row. Such a query has the same
+result on any part of its input that includes those rows and their ties. A further row may get too low a rank
+there, but never one that passes the filter.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from crescando.query.rewrite.divisions import Division
 
 _LIMITED = SELECTION | {Feature.VOLATILE_CALL, Feature.SORT, Feature.LIMIT, Feature.WITH}
 _FIRST_OF_EACH_KEY = _LIMITED | {Feature.DISTINCT_ON}
+_TOTAL = SELECTION | {Feature.TOTAL}
 _RANKED = _LIMITED | WINDOWS | DISTINCTS
 
 _RANKED_FOR_READER = SELECTION | WINDOWS | {Feature.SORT, Feature.WITH}
@@ -61,6 +62,8 @@ def rows_wanted(
     if (keys or has_buckets) and pipeline.sort and pipeline.limit and has_only(query, _LIMITED):
         n_rows = rows_through(pipeline.limit)
         return None if n_rows is None else _wanted(division, keys, pipeline.sort.keys, n_rows)
+    if has_buckets and has_only(query, _TOTAL) and (order := _order_of_extreme(pipeline.calls)):
+        return _wanted(division, keys, [order], Literal(1))
     if not has_only(query, _RANKED):
         return None
     if len(set(map(repr, pipeline.calls))) != 1 or not (rank := pipeline.calls[0]).signature.counts_rows:
@@ -69,6 +72,16 @@ def rows_wanted(
     for term, bound in _upper_bounds(query, root):
         if (n_rows := _rank_bound(walk.without_aliases(term), bound)) is not None:
             return _wanted(division, [*keys, *rank.window.partition], rank.window.order, n_rows)
+    return None
+
+
+def _order_of_extreme(calls: Sequence[plan.Aggregation]) -> Ordering | None:
+    """Return the order whose first row has the result of a query's only aggregate."""
+    match calls:
+        case [plan.Aggregation(arguments=[value], filter=None, order=[]) as only] if (
+            only.signature.is_extreme
+        ):
+            return Ordering(value, only.signature.method == "max", False)
     return None
 
 

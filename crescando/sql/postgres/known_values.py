@@ -17,7 +17,8 @@ from crescando.sql.postgres.bound_values import LiteralSlot, rendered
 from crescando.sql.tree import Node, binary, connected
 
 _ORDERINGS = {"lt": operator.lt, "lte": operator.le, "gt": operator.gt, "gte": operator.ge}
-_OF_STRINGS = ("length", "trim", "ltrim", "rtrim", "lower", "upper")
+_COLLATABLE = ("lower", "upper", "regexp_like")
+_OF_STRINGS = ("length", "trim", "ltrim", "rtrim", *_COLLATABLE, *(f"collated_{x}" for x in _COLLATABLE))
 
 
 class Inexact(Enum):

@@ -115,6 +115,8 @@ def operands(values: Sequence[Value], symbol: str) -> list[Node]:
 
 def compared(a: Value, symbol: str, b: Value) -> Value:
     """Bind a comparison."""
+    if symbol not in ("=", "<>") and (keys := rows.ordering_keys(a, b)):
+        return predicate(binary(keys[0], symbol, keys[1]))
     a, b = rows.expanded(a), rows.expanded(b)
     if _are_composites((a, b)):
         return predicate(_composites_compared(a, symbol, b))
@@ -210,6 +212,9 @@ def chosen(choices: Sequence[Value], place: str, build: Callable[[Sequence[Value
     meaning = meanings.common(choices) if meanings.has_strings(kind) else None
     if meaning and meaning.source_type == meanings.MONEY:  # A constant must be printed as an amount.
         values = [meanings.restored(meanings.reversible_key(x, meaning).node, kind, meaning) for x in values]
+    if all(each.is_null or each.node.key == "placeholder" for each in values):
+        # If the parameters are NULL too, nothing else shows the store the type.
+        values = [x if x.is_null else replace(x, node=cast(x.node, kind).node) for x in values]
     result = Value(build(values), kind, is_wide=kind.is_integer and any(each.is_wide for each in values))
     result.meaning = meaning
     if kind.name == "jsonb" and all(each.is_normal for each in values):

@@ -15,7 +15,17 @@ from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, meanings, rules
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import BOOL, BYTEA, RECORD, TEXT, UNKNOWN, RowField, Type
-from crescando.sql.postgres.values import NULL, Value, cast, converted, invoked, padded, range_checked, scalar
+from crescando.sql.postgres.values import (
+    NULL,
+    Value,
+    cast,
+    converted,
+    invoked,
+    keyed,
+    padded,
+    range_checked,
+    scalar,
+)
 from crescando.sql.tree import Node, connected, function, literal
 
 _SORTED_AS_TEXT = ("bool", "uuid", "date", "time", "timestamp")
@@ -152,6 +162,17 @@ def _key(value: Value, is_ordered: bool) -> Value | None:
         fields_of(value.type), "sorting by" if is_ordered else "grouping by", is_ordered=is_ordered
     )
     return invoked("record_key", value, Value(literal(kinds), TEXT), result=BYTEA)
+
+
+def ordering_keys(a: Value, b: Value) -> list[Node] | None:
+    """Return keys that order two stored rows of one type. Comparing their fields would repeat each row."""
+    if not (is_stored(a) and is_stored(b) and _is_same(a.type, b.type)):
+        return None
+    fields = [*fields_of(a.type), *fields_of(b.type)]
+    # The text form of a date does not sort correctly in all years.
+    if any(comparison_kind(x) == meanings.UNORDERED or x.type.category == "time" for x in fields):
+        return None
+    return [keyed(each, is_ordered=True).node for each in (a, b)]
 
 
 def key_kinds(fields: Sequence[Value], operation: str, *, is_ordered: bool) -> str:

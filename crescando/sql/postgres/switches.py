@@ -1,7 +1,8 @@
-"""Specializes a query for its *switches*: the tests of constants and parameters that select a condition.
+"""Specializes a query for its *switches*: the tests of constants and parameters that select a clause.
 
-Applications write an optional filter as ``$1 = '' OR status = $1``. No planner can use that for a key, a
-range or an inner join, so each combination of the switches' values gets a plan without them.
+Applications write an optional filter as ``$1 = '' OR status = $1``, and an optional sort key as
+``CASE WHEN $2 = 'date' THEN day END``. No planner can use those for a key, a range, an inner join or a page,
+so each combination of the switches' values gets a plan without them.
 """
 
 from __future__ import annotations
@@ -57,15 +58,51 @@ def _truth(switch: Node, parameters: Sequence[Any]) -> bool | None:
 
 def switches_of(tree: Node) -> list[Node]:
     """Return the switches of a bound query, in an order that its copies share."""
-    return [each for node, name in _clauses(tree) for each in _switches(node.args[name], can_select=False)]
+    nodes = list(tree.walk())
+    found = [each for node, name in _clauses(nodes) for each in _switches(node.args[name], can_select=False)]
+    keys = (key for query in _sorted_queries(nodes) for key in query.args["order"].expressions)
+    return found + [each for key in keys for each in _switches_of_value(_sorted_value(key))]
 
 
-def _clauses(tree: Node) -> list[tuple[Node, str]]:
+def _clauses(nodes: Sequence[Node]) -> list[tuple[Node, str]]:
     """Return each node that has a condition on rows, with the name of that argument."""
-    named = ((node, {"where": "this", "join": "on"}.get(node.key, "")) for node in tree.walk())
+    named = ((node, {"where": "this", "join": "on"}.get(node.key, "")) for node in nodes)
     return [
         (node, name) for node, name in named if node.args.get(name) and not combines_rows(node.args[name])
     ]
+
+
+def _sorted_queries(nodes: Sequence[Node]) -> list[Node]:
+    """Return the SELECTs whose sort keys can change without an effect on their other clauses."""
+    return [x for x in nodes if x.key == "select" and x.args.get("order") and _has_independent_order(x)]
+
+
+def _has_independent_order(query: Node) -> bool:
+    if query.args.get("distinct"):
+        return False
+    if not (group := query.args.get("group")):
+        return not combines_rows(query.args["order"])
+    # A key of the groups, which may be the position of an output, must still match its copy in ORDER BY.
+    return not any(_switches_of_value(x) for each in (group, *query.expressions) for x in each.walk())
+
+
+def _sorted_value(key: Node) -> Node:
+    """Return the expression of a sort key, without the call that applies a collation."""
+    value: Node = key.this.unnest()
+    return value.expressions[0].unnest() if _is_collation_key(value) else value
+
+
+def _is_collation_key(value: Node) -> bool:
+    return value.key == "function" and value.this == "collation_key"
+
+
+def _switches_of_value(value: Node) -> list[Node]:
+    """Return the switches that select the result of a CASE."""
+    if not _is_choice(value):
+        return []
+    found = [x for each in value.args["ifs"] for x in _switches(each.this, can_select=True)]
+    results = [*(each.args["true"] for each in value.args["ifs"]), value.args.get("default")]
+    return found + [x for each in results if each for x in _switches_of_value(each.unnest())]
 
 
 def _switches(test: Node, *, can_select: bool) -> Iterator[Node]:
@@ -90,11 +127,47 @@ def _operands(test: Node) -> Sequence[Node]:
 def _specialized(build: Callable[[], Parsed], truths: _Truths) -> Parsed:
     parsed = build()
     known = dict(zip(switches_of(parsed.tree), truths, strict=True))
-    for node, name in _clauses(parsed.tree):
+    nodes = list(parsed.tree.walk())
+    for query in _sorted_queries(nodes):
+        keys = [x for each in query.args["order"].expressions if (x := _selected_key(each, known))]
+        query.args["order"] = Node("order", expressions=keys) if keys else None
+    for node, name in _clauses(nodes):
         found = _simplified(node.args[name], known)
         node.args[name] = literal(found) if isinstance(found, bool) else found
     parsed.tree.linked()
     return parsed
+
+
+def _selected_key(key: Node, known: Mapping[Node, bool | None]) -> Node | None:
+    """Reduce a sort key to the branch that its switches select. Return None if that is a constant."""
+    written = _sorted_value(key)
+    value = _selected(written, known)
+    if value is written:
+        return key
+    if value is None or _is_constant(value):
+        return None
+    if _is_collation_key(call := key.this.unnest()):
+        call.args["expressions"] = [value, *call.expressions[1:]]
+    else:
+        key.args["this"] = value
+    return key
+
+
+def _is_constant(value: Node) -> bool:
+    """Among these are all keys that would be taken for the position of an output."""
+    while value.key in ("paren", "cast", "neg"):
+        value = value.this
+    return value.key in ("literal", "null", "placeholder")
+
+
+def _selected(value: Node, known: Mapping[Node, bool | None]) -> Node | None:
+    """Return the result of a CASE as far as switches select it, or None for an omitted ELSE."""
+    if not _is_choice(value):
+        return value
+    for branch in value.args["ifs"]:
+        if (is_taken := _simplified(branch.this, known)) is not False:
+            return _selected(branch.args["true"].unnest(), known) if is_taken is True else value
+    return _selected(value.args["default"].unnest(), known) if value.args.get("default") else None
 
 
 def _simplified(test: Node, known: Mapping[Node, bool | None]) -> Node | bool:
@@ -109,9 +182,6 @@ def _simplified(test: Node, known: Mapping[Node, bool | None]) -> Node | bool:
             return decisive
         others = [each for each in operands if isinstance(each, Node)]
         return connected(test.key, others) if others else not decisive
-    if not _is_choice(test):
-        return test
-    for branch in test.args["ifs"]:
-        if (is_taken := _simplified(branch.this, known)) is not False:
-            return _simplified(branch.args["true"], known) if is_taken is True else test
-    return _simplified(test.args["default"], known) if test.args.get("default") else False
+    if (result := _selected(test, known)) is None:
+        return False
+    return result if result is test or _is_choice(result) else _simplified(result, known)
