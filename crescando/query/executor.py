@@ -47,13 +47,13 @@ from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
-from crescando.query.cut import CutPlan, plan_select
+from crescando.query.cut import CutPlan, SharedJoin, plan_select
 from crescando.query.ddl.statements import Definition, plan_ddl
 from crescando.query.ddl.waiting import running_ddl
 from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.query.description import Description
 from crescando.query.execute.direct import DECLINED, DirectHandle, begin_directly, wait_for
-from crescando.query.execute.joins import JoinScheduler, SharedJoin
+from crescando.query.execute.joins import JoinScheduler
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import (
     COMPLETED,
@@ -160,7 +160,7 @@ class _LiftedPlan(SqlPlan):
     def __init__(self, plan: SqlPlan, text: Source, literals: tuple[Any, ...], catalog: Catalog) -> None:
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
         self.is_immediate, self.may_scan = plan.is_immediate, plan.may_scan
-        self.shared, self._text, self._literals = plan, text, literals
+        self.shared, self._text, self.literals = plan, text, literals
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
         context = PlanContext(dispatcher.home, parsed_from(self._text), self.catalog, self.is_exact)
@@ -169,30 +169,34 @@ class _LiftedPlan(SqlPlan):
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         if not params:
             with suppress(StatementError):  # The error must quote the user's statement and constants.
-                return self.shared.submit(dispatcher, self._literals)
+                return self.shared.submit(dispatcher, self.literals)
         return self.as_written(dispatcher).submit(dispatcher, params)
 
     def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
         if not params:
             with suppress(StatementError):
-                return self.shared.submit_atomic(dispatcher, self._literals)
+                return self.shared.submit_atomic(dispatcher, self.literals)
         return self.as_written(dispatcher).submit_atomic(dispatcher, params)
 
     def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         with suppress(StatementError):
-            return None if params else self.shared.try_submit(dispatcher, self._literals)
+            return None if params else self.shared.try_submit(dispatcher, self.literals)
         return None
 
     def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
-        return None if params else self.shared.direct_reads(dispatcher, self._literals)
+        return None if params else self.shared.direct_reads(dispatcher, self.literals)
 
     def run(self, run: StatementRun, params: Any) -> Any:
         if self.is_immediate and not (run.is_atomic and self.is_write):
             return super().run(run, params)
         if not params:
             with suppress(StatementError):
-                return self.shared.run(run, self._literals)
+                return self.shared.run(run, self.literals)
         return self.as_written(run.dispatcher).run(run, params)
+
+
+def _shared(plan: SqlPlan) -> SqlPlan:
+    return plan.shared if isinstance(plan, _LiftedPlan) else plan
 
 
 class _KeptPlan(msgspec.Struct):
@@ -208,7 +212,7 @@ def _keep_plan(
     text: Bound, plan: SqlPlan, catalog: Catalog, planned_for: PlannedFor | None, dispatcher: Dispatcher
 ) -> None:
     """Let the next execution of a statement, or of one with other literals, skip the lookup of its plan."""
-    if isinstance(plan, _LiftedPlan | SharedJoin) and plan.shared is not None and text.lifted is not None:
+    if isinstance(plan, _LiftedPlan) and text.lifted is not None:
         if not plan.has_recurred:  # A kept plan and its statement form a reference cycle.
             return
         text.planned, text, plan = None, text.lifted[0], plan.shared
@@ -584,7 +588,7 @@ class Executor:
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and dispatcher.home is dispatcher:
                     return self._query(dispatcher, text, detached(params), plan, planned_for)
-                if isinstance(plan, SharedJoin) and dispatcher.may_bypass():
+                if isinstance(_shared(plan), SharedJoin) and dispatcher.may_bypass():
                     handle = self._query(dispatcher.home, text, detached(params), plan, planned_for)
                     return dispatcher.track(handle)
             except StatementError as error:
@@ -679,18 +683,12 @@ class Executor:
                     PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact)
                 ).guard_names()
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
-                if isinstance(shared, CutPlan | SharedJoin) or (
-                    isinstance(inner, RequestPlan) and inner.is_immediate
-                ):
+                if isinstance(shared, CutPlan) or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:
             return None
-        plan: SharedJoin | _LiftedPlan
-        if isinstance(entry.plan, SharedJoin):
-            plan = entry.plan.with_literals(text, lifted[1])
-        else:
-            plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
+        plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
         plan.has_recurred = bool(entry.recent)
         if hash(own := _key(text, is_exact)) in entry.recent.copy():
             self._cache(own, plan)
@@ -707,7 +705,7 @@ class Executor:
             )
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
-        is_report = isinstance(plan, CutPlan | SharedJoin)
+        is_report = isinstance(plan, CutPlan)
         # Any other long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or is_report else KEY_LENGTH_MAX):
             self._cache(_key(parsed.source or parsed.text, is_exact), plan)
@@ -772,10 +770,8 @@ class Executor:
             if plan.has_run and (answer := self._run_directly(run, params, plan)) is not None:
                 return answer
             plan.has_run = True
-        if plan.is_immediate:
+        if plan.is_immediate or isinstance(_shared(plan), SharedJoin):
             return plan.run(run, params)
-        if isinstance(plan, SharedJoin):
-            return self._joins.run(plan, run, params)
         run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
         if run.is_ddl and run.planned_for:
             verified(run.catalog(), run.planned_for)
@@ -797,7 +793,10 @@ class Executor:
         planned_for: PlannedFor | None,
     ) -> Any:
         read = carried(partial(self._read, dispatcher, text, params, plan, planned_for))
-        return self._joins.submit(dispatcher, plan, params, read) if isinstance(plan, SharedJoin) else read()
+        if isinstance(plan, _LiftedPlan) and not params:
+            params, plan = plan.literals, plan.shared
+        statement = plan.statement(params) if isinstance(plan, SharedJoin) else None
+        return self._joins.submit(dispatcher, statement, read) if statement else read()
 
     def _read(
         self,
@@ -807,8 +806,7 @@ class Executor:
         plan: SqlPlan,
         planned_for: PlannedFor | None,
     ) -> StatementHandle:
-        workers, shared = self._workers, plan.shared if isinstance(plan, _LiftedPlan) else plan
-        cut = shared.cut if isinstance(shared, SharedJoin) else shared
+        workers, cut = self._workers, _shared(plan)
         if is_urgent(params, planned_for):
             pool = WorkerPool(1, "crescando-sql-urgent", is_daemon=True)
         elif isinstance(cut, CutPlan) and cut.has_only_fragments:
@@ -817,6 +815,7 @@ class Executor:
             pool = workers.readers
 
         def read(run: StatementRun) -> Any:
+            run.may_join = not isinstance(cut, SharedJoin)
             if pool is workers.waiters:
                 run.duckdb_workers = workers.readers
             guard = ClientGuard(run.check_query)

@@ -15,11 +15,9 @@ from crescando.engine.guard import call_with
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
-from crescando.query.cut import CutPlan
+from crescando.query.cut import CutPlan, SharedJoin
 from crescando.query.execute.direct import begin_directly, wait_for
-from crescando.query.execute.joins import JoinScheduler, SharedJoin
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
-from crescando.query.execute.joins.rounds import JoinStatement
 from crescando.query.execute.plans import EXPLAINING, PlanContext, SqlPlan, indented, measured
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, TableQuery
@@ -86,9 +84,6 @@ class Explain(SqlPlan):
         # Results are kept by shape, so the plan must have the shapes of an ordinary execution.
         context = PlanContext(run.dispatcher.home, self._parsed, run.catalog(), self.is_exact)
         plan = self._planner(context).guard_names()
-        if isinstance(plan, SharedJoin) and plan.prefers_cut(params):
-            earlier, plan = plan.declined, cast(CutPlan, plan.cut)
-            plan.declined = (*earlier, "No shared join: its rows are in several partitions")
         reads: list[Pending] = []
         token = EXPLAINING.set(self._parsed)
         observing = OBSERVED_READS.set(reads if self._parsed.is_analyze else None)
@@ -116,7 +111,7 @@ def _rows_line(reads: list[Pending]) -> list[str]:
 
 
 def _analyzed(plan: SqlPlan, run: StatementRun, params: Params) -> list[str]:
-    if isinstance(plan, CutPlan):
+    if isinstance(plan, CutPlan) and (not isinstance(plan, SharedJoin) or plan.prefers_cut(params)):
         return plan.analyze(run, params)
     lines, began = plan.explain(run, params), time.perf_counter()
     answer, executor = _executed(plan, run, params)
@@ -134,10 +129,9 @@ def _executed(plan: SqlPlan, run: StatementRun, params: Params) -> tuple[Answer,
             return cast(Answer, direct.answer(outcomes, run)), executor + reserved
     reason = f", since its program has declined it: {scan.failure}" if scan and scan.failure else ""
     if isinstance(plan, SharedJoin):
-        with suppress(*FALLBACK_ERRORS):
-            statement = JoinStatement(plan.template, plan.values(params))
-            if (answer := JoinScheduler.of(session).answer(session, run, statement)) is not None:
-                return answer, "a prepared program, from the log"
+        if (answer := plan.joined(run, params)) is not None:
+            return answer, "a prepared program, from the log"
+        run.may_join = False
         executor = f"the fallback{reason}"
     elif isinstance(plan, TableQuery):
         executor = f"a read from the log{reason}" if plan.may_scan else "a lookup by key"

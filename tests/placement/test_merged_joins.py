@@ -6,8 +6,8 @@ import pytest
 
 import crescando
 from crescando.client.execution.placement_advice import WINDOW_READS
+from crescando.query.cut import SharedJoin
 from crescando.query.execute import groups
-from crescando.query.execute.joins import SharedJoin
 from crescando.query.execute.joins.copies import Copies
 from tests.placement import shop
 
@@ -124,6 +124,6 @@ def test_a_join_within_one_tenant_runs_whole_on_its_process(query, monkeypatch):
         for other in [*range(10), "NULL"]:
             compare(other, 3)
         monkeypatch.delattr(Copies, "current")
-        monkeypatch.delattr(SharedJoin, "run")
+        monkeypatch.setattr(SharedJoin, "_run_cut", None)
         for tenant in range(10):
             compare(tenant, tenant)

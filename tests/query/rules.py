@@ -72,6 +72,7 @@ _OBSERVED_DIRECTLY = {
     "pages._with_late_columns": _if(lambda joins, *_: joins[1]),
     "postponement.postponed": _RETURNS,
     "pruning._remove_join": _RETURNS,
+    "readers.merge_readers": _REWRITES_BELOW,
     "pushdown.enclose": _RETURNS,
     "pushdown.reduce_tested_rows": _REWRITES_BELOW,
     "completion.add_determined_keys": _if_changed(lambda query: len(query.terms())),
@@ -103,7 +104,6 @@ _OBSERVED_ELSEWHERE = {
         "writes.join_keys.RestrictedQuery._restricted",
         _if(lambda answer, *_: answer is not None),
     ),
-    "merged subqueries": ("execute.merging.Select._merge", _if(lambda *_: True)),
 }
 
 RULES = {

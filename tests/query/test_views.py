@@ -188,8 +188,7 @@ def test_nested_with_queries_do_not_expand_without_limit(store):
 
 
 def test_filters_reach_the_table_of_a_view_in_duckdb(shared):
-    with shared.subsession(execution="duckdb") as forced:
-        lines = repr(forced.sql("EXPLAIN SELECT rank() OVER (ORDER BY id) FROM large WHERE user_id = 2"))
+    lines = repr(shared.sql("EXPLAIN SELECT cents FROM large JOIN users USING (id) WHERE user_id = 2"))
     scan = next(line for line in lines.splitlines() if "scan orders" in line)
     assert "cents > 100" in scan
     assert "user_id = 2" in scan

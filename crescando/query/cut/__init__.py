@@ -7,6 +7,7 @@ all that. `planner` is the entry point.
 """
 
 from crescando.query.cut.plan import CutPlan
-from crescando.query.cut.planner import plan_select
+from crescando.query.cut.planner import plan_part, plan_select
+from crescando.query.cut.shared_join import SharedJoin
 
-__all__ = ["CutPlan", "plan_select"]
+__all__ = ["CutPlan", "SharedJoin", "plan_part", "plan_select"]

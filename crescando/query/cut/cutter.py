@@ -14,7 +14,6 @@ from crescando.expressions.parameters import UNBOUND
 from crescando.query.cut.fragments import Fragment, read_of, reduces
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
-from crescando.query.execute.merging import UnmergeableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import used_tables
@@ -39,7 +38,7 @@ SPLITS = splits.GroupsBelow, splits.PartialGroupsBelow, splits.RowsBelow
 
 FRAGMENTS_MAX = 256
 
-_DECLINED = UnmergeableError, UnshareableError, splits.UnsplittableError, StatementError
+_DECLINED = UnshareableError, splits.UnsplittableError, StatementError
 
 
 class Conditions(NamedTuple):

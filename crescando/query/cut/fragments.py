@@ -14,11 +14,13 @@ from crescando.errors import StatementError
 from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
 from crescando.query.execute.joins.columns import tables_of
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
-from crescando.query.execute.merging import Select, UnmergeableError
+from crescando.query.execute.merging import Select
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.select import TableQuery
 from crescando.query.logical import plan
+from crescando.query.logical.obstacles import obstacle_to_read, obstacle_to_storage
 from crescando.query.rewrite.first_rows import RowsWanted
+from crescando.query.rewrite.readers import merged
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import DataType, TableSchema
 
@@ -77,17 +79,21 @@ def read_of(
     *,
     may_join: bool = True,
 ) -> tuple[Read, Select]:
-    """Return the read of a query with its merged clauses, or raise one of the errors of `JoinQuery`."""
-    if wanted and may_join:
-        with suppress(UnmergeableError, UnshareableError, StatementError):
-            return _joined(JoinQuery(query, typing=typing, wanted=wanted), typing)
-    try:
-        select = Select(query, typing=typing)
-    except UnmergeableError:
+    """Return the read of a query with its clauses, or raise one of the errors of `JoinQuery`."""
+    if reason := obstacle_to_storage(query):
+        raise UnshareableError(reason)
+    written = query
+    while one := merged(query, typing):  # A split adds a reader, and a read repeats a shared query.
+        query = one
+    if wanted and may_join and not (query.pipeline.combines_rows or query.pipeline.limit):
+        with suppress(UnshareableError, StatementError):  # All rows are correct too.
+            return _joined(JoinQuery(written, typing, wanted), typing)
+    if reason := obstacle_to_read(query):
         if not may_join:
-            raise
-        return _joined(JoinQuery(query, typing=typing), typing)
-    if not select.names:
+            raise UnshareableError(reason)
+        return _joined(JoinQuery(query, typing), typing)
+    select = Select(query)
+    if not select.has_tables:
         raise UnshareableError
     single = TableQuery(replace(context, is_exact=True), select, is_lazy=True)
     single.bind(ParamValues(typing.values))

@@ -14,14 +14,12 @@ from crescando.query.cut.fragments import Fragment, Read, read_of
 from crescando.query.cut.key_filters import KeyTest, key_tests
 from crescando.query.cut.remainder import Remainder, is_slow_in_duckdb
 from crescando.query.cut.restrictions import KeyFilter, KeyForm, Restriction, first_rows_of
+from crescando.query.execute.analytic.tables import used_columns
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
-from crescando.query.execute.merging import UnmergeableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
-from crescando.query.logical.substitution import used_fields
-from crescando.query.rewrite.rules import simplified, typed_copy
 from crescando.query.typer import TypedColumn, Typing
 
 _Conditions = tuple[tuple[KeyFilter, KeyForm], ...]
@@ -30,7 +28,7 @@ _Conditions = tuple[tuple[KeyFilter, KeyForm], ...]
 class Parts:
     """The cut of a query, for the types of some parameter values. It is thread-safe.
 
-    If the query is not `rewritten` yet, the rules are applied for those types.
+    It changes `root`, which is the `query` after the rules, in place.
 
     Attributes
     ----------
@@ -47,12 +45,11 @@ class Parts:
         self,
         context: PlanContext,
         query: plan.Query,
-        rewritten: plan.Query | None,
-        values: ParamValues,
+        root: plan.Query,
+        typing: Typing,
         conditions: Conditions,
     ) -> None:
-        self.context, self.conditions, typing = context, conditions, Typing(ParamValues(values))
-        self.root = root = typed_copy(rewritten, typing) if rewritten else simplified(query, typing)
+        self.context, self.conditions, self.root = context, conditions, root
         self._omits_columns = _stored_columns(root) < _stored_columns(query)
         cutter = Cutter(context, root, typing, conditions)
         self.fragments = cutter.fragments
@@ -99,7 +96,7 @@ class Parts:
             conditions = [each.condition(form) for each, form in key]
             query, read = fragment.query.with_root(walk.with_row_filter(fragment.query, conditions)), None
             wanted = first_rows_of(restrictions) or fragment.wanted
-            with suppress(UnmergeableError, UnshareableError, StatementError):
+            with suppress(UnshareableError, StatementError):
                 read, _ = read_of(
                     self.context, query, Typing(values), wanted, may_join=self.conditions.may_join
                 )
@@ -111,8 +108,7 @@ class Parts:
 
 def _stored_columns(root: plan.Query) -> set[tuple[str, str]]:
     """Return the names of the tables and columns that a plan uses."""
-    used = {field for each in walk.queries(root) for field in used_fields(each)}
-    return {(scan.schema.name, x.name) for scan in walk.scans(root) for x in scan.fields if x in used}
+    return {(schema.name, each.name) for schema, used in used_columns(root).values() for each in used}
 
 
 def _staged(

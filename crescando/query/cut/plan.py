@@ -15,7 +15,6 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.template import PLANS_MAX, Params
-from crescando.expressions.parameters import NOW
 from crescando.protocol.requests import ReadOutcome
 from crescando.query.cut.batches import BoundRead, direct_form
 from crescando.query.cut.constant_calls import ConstantCalls
@@ -26,17 +25,18 @@ from crescando.query.cut.reading import Reading
 from crescando.query.cut.remainder import Answers
 from crescando.query.cut.schedule import Schedule
 from crescando.query.execute.analytic.extracts import copy_warnings
+from crescando.query.execute.direct import DECLINED
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.rounds import JoinStatistics
-from crescando.query.execute.merging import UnmergeableError
 from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, measured, reason_of
 from crescando.query.execute.query_handle import n_rows_of
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan
 from crescando.query.logical import plan, walk
-from crescando.sql.clock import CLOCK, Clock, current_time
+from crescando.query.rewrite.rules import Rewritten, simplified
+from crescando.query.typer import Typing
+from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.constant import Numeral
 from crescando.transactions.dispatcher import TransactionDispatcher
 
@@ -44,8 +44,6 @@ _OUT_OF_MEMORY = "53200"
 
 INLINE_ROWS_MAX = 1_024
 """An event loop interprets a remainder itself if the fragments have at most this many rows."""
-
-_DECLINED = (*FALLBACK_ERRORS, UnmergeableError, RecursionError)
 
 _DIRECT = Conditions(may_join=True, is_partitioned=False, defers_keys=False)
 
@@ -140,30 +138,29 @@ class CutPlan(SqlPlan):
     has_only_fragments = False
     """Whether an execution has shown that it copies no tables."""
 
-    def __init__(self, context: PlanContext, uncut: AnalyticPlan, rewritten: plan.Query | None) -> None:
+    def __init__(self, context: PlanContext, whole: AnalyticPlan, rewritten: Rewritten | None = None) -> None:
         super().__init__(context)
-        self._context, self.uncut, self._rewritten = context, uncut, rewritten
+        self._context, self._whole = context, whole
         self._cuts: dict[Hashable, _Cut | str] = {}
         """Each cut, or why there is none."""
-        self._constants = ConstantCalls(uncut.logical)
+        self._constants = ConstantCalls(whole.logical)
+        self._rewritten = iter([rewritten] if rewritten and not self._constants.calls else [])
+        """The first cut takes it and changes it in place. Any other applies the rules again."""
         self._statistics = JoinStatistics.of(context.dispatcher)
-        limits = [each.pipeline.limit for each in walk.queries(uncut.logical)]
+        limits = [each.pipeline.limit for each in walk.queries(whole.logical)]
         self._limits = walk.parameters([term for each in limits if each for term in each.terms()])
         self._joins: tuple[JoinTemplate, ...] = ()
         """Those that run the query or its parts with all their keys."""
+
+    @property
+    def uncut(self) -> SqlPlan:
+        """See `SqlPlan.uncut`."""
+        return self._whole
 
     def _conditions(self, may_join: bool) -> Conditions:
         is_partitioned = self._context.dispatcher.backend.is_partitioned
         defers_keys = is_partitioned and any(each.merges_wide_keys for each in self._joins)
         return Conditions(may_join, is_partitioned, defers_keys)
-
-    def divides(self, join: JoinTemplate, params: Params) -> bool:
-        """Return whether its fragments are smaller than `join`, which is the whole query."""
-        self._joins = (join,)
-        with suppress(*_DECLINED):
-            parts = self._cut(self._values(params), may_join=True).parts
-            return parts.root not in parts.fragments
-        return False
 
     def _key(self, values: ParamValues, conditions: Conditions) -> Hashable:
         """A cut depends on the types of the parameters, and on which subqueries have at most one row."""
@@ -174,7 +171,7 @@ class CutPlan(SqlPlan):
         )
 
     def _values(self, params: Params) -> ParamValues:
-        values = ParamValues({**self.values(params), NOW.key: current_time()})
+        values = self.timed_values(params)
         if self._constants.calls:
             self._constants.add_results(StatementRun(self._context.dispatcher, TIMEOUT_S_MAX), values)
         return values
@@ -195,19 +192,16 @@ class CutPlan(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""
+        return self._run_cut(run, params, True)
+
+    def _run_cut(self, run: StatementRun, params: Params, may_join: bool) -> Answer:
         clock = CLOCK.get()
         if not clock.start_s:  # All parts must read the same time.
-            return clock.started().run(self.run, run, params)
-        outcome = self._attempt(run, params, may_join=True)
-        return outcome if isinstance(outcome, Answer) else self.uncut.run(run, params, outcome)
-
-    def run_without_joins(self, run: StatementRun, params: Params) -> Answer | None:
-        """Run a query whose join storage has declined, or return None if it must run `uncut`."""
-        clock = CLOCK.get()
-        if not clock.start_s:
-            return clock.started().run(self.run_without_joins, run, params)
-        outcome = self._attempt(run, params, may_join=False)
-        return outcome if isinstance(outcome, Answer) else None
+            return clock.started().run(self._run_cut, run, params, may_join)
+        outcome = self._attempt(run, params, may_join=may_join)
+        if isinstance(outcome, Answer):
+            return outcome
+        return self._whole.run(run, params, outcome if may_join else None)
 
     def _attempt(self, run: StatementRun, params: Params, *, may_join: bool) -> Answer | str:
         """Return the result, or why the cut has failed."""
@@ -218,7 +212,7 @@ class CutPlan(SqlPlan):
             return _remainder(run, cut.parts, values, reading.answers)[0]
         except QueryMemoryError:
             raise
-        except _DECLINED as error:
+        except DECLINED as error:
             if reading and isinstance(error, ReadFailedError) and error.sqlstate == _OUT_OF_MEMORY:
                 raise  # Whole tables would need more.
             return reason_of(error)
@@ -255,17 +249,21 @@ class CutPlan(SqlPlan):
             raise UnshareableError("a table has changed")
 
     def _cut(self, values: ParamValues, *, may_join: bool) -> _Cut:
-        """Return the cut for some parameters, or raise one of `_DECLINED`."""
+        """Return the cut for some parameters, or raise one of `DECLINED`."""
         conditions = self._conditions(may_join)
         key = self._key(values, conditions)
         if (cut := self._cuts.get(key)) is None:
             try:
                 query = self._constants.root
-                cut = _Cut(query, Parts(self._context, query, self._rewritten, values, conditions))
+                if rewritten := next(self._rewritten, None):
+                    root, typing = rewritten.root, rewritten.for_values(ParamValues(values))
+                else:
+                    root = simplified(query, typing := Typing(ParamValues(values)))
+                cut = _Cut(query, Parts(self._context, query, root, typing, conditions))
                 if may_join and not conditions.defers_keys:
                     reads = (each.read for each in cut.parts.fragments.values())
                     self._joins = tuple(each for each in reads if isinstance(each, JoinTemplate))
-            except (UnshareableError, UnmergeableError) as error:
+            except UnshareableError as error:
                 cut = reason_of(error)
             if isinstance(cut, _Cut) and not (cut.parts.fragments and cut.parts.reduces):
                 reasons = [each.reason for each in cut.parts.fragments.values() if each.reason]
@@ -283,22 +281,22 @@ class CutPlan(SqlPlan):
         try:
             values = self._values(params)
             self._cut(values, may_join=True).parts.remainder.programs.get(values)
-        except _DECLINED as error:
+        except DECLINED as error:
             return [*self.declined, f"No cut: {reason_of(error)}"]
         return list(self.declined)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the stages and the remainder."""
-        with suppress(*_DECLINED), self._on_current_catalog(run):
+        with suppress(*DECLINED), self._on_current_catalog(run):
             values = self._values(params)
             parts = self._cut(values, may_join=True).parts
             return described(run, parts, values, None, interprets=parts.remainder.is_interpreted(values))
-        return self.uncut.explain(run, params)
+        return self._whole.explain(run, params)
 
     def analyze(self, run: StatementRun, params: Params) -> list[str]:
         """Like `explain`, with the rows and time of each part."""
         began = time.perf_counter()
-        with suppress(*_DECLINED), self._on_current_catalog(run):
+        with suppress(*DECLINED), self._on_current_catalog(run):
             values = self._values(params)
             (cut, reading), read_at = self._read(run, values, may_join=True), time.perf_counter()
             (answer, executor), ended = (
@@ -310,9 +308,9 @@ class CutPlan(SqlPlan):
                 f"Remainder: {measured(answer, ended - read_at)}, by {executor}",
                 f"Total: {measured(answer, ended - began)}",
             ]
-        answer = self.uncut.run(run, params)
+        answer = self._whole.run(run, params)
         total = measured(answer, time.perf_counter() - began)
-        return [*self.uncut.explain(run, params), "Ran: DuckDB", f"Total: {total}"]
+        return [*self._whole.explain(run, params), "Ran: DuckDB", f"Total: {total}"]
 
 
 def _remainder(run: StatementRun, parts: Parts, values: ParamValues, answers: Answers) -> tuple[Answer, str]:

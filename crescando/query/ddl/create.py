@@ -27,8 +27,8 @@ from crescando.query.ddl.placement import with_placement
 from crescando.query.describe import describe
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun, verified
+from crescando.query.locks.query import plan_row_source
 from crescando.query.writes.insert import InsertPlan
-from crescando.query.writes.row_source import plan_row_source
 from crescando.query.writes.subqueries import ROWS
 from crescando.schema import (
     COLUMNS_MAX,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
+from copy import copy
 from functools import cached_property, partial
 from itertools import chain, repeat
 from typing import Any
@@ -293,6 +294,13 @@ class PostponedCalls(SqlPlan):
         self._tables = list(chain.from_iterable(readers)) if len(readers) > 1 else []
         """The tables that need a snapshot, because several parts read them."""
 
+    @property
+    def uncut(self) -> SqlPlan:
+        """See `SqlPlan.uncut`."""
+        other = copy(self)
+        other._parts = {query: each.uncut for query, each in self._parts.items()}
+        return other
+
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""
         execution = _Execution(run, self.values(params), lambda query: self._parts[query].run(run, params))
@@ -356,7 +364,7 @@ class EarlyQueries(SqlPlan):
         """See `SqlPlan.run`."""
 
         def execute(query: plan.Query) -> Answer:
-            answer: Answer = self._plan_part(standalone(query)).run(run, params)
+            answer: Answer = self._plan_part(standalone(query)).uncut.run(run, params)
             return answer
 
         with reading_one_state(run, self._tables) if len(self._tables) > 1 else nullcontext():
@@ -364,6 +372,6 @@ class EarlyQueries(SqlPlan):
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """See `SqlPlan.explain`."""
-        parts = (self._plan_part(standalone(each)).explain(run, params) for each in self._early)
+        parts = (self._plan_part(standalone(each)).uncut.explain(run, params) for each in self._early)
         heading = "DuckDB over the rows of subqueries with effects, which run first"
         return [heading, *indented([line for part in parts for line in part])]

@@ -69,7 +69,7 @@ class GroupClauses:
         self.keys = {identity_of(key): key for key in (select.group_by if select.is_grouped else outputs)}
         self.aggregates: dict[str, AggregateCall] = {}
         self._bound: BoundTerms = {}
-        if not select.names:
+        if not select.has_tables:
             self.keys = {}
         self._spellings = set(map(repr, self.keys.values()))
         if select.is_distinct and (sort := select.query.pipeline.sort):
@@ -150,8 +150,7 @@ class GroupClauses:
         if isinstance(term, ColumnName):
             key = select.primary_key(term)
             if not key or any(identity_of(each) not in self.keys for each in key):
-                shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
-                problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
+                problem = f"column {term.name!r} must appear in GROUP BY or be used in an aggregate"
                 raise select.ungrouped_use(term.name).error(problem, "42803")
             self.keys[name] = term  # The primary key determines it.
             return self._over_groups(term, select)

@@ -21,12 +21,13 @@ from crescando.errors import StatementError, TableChangedError, counted
 from crescando.expressions.binder.normalize import Uncacheable
 from crescando.expressions.binder.template import Params, Prepared, Template
 from crescando.expressions.expression import Expr, Literal, Placeholder
-from crescando.expressions.parameters import bindings
+from crescando.expressions.parameters import NOW, bindings
 from crescando.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.query.execute.query_handle import is_large
 from crescando.query.execute.running import StatementRun
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
+from crescando.sql.clock import current_time
 from crescando.sql.tree import Parsed
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
@@ -126,6 +127,11 @@ class SqlPlan:
         """Bind a query without blocking; return None or raise `StatementError` if it needs the log."""
         return None
 
+    @property
+    def uncut(self) -> SqlPlan:
+        """A plan that sends all its reads at once through its dispatcher, instead of choosing a state."""
+        return self
+
     def guard_names(self) -> Self:
         """Make requests stale when a new column could take over one of the statement's names."""
         return self
@@ -141,6 +147,10 @@ class SqlPlan:
     def values(self, params: Params | ParamValues) -> ParamValues:
         """Check the caller's parameters against the statement's."""
         return params if isinstance(params, ParamValues) else ParamValues(bindings(self.keys, params))
+
+    def timed_values(self, params: Params) -> ParamValues:
+        """Like `values`, with the time, since storage and the client must read the same."""
+        return ParamValues({NOW.key: current_time(), **self.values(params)})
 
 
 class RequestPlan(SqlPlan):

@@ -53,6 +53,7 @@ class StatementRun:
         "is_atomic",
         "is_ddl",
         "may_change",
+        "may_join",
         "n_created_rows",
         "planned_for",
         "table_locks",
@@ -66,6 +67,8 @@ class StatementRun:
         self._deadline = Deadline(timeout_s)
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self.is_atomic = dispatcher.atomic_statements
+        self.may_join = True
+        """False once storage has declined the statement as one shared join."""
         self.duckdb_workers: WorkerPool | None = None
         """Where its work in DuckDB waits for its turn; by default that starts at once."""
         self.table_locks: TableLocks | None = None

@@ -1,15 +1,13 @@
-"""Plans queries. A SELECT on one table becomes one read, which shares scans like a call of the table API.
+"""The plans of queries without a cut. A SELECT on one table becomes one read, as in the table API.
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
-order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. `merging`
-decides which plans are one read. The others are planned for DuckDB (`analytic`), unless `cut` takes them.
+order are evaluated in the client, where the groups are complete, as is a SELECT without FROM.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from time import perf_counter
@@ -17,6 +15,7 @@ from typing import Any, Self
 
 import numpy as np
 
+from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
 from crescando.client.execution.clauses import RowEvaluator, sort_and_slice
@@ -44,13 +43,11 @@ from crescando.query.bind.binder import bind
 from crescando.query.execute import analytic
 from crescando.query.execute.analytic.extracts import system_columns
 from crescando.query.execute.bounds import row_bounds
-from crescando.query.execute.effects import plan_effects
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.late_outputs import LateOutputs
 from crescando.query.execute.late_sort_keys import LateSortKeys
 from crescando.query.execute.merging import (
     Select,
-    UnmergeableError,
 )
 from crescando.query.execute.plans import (
     ONE_ROW,
@@ -60,14 +57,14 @@ from crescando.query.execute.plans import (
     RequestPlan,
     SqlPlan,
     access_paths,
-    reason_of,
 )
 from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import StatementHandle, StatementRun
+from crescando.query.logical import plan, walk
 from crescando.query.logical.building import relation_names
-from crescando.query.logical.copying import copied
+from crescando.query.logical.obstacles import obstacle_to_read, obstacle_to_storage
 from crescando.query.logical.plan import Query
-from crescando.query.rewrite.rules import normalize_forms
+from crescando.query.rewrite.rules import for_any_parameters, normalize_forms
 from crescando.query.rewrite.single_evaluation import evaluate_once
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
@@ -77,31 +74,27 @@ from crescando.types import Position
 _LIMIT = Placeholder("\0limit")
 
 
-def plan_query(context: PlanContext, query: Query, *, is_statement: bool) -> SqlPlan:
-    """Plan a query as one read if it matches that, or else for DuckDB.
+def plan_read(context: PlanContext, written: Query, query: Query, *, is_lazy: bool) -> SqlPlan | str:
+    """Plan a query as one read, or return why it is none. It may have been `written` with subqueries."""
+    if reason := obstacle_to_read(query) or (query is not written and _needs_fallback(written)):
+        return reason
+    select = Select(query)
+    if not select.has_tables:
+        return _ConstantQuery(context, select)
+    if not is_system_table(select.schema):
+        return TableQuery(context, select, is_lazy=is_lazy, is_merged=query is not written)
+    groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
+    if groups and (groups.keys or any(x.term is not None for x in groups.aggregates.values())):
+        return "it aggregates a system table"
+    return _SystemQuery(context, select, groups)
 
-    A whole statement is rewritten in place, and bound again after DDL. A part of one is copied, and raises
-    `TableChangedError` then.
-    """
-    if with_effects := plan_effects(context, query, partial(plan_query, context, is_statement=False)):
-        return with_effects
-    if not is_statement:
-        context, query = replace(context, is_exact=True), copied(query)
-    evaluate_once(query)
-    if context.dispatcher.execution != "auto":
-        return AnalyticPlan(context, query, is_statement=is_statement)
-    normalize_forms(query)
-    try:
-        select = Select(query)
-        if not select.names:
-            return _ConstantQuery(context, select)
-        if is_system_table(select.schema):
-            return _SystemQuery(context, select)
-        return TableQuery(context, select, is_lazy=is_statement)  # A part might never run.
-    except UnmergeableError as error:
-        whole = AnalyticPlan(context, query, is_statement=is_statement)
-        whole.declined = (f"No single read: {reason_of(error)}",)
-        return whole
+
+def _needs_fallback(written: Query) -> str | None:
+    """A read reports row errors and large results, which suits only a table below plain subqueries."""
+    for each in walk.queries(written):
+        if each.subqueries or isinstance(each.pipeline.source, plan.Join):
+            return obstacle_to_read(each)
+    return obstacle_to_storage(written)
 
 
 class AnalyticPlan(SqlPlan):
@@ -122,6 +115,7 @@ class AnalyticPlan(SqlPlan):
                 raise TableChangedError
             return logical
 
+        require_one_state(each.schema for each in walk.scans(logical))
         self.logical = logical
         self._query = analytic.AnalyticQuery(logical, context.catalog, self.keys, rebind)
 
@@ -144,7 +138,9 @@ class TableQuery(RequestPlan):
     _was_direct = False
     """Whether the latest execution completed at once, so that the next one probably needs no request."""
 
-    def __init__(self, context: PlanContext, select: Select, *, is_lazy: bool = False) -> None:
+    def __init__(
+        self, context: PlanContext, select: Select, *, is_lazy: bool, is_merged: bool = False
+    ) -> None:
         super().__init__(context)
         self.schema, self._bounds = select.schema, select.bounds
         self._names = select.query.column_names
@@ -169,7 +165,7 @@ class TableQuery(RequestPlan):
             is_fixed = is_fixed and not placeholders(groups.terms())
         self._binding = self.bound(template, is_lazy=is_lazy)
         # Replacing or dropping a view gives its tables a new version.
-        self._binding.is_for_one_version |= select.view is not None
+        self._binding.is_for_one_version |= is_merged
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
@@ -244,13 +240,13 @@ class TableQuery(RequestPlan):
         return started if isinstance(started, Answer) else run.track(started).result(run.left_s)
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
-        with suppress(UnmergeableError):
-            context = self.context_for(catalog)
-            normalize_forms(query := bind(context.parsed, catalog))
-            new = TableQuery(context, Select(query)).guard_names()
-            # A view may now read another table. The dispatcher looks up the old one for a further resend.
-            if self.schema.name in catalog and not is_system_table(new.schema):
-                return new.bind(inputs)
+        context = self.context_for(catalog)
+        normalize_forms(query := bind(context.parsed, catalog))
+        rewritten = for_any_parameters(query) if obstacle_to_read(query) else None
+        new = plan_read(context, query, rewritten.root if rewritten else query, is_lazy=False)
+        # A view may now read another table. The dispatcher looks up the old one for a further resend.
+        if isinstance(new, TableQuery) and self.schema.name in catalog:
+            return new.guard_names().bind(inputs)
         raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
@@ -278,15 +274,9 @@ def rows_needed(offset: int, limit: int | None) -> int:
 class _SystemQuery(SqlPlan):
     """A SELECT on one table of ``information_schema``, evaluated in the client on a fresh catalog."""
 
-    def __init__(self, context: PlanContext, select: Select) -> None:
+    def __init__(self, context: PlanContext, select: Select, groups: GroupClauses | None) -> None:
         super().__init__(context)
-        self._select = select
-        self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
-        # No table's version would reveal that a view has been replaced.
-        if select.view is not None:
-            raise UnmergeableError("it reads a system table through a view or subquery")
-        if groups and (groups.keys or any(x.term is not None for x in groups.aggregates.values())):
-            raise UnmergeableError("it aggregates a system table")
+        self._select, self._groups = select, groups
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         select, values = self._select, self.values(params)

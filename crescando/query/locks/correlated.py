@@ -19,6 +19,7 @@ from crescando.engine.statement.shape import Column
 from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import Expr, Literal, Ordering
 from crescando.expressions.values.columns import concatenate, take
+from crescando.query.cut import plan_part
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.rows import (
@@ -43,7 +44,6 @@ from crescando.query.logical.copying import PlanCopier
 from crescando.query.logical.given_rows import first_row_of, scan_of
 from crescando.query.logical.locks import Lock, LockedTable, lock_of, locking_queries
 from crescando.query.logical.volatility import are_volatile, has_effect, is_volatile
-from crescando.query.subplans import plan_unlocked
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 
 
@@ -242,7 +242,7 @@ class CorrelatedLocks:
         transaction, tables = self._run.dispatcher, subquery.lock.tables
         assert isinstance(transaction, TransactionDispatcher)
         with transaction.not_writing() if transaction.mode.is_read_committed else nullcontext():
-            columns = plan_unlocked(self._context, probe).run(self._run, self._params)._columns
+            columns = plan_part(self._context, probe).uncut.run(self._run, self._params)._columns
         rows = stored_rows({number: tables[number] for number in numbers}, columns)
         known = subquery.held
         new = {

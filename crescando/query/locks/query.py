@@ -12,6 +12,7 @@ from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.errors import NotSupportedError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.commits import require_writable
+from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
@@ -24,14 +25,13 @@ from crescando.query.logical.given_rows import materialized
 from crescando.query.logical.locks import Lock, lock_of, locking_queries
 from crescando.query.logical.plan import Query
 from crescando.query.logical.volatility import is_volatile
-from crescando.query.subplans import plan_unlocked
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 
-def plan_locking(context: PlanContext, query: Query) -> SqlPlan:
+def plan_row_source(context: PlanContext, query: Query) -> SqlPlan:
     """Plan an uncorrelated query that may have locking clauses."""
-    return LockingQuery(context, query) if locking_queries(query) else plan_unlocked(context, query)
+    return LockingQuery(context, query) if locking_queries(query) else plan_part(context, query)
 
 
 class LockingClauses:
@@ -76,7 +76,7 @@ class LockingClauses:
         with transaction.not_writing():
             copier = materialized(
                 [each for each in early if not is_correlated(each)],
-                lambda query: plan_locking(context, query).run(run, params),
+                lambda query: plan_row_source(context, query).uncut.run(run, params),
                 [x.query for each in queries for x in each.subqueries if x.form == "EXISTS"],
             )
         return CorrelatedLocks(context, copier.query(self._root), run, params).run(execute)
@@ -91,7 +91,7 @@ class LockingQuery(SqlPlan):
 
     def __init__(self, context: PlanContext, query: Query) -> None:
         super().__init__(context)
-        self._context, self.query = context, plan_unlocked(context, query)
+        self._context, self.query = context, plan_part(context, query).uncut
         # Calls with effects run once, whereas the rest is repeated until its rows are locked.
         self._calls = EffectSteps.of_outputs(query)
         query = self._calls.input if self._calls else query
@@ -135,7 +135,7 @@ class LockingQuery(SqlPlan):
         def outermost(query: Query) -> Any:
             if query.lock and (lock := lock_of(query, is_postgres=context.is_postgres)).tables:
                 return LockedRows(context, lock).run(run, transaction, values)
-            return plan_unlocked(context, query).run(run, params)
+            return plan_part(context, query).uncut.run(run, params)
 
         with nullcontext() if transaction.mode.is_read_committed else transaction.writing():
             if self._clauses.has_nested:

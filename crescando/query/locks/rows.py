@@ -22,6 +22,7 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import InList, Literal, Placeholder
 from crescando.expressions.values.columns import take
+from crescando.query.cut import plan_part
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
@@ -30,7 +31,6 @@ from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.locks import Lock, LockedTable
 from crescando.query.logical.plan import OneRow, Query
 from crescando.query.logical.row_order import is_ordered
-from crescando.query.subplans import plan_unlocked
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
@@ -79,7 +79,7 @@ class LockedRows:
 
     def _planned(self, query: Query, parameter: str) -> SqlPlan:
         parsed = replace(self._context.parsed, keys=(*self._context.parsed.keys, parameter))
-        return plan_unlocked(replace(self._context, parsed=parsed), query)
+        return plan_part(replace(self._context, parsed=parsed), query).uncut
 
     def _bounds(self, run: StatementRun, values: ParamValues) -> tuple[int, int | None]:
         if (limit := self._input.pipeline.limit) is None:
@@ -87,7 +87,7 @@ class LockedRows:
         offset, count = (Literal(None) if each is None else each for each in (limit.offset, limit.count))
         if walk.has_variable_bounds(self._input):
             query = selecting(OneRow(()), [offset, count], limit.count_location)
-            offset, count = map(Literal, plan_unlocked(self._context, query).run(run, values).rows()[0])
+            offset, count = map(Literal, plan_part(self._context, query).uncut.run(run, values).rows()[0])
         return row_bounds((offset, count), values)
 
     def run(self, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues) -> Answer:

@@ -440,6 +440,8 @@ class Limit(Unary, frozen=True):
     offset: Expr | None
     count_location: Location
     offset_location: Location
+    precedes_outputs: bool = False
+    """Whether an output must not fail on the other rows, because a subquery had the limit or the sort."""
 
     def terms(self) -> Sequence[Expr]:
         return [each for each in (self.count, self.offset) if each is not None]

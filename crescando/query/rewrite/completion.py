@@ -9,6 +9,7 @@ from crescando.expressions.parameters import UNBOUND
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of, with_outputs
 from crescando.query.logical.grouping import determined_fields
+from crescando.query.logical.obstacles import obstacle_to_storage
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import used_fields
 from crescando.query.rewrite.normalize import unwrapped
@@ -42,11 +43,26 @@ def add_determined_keys(query: plan.Query, _: Typing) -> None:
     After:  SELECT region, count(*) FROM shops s JOIN sales ON shop < s.id GROUP BY s.id, region
     """
     groups = query.pipeline.aggregate
-    if not groups or groups.infers_keys or is_regular(query):
+    if not groups or is_regular(query):
+        return
+    if groups.infers_keys:
+        _list_inferred_keys(query, groups)
         return
     used = set(used_fields(query.with_root(_above_groups(query, groups))))
     added = [plan.Reference(x, groups.location) for x in determined_fields(groups, groups.keys, used)]
     query.rewrite(walk.replaced(query.root, groups, replace(groups, keys=[*groups.keys, *added])))
+
+
+def _list_inferred_keys(query: plan.Query, groups: plan.GroupBy) -> None:
+    """List the keys of GROUP BY ALL, so that the query can be merged with its reader."""
+    keys = [walk.without_aliases(each.term) for each in query.pipeline.outputs if walk.is_scalar(each.term)]
+    root = walk.replaced(query.root, groups, replace(groups, keys=keys, infers_keys=False))
+    if (
+        (walk.fields(keys) or not keys)
+        and not obstacle_to_storage(query)
+        and is_regular(query.with_root(root))
+    ):
+        query.rewrite(root)
 
 
 def _above_groups(query: plan.Query, groups: plan.GroupBy) -> plan.Operator:

@@ -5,14 +5,14 @@ A lateral subquery thus becomes an ordinary join, and one without FROM becomes e
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
 
 from crescando.errors import StatementError
-from crescando.expressions.expression import Call, Expr, Literal
+from crescando.expressions.expression import Call, ColumnName, Expr, Literal, references
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of
 from crescando.query.logical.features import (
@@ -51,19 +51,37 @@ def definition(term: Expr, column: TypedColumn) -> Expr | None:
     """Return an output as an expression that has its column's type and value within any other."""
     if any(isinstance(each, plan.Output) for each in plan.operands([term])):
         term = walk.without_aliases(term)  # Otherwise its aggregates need not be copied.
+    return self_typed(term, column)
+
+
+def self_typed(term: Expr, column: TypedColumn) -> Expr | None:
+    """Like `definition`, for an expression without aliases."""
+    if isinstance(term, Literal) and (term.value is None or column.literal_scale is not None):
+        return term  # Like its column, it adapts to the other operands.
     if term.size > _NODES_MAX or column.literal_scale is not None:
         return None
-    if isinstance(term, plan.Reference) or (isinstance(term, Literal) and term.value is None):
+    if isinstance(term, ColumnName) or (isinstance(term, Call) and term.op == "cast"):
         return term
-    if isinstance(term, Call) and term.op == "cast":
-        return term
-    is_typed = walk.is_self_typed(term) and not column.type.is_float and bool(plan.operands([term]))
+    is_typed = walk.is_self_typed(term) and not column.type.is_float and bool(references(term))
     return term if is_typed else term.cast(column.type)
 
 
 def definitions_of(scan: plan.SubqueryScan, term: Expr, typing: Typing) -> dict[plan.Field, Expr] | None:
     """Return the `definition` of each column of a SELECT that an expression uses, if they all have one."""
-    used, found = walk.fields([term]), {}
+    return _defined(scan, walk.fields([term]), typing)
+
+
+def used_definitions(
+    query: plan.Query, scan: plan.SubqueryScan, typing: Typing
+) -> dict[plan.Field, Expr] | None:
+    """Like `definitions_of`, for the columns that a query uses."""
+    return _defined(scan, set(used_fields(query)), typing)
+
+
+def _defined(
+    scan: plan.SubqueryScan, used: Container[plan.Field], typing: Typing
+) -> dict[plan.Field, Expr] | None:
+    found = {}
     for field, at in zip(scan.fields, scan.positions, strict=True):
         if field in used:
             if (output := definition(scan.query.pipeline.outputs[at].term, typing.of(field))) is None:
@@ -163,12 +181,8 @@ def _flattened(query: plan.Query, first: plan.Field, typing: Typing) -> plan.Que
 
 def _definitions(query: plan.Query, scan: plan.SubqueryScan, typing: Typing) -> dict[plan.Field, Expr] | None:
     """Return what replaces each column that a query uses, unless one of them must remain a column."""
-    used, outputs, found = set(used_fields(query)), scan.query.pipeline.outputs, {}
-    for field, at in zip(scan.fields, scan.positions, strict=True):
-        if field in used:
-            if (term := definition(outputs[at].term, typing.of(field))) is None:
-                return None
-            found[field] = term
+    if (found := used_definitions(query, scan, typing)) is None:
+        return None
     if not (has_only(query, _TAKING_EXPRESSIONS) or _are_distinct_columns(list(found.values()), scan.query)):
         return None
     takes_subqueries = query.pipeline.source is scan and has_only(query, _TAKING_SUBQUERIES)

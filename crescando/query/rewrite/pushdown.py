@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import permutations
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -24,11 +25,13 @@ from crescando.query.logical.features import (
     feature_of,
     has_only,
 )
+from crescando.query.logical.laziness import may_fail
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import Substitution, used_fields
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.rewrite.flattening import definition, definitions_of
 from crescando.query.typer import Typing
+from crescando.schema import DataType
 from crescando.sql.tree import COMPARISON_SYMBOLS
 
 _FILTERED_ON_INPUT = (
@@ -139,6 +142,40 @@ def local_tests(query: plan.Query, leaf: plan.Leaf) -> list[Expr]:
     return [each for each in tests if _is_local(each, leaf)]
 
 
+def table_tests(root: plan.Query, typing: Typing) -> dict[plan.Scan, list[Expr]]:
+    """Return the `local_tests` of each table of a plan, with those of the columns that its own must equal."""
+    readers = {
+        x: query for query in walk.queries(root) for x in walk.leaves(query.root) if isinstance(x, plan.Scan)
+    }
+    found = {
+        scan: list(map(walk.without_aliases, local_tests(query, scan))) for scan, query in readers.items()
+    }
+    scans = {field: scan for scan in readers for field in scan.fields}
+    for scan in readers:
+        typing.source(scan)
+    partners: dict[plan.Field, list[plan.Field]] = {}
+    for scan, query in readers.items():
+        for test in (test for each in _filters_of(query, scan) for test in walk.tests_of(each)):
+            sides = map(walk.as_field, test.args) if isinstance(test, Call) and test.op == "=" else ()
+            for own, other in permutations([each for each in sides if each and each in scans], 2):
+                if scans[own] is scan and _are_interchangeable(typing.of(own).type, typing.of(other).type):
+                    partners.setdefault(other, []).append(own)
+    for test in [test for own in found.values() for test in own if len(walk.fields([test])) == 1]:
+        equal = list(walk.fields([test]))
+        for each in equal:
+            equal += (x for x in partners.get(each, ()) if x not in equal)
+        for each in equal[1:]:
+            found[scans[each]].append(
+                Substitution({equal[0]: plan.Reference(each, root.location)}).term(test)
+            )
+    return found
+
+
+def _are_interchangeable(a: DataType, b: DataType) -> bool:
+    """Return whether no expression can distinguish equal values of two types."""
+    return (a is b and not (a.is_float or a.descriptor.canonical)) or (a.is_integer and b.is_integer)
+
+
 def _filters_of(query: plan.Query, leaf: plan.Leaf) -> list[plan.Filter | plan.Join]:
     """Return the operators whose conditions can move down to a leaf, from the top."""
     found: list[plan.Filter | plan.Join] = []
@@ -176,15 +213,17 @@ def push_filters(query: plan.Query, typing: Typing) -> None:
     """
     for scan in walk.leaves(query.root):
         if isinstance(scan, plan.SubqueryScan):
-            moved = [
-                each for each in local_tests(query, scan) if _push(scan, walk.without_aliases(each), typing)
-            ]
+            tests = local_tests(query, scan)
+            if scan.query.pipeline.aggregate:  # Other conditions on the groups may guard one that can fail.
+                tests.sort(key=may_fail)
+            moved = [each for each in tests if _push(scan, walk.without_aliases(each), typing)]
             query.rewrite(_without_tests(query, scan, moved))
 
 
 def _push(scan: plan.SubqueryScan, test: Expr, typing: Typing) -> bool:
     """Add a condition to a subquery, as early as possible; return whether it could be added."""
-    if (places := on_input_rows(scan, test, typing)) is not None:
+    is_guarded = scan.query.pipeline.group_filter and may_fail(test)
+    if not is_guarded and (places := on_input_rows(scan, test, typing)) is not None:
         for inner, term in places:
             inner.rewrite(walk.with_row_filter(inner, [term]))
         return True

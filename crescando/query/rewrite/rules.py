@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from enum import Enum, auto
 from functools import partial
 from typing import Any, NamedTuple, get_args
 
+from crescando.errors import StatementError
+from crescando.expressions.parameters import Value
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
-from crescando.query.logical.features import ORDINARY_SELECT, SET_OPERATIONS, Feature, has_only
+from crescando.query.logical.features import ORDINARY_SELECT, has_only
+from crescando.query.logical.obstacles import obstacle_to_cut
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh
 from crescando.query.rewrite import (
@@ -21,9 +25,11 @@ from crescando.query.rewrite import (
     normalize,
     pruning,
     pushdown,
+    readers,
 )
 from crescando.query.rewrite.unsharing import unshared
 from crescando.query.typer import Typing
+from crescando.query.typer.operators import GenericTyping
 
 
 class Pass(Enum):
@@ -78,10 +84,8 @@ RULES = [
     Rule(Pass.INWARDS, anti_joins.make_anti_joins, needs_select=True),
     Rule(Pass.INWARDS, pushdown.push_filters, needs_select=True),
     Rule(Pass.ROOT, pruning.prune),
+    Rule(Pass.ROOT, readers.merge_readers),
 ]
-
-SIMPLIFIABLE = ORDINARY_SELECT | SET_OPERATIONS | {Feature.VALUES, Feature.INFERRED_GROUPS}
-"""What a typed plan can have at any depth, since the rules move conditions and columns between queries."""
 
 Observer = Callable[[Rule, plan.Query, Typing | None, Callable[[], None]], None]
 """Receives a rule, the whole plan, its types if it has any, and the function that applies the rule."""
@@ -96,7 +100,10 @@ def normalize_forms(root: plan.Query) -> None:
 
 def simplified(query: plan.Query, typing: Typing) -> plan.Query:
     """Return a copy after the other passes, or raise a type error. `typing` then has the copy's columns."""
-    root = typed_copy(query, typing)
+    if any(not table.is_used for each in walk.queries(query) for table in walk.common_tables(each)):
+        typing.statement(query)
+    root = unshared(query)
+    typing.statement(root)
     _run(Pass.OUTWARDS, root, evaluated_queries(root), typing)
     _run(Pass.INWARDS, root, evaluated_queries(root)[::-1], typing)
     _run(Pass.ROOT, root, [root], typing)
@@ -104,13 +111,35 @@ def simplified(query: plan.Query, typing: Typing) -> plan.Query:
     return root
 
 
-def typed_copy(query: plan.Query, typing: Typing) -> plan.Query:
-    """Return a copy whose queries can be changed in place, or raise a type error."""
-    if any(not table.is_used for each in walk.queries(query) for table in walk.common_tables(each)):
-        typing.statement(query)
-    root = unshared(query)
-    typing.statement(root)
-    return root
+class Rewritten(NamedTuple):
+    """A plan after all passes, which is valid for any parameters."""
+
+    root: plan.Query
+    typing: GenericTyping
+
+    def for_values(self, values: Mapping[int | str, Value]) -> Typing:
+        """Type the plan for some parameters, and change it in place if they are limits of its subqueries."""
+        typing = self.typing.with_values(values)
+        typing.statement(self.root)
+        limits = filter(None, (each.pipeline.limit for each in walk.queries(self.root)[1:]))
+        if any(values[key] in (0, 1) for each in limits for key in walk.parameters(each.terms())):
+            _run(Pass.ROOT, self.root, [self.root], typing)
+            typing.forget_queries()
+        return typing
+
+
+def for_any_parameters(query: plan.Query) -> Rewritten | None:
+    """Like `simplified`, unless the plan cannot be cut, or parameters decide the types of its columns."""
+    queries = walk.queries(query)
+    # No rule copies the outputs of the statement, or of a subquery in an expression that reads tables.
+    final = {query, *(x.query for each in queries for x in each.subqueries if walk.scans(x.query))}
+    columns = [output.term for each in queries if each not in final for output in each.pipeline.outputs]
+    columns += (term for each in queries for leaf in walk.leaves(each.root) for term in leaf.terms())
+    typing = GenericTyping()
+    if typing.is_exact(columns) and not obstacle_to_cut(query):
+        with suppress(StatementError, RecursionError):  # The execution reports it, with its parameters.
+            return Rewritten(simplified(query, typing), typing)
+    return None
 
 
 def _run(when: Pass, root: plan.Query, queries: Sequence[plan.Query], typing: Typing | None) -> None:

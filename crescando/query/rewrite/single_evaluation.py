@@ -24,6 +24,7 @@ from crescando.query.logical.features import (
     Feature,
     has_only,
 )
+from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.laziness import argument_guards, is_sorted_by_index
 from crescando.query.logical.volatility import (
     are_volatile,
@@ -33,7 +34,6 @@ from crescando.query.logical.volatility import (
     is_volatile,
 )
 from crescando.query.rewrite.branches import skip_branches_beyond_limit
-from crescando.schema import TableSchema
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})
 
@@ -307,9 +307,9 @@ def _add_stage(query: plan.Query, level: _Level) -> bool:
     below = [each for each in steps[: level + 1] if each][-1]
     stage, placeholder = _Stage(query, calls, is_grouped=level >= _Level.GROUPS), plan.OneRow(())
     upper = stage.moved(query.root, below, placeholder)
-    if groups := plan.Pipeline(upper).aggregate:
-        dependents = [stage.columns[each] for each in _determined_fields(pipeline) if each in stage.columns]
-        keys = [*groups.keys, *(plan.Reference(each, query.location) for each in dependents)]
+    if pipeline.aggregate and (groups := plan.Pipeline(upper).aggregate):
+        dependents = determined_fields(pipeline.source, pipeline.aggregate.keys, stage.columns)
+        keys = [*groups.keys, *(plan.Reference(stage.columns[each], query.location) for each in dependents)]
         upper = walk.replaced(upper, groups, replace(groups, keys=keys))
     lower = plan.Project(_Inlining().moved(below, pipeline.source, pipeline.source), stage.outputs)
     inner = plan.Query(walk.with_calls(lower), query.location, query.outer, is_nested=True)
@@ -363,31 +363,3 @@ def _can_divide(query: plan.Query, level: _Level) -> bool:
     # An aggregate of outer columns alone belongs to the enclosing query.
     outer, used = walk.fields(query.outer), (walk.fields(each.arguments) for each in groups.calls)
     return not any(fields and fields <= outer for fields in used)
-
-
-def _determined_fields(pipeline: plan.Pipeline) -> list[plan.Field]:
-    """Return the columns that count as grouped, because the primary key of their table is."""
-    assert pipeline.aggregate is not None
-    keys = [x for x in pipeline.aggregate.keys if not isinstance(x, plan.GroupingSet) or x.kind == "tuple"]
-    grouped = {walk.as_field(walk.without_aliases(each)) for each in plan.group_keys(keys)}
-    found: list[plan.Field] = []
-    for schema, names in _stored_columns(pipeline.source):
-        covered = {name for field, name in names.items() if field in grouped}
-        if schema.unique_key and covered.issuperset(schema.unique_key):
-            found += (each for each in names if each not in grouped)
-    return found
-
-
-def _stored_columns(source: plan.Operator) -> Iterator[tuple[TableSchema, dict[plan.Field, str]]]:
-    """Yield each table of a source or of its plain views, with the fields that are its columns."""
-    for scan in walk.leaves(source):
-        if isinstance(scan, plan.Scan):
-            yield scan.schema, dict(zip(scan.fields, scan.names, strict=True))
-        elif isinstance(scan, plan.SubqueryScan) and scan.view and scan.query.pipeline.only_filters:
-            view = scan.query.pipeline
-            inner = [walk.as_field(view.outputs[at].term) for at in scan.positions]
-            for schema, names in _stored_columns(view.source):
-                yield (
-                    schema,
-                    {x: names[y] for x, y in zip(scan.fields, inner, strict=True) if y and y in names},
-                )

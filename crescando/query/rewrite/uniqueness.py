@@ -15,6 +15,7 @@ from crescando.query.logical.features import (
     has_only,
 )
 from crescando.query.typer import Typing
+from crescando.query.typer.operators import GenericTyping
 
 _KEEPING_ONE_ROW = (
     PROJECTION | DISTINCTS | {Feature.WINDOW, Feature.SORT, Feature.WITH, Feature.VOLATILE_CALL}
@@ -27,7 +28,7 @@ def row_count(term: Expr | None, values: Mapping[int | str, Value]) -> int | Non
         term = term.args[0]
     if not isinstance(term, Literal | Placeholder):
         return None
-    value = term.value if isinstance(term, Literal) else values[term.key]
+    value = term.value if isinstance(term, Literal) else values.get(term.key)
     return value if type(value) is int else None
 
 
@@ -62,7 +63,8 @@ def matches_at_most_once(step: walk.JoinStep, typing: Typing) -> bool:
                 field = walk.as_field(key)
                 if field in own and walk.is_scalar(probe) and own.isdisjoint(walk.fields([probe])):
                     a, b = typing.column(key).type, typing.column(probe).type
-                    if a is b or (a.is_integer and b.is_integer):  # A conversion could merge two keys.
+                    # A conversion could merge two keys.
+                    if (a is b or (a.is_integer and b.is_integer)) and GenericTyping.is_exact([probe]):
                         equated.add(field)
     return is_unique(step.item, equated, typing)
 

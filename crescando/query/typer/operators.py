@@ -11,15 +11,16 @@ from msgspec.structs import replace
 from crescando.datatypes.arrays import array_type
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.errors import StatementError, TypeMismatchError
-from crescando.expressions.expression import Expr, Literal, Placeholder, references, with_children
+from crescando.expressions.expression import Call, Expr, Literal, Placeholder, references, with_children
 from crescando.expressions.interval import parts_of
-from crescando.expressions.parameters import NOW, Rebind, Value, fill
+from crescando.expressions.parameters import NOW, Rebind, Value, fill, placeholders
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import check_width, naming_errors, too_deep
 from crescando.query.typer.columns import TypedColumn, shared_column, shared_type
 from crescando.query.typer.expressions import ExpressionTyper, TypedExpression
 from crescando.schema import DataType
 from crescando.sql.clock import current_time
+from crescando.sql.tree import COMPARISON_SYMBOLS
 
 _BOOL, _STRING = DataType.BOOL, DataType.STRING
 
@@ -330,8 +331,29 @@ class GenericTyping(Typing):
     def __init__(self) -> None:
         super().__init__({})
 
+    @staticmethod
+    def is_exact(terms: Sequence[Expr]) -> bool:
+        """Return whether expressions have the same types for all parameters, given that their columns do."""
+        nested = [output.term for each in walk.queries_in(terms) for output in each.pipeline.outputs]
+        return not any(map(_is_typed_by_parameter, [*terms, *nested]))
+
+    def with_values(self, values: Mapping[int | str, Value]) -> Typing:
+        """Return a typing for some parameters, which reuses the expressions that have none."""
+        kept = {key: entry for key, entry in self._expressions.items() if not placeholders([entry[0]])}
+        return Typing(values, earlier=KeptTypes({key: type(x) for key, x in values.items()}, kept))
+
     def _over_inputs(self, term: Expr, typer: ExpressionTyper, wanted: DataType | None) -> Expr:
         return _without_parameters(super()._over_inputs(term, typer, wanted))
+
+
+def _is_typed_by_parameter(term: Expr) -> bool:
+    """Return whether an expression has a parameter outside its casts and comparisons."""
+    if isinstance(term, Call):
+        is_fixed = term.op == "cast" or term.op in COMPARISON_SYMBOLS
+        return not is_fixed and any(map(_is_typed_by_parameter, term.args))
+    if isinstance(term, plan.Reference):
+        return any(map(_is_typed_by_parameter, plan.arguments(term.target)))
+    return isinstance(term, Placeholder)
 
 
 def _without_parameters(term: Expr) -> Expr:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from crescando.client.data.answer import Answer
 from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import Call, Expr, InList, Literal
-from crescando.query.execute.analytic.extracts import KEYS_MAX
+from crescando.query.cut import plan_part
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
@@ -18,10 +18,12 @@ from crescando.query.logical.building import evaluated_queries, selecting, with_
 from crescando.query.logical.determinism import is_deterministic
 from crescando.query.logical.volatility import is_repeatable
 from crescando.query.writes.one_position import Plans, on_one_state
-from crescando.query.writes.row_source import plan_without_locks
 from crescando.schema import DataType
 from crescando.sql.constant import normalise
 from crescando.transactions.dispatcher import TransactionDispatcher
+
+KEYS_MAX = 4096
+"""The number of keys up to which they filter the written table."""
 
 
 class _JoinKeys(NamedTuple):
@@ -38,7 +40,7 @@ class RestrictedQuery:
 
     def __init__(self, context: PlanContext, query: plan.Query, target: plan.Scan) -> None:
         self._context, self._query = context, query
-        self.whole, self.is_repeatable = plan_without_locks(context, query), is_repeatable(query)
+        self.whole, self.is_repeatable = plan_part(context, query), is_repeatable(query)
         self._keys = _join_keys(context, query, target)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
@@ -52,7 +54,7 @@ class RestrictedQuery:
         if len(found) > KEYS_MAX or not (own is other or (own.is_integer and other.is_integer)):
             return None
         test = InList(keys.column, tuple(normalise(key) for (key,) in found.rows()) or (None,))
-        restricted = plan_without_locks(
+        restricted = plan_part(
             self._context, self._query.with_root(walk.with_row_filter(self._query, [test]))
         )
 
@@ -92,7 +94,5 @@ def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _J
         keys = with_limit(keys.with_root(plan.Distinct(keys.root)), Literal(KEYS_MAX + 1))
         leaves = (leaf for each in evaluated_queries(keys) for leaf in walk.leaves(each.pipeline.source))
         can_change = any(isinstance(each, plan.Scan) and not each.rows for each in leaves)
-        return _JoinKeys(
-            column, target.schema.column(field.name).type, plan_without_locks(context, keys), can_change
-        )
+        return _JoinKeys(column, target.schema.column(field.name).type, plan_part(context, keys), can_change)
     return None

@@ -28,7 +28,6 @@ from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingQuery
-from crescando.query.writes.row_source import StagedQuery
 
 T = TypeVar("T")
 Plans = Sequence[SqlPlan]
@@ -43,11 +42,10 @@ def on_one_state(
     """
     if len(subqueries) < 2 or any(isinstance(each, LockingQuery) for each in subqueries):
         return action(subqueries)
-    is_staged = any(isinstance(each, StagedQuery) for each in subqueries)
-    if is_staged and only_read and run.dispatcher.home is run.dispatcher:
+    plans = [each.uncut for each in subqueries]
+    if plans != list(subqueries) and only_read and run.dispatcher.home is run.dispatcher:
         with suppress(*FALLBACK_ERRORS), _on_snapshot(run):
             return action(subqueries)
-    plans = [each.fallback if isinstance(each, StagedQuery) else each for each in subqueries]
     with _read_together(plans, run, params):
         return action(plans)
 

@@ -14,6 +14,7 @@ from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb
 from crescando.query.locks.correlated import is_correlated
+from crescando.query.locks.query import plan_row_source
 from crescando.query.logical import plan
 from crescando.query.logical.building import evaluated_queries, standalone, used_tables
 from crescando.query.logical.determinism import is_deterministic
@@ -24,7 +25,6 @@ from crescando.query.logical.writes import Insert, Write
 from crescando.query.typer import Typing
 from crescando.query.writes.failures import Failure, depends_on_rows
 from crescando.query.writes.one_position import Plans, on_one_state
-from crescando.query.writes.row_source import plan_row_source
 
 ROWS = "\0rows"
 """The parameter that holds the result of the query of an INSERT."""

@@ -3,7 +3,6 @@
 import pytest
 
 import crescando
-from crescando.query import select
 
 INVARIANTS = [
     "SELECT bool_and(r = s) FROM (SELECT random() AS r, r + 0 AS s FROM t) q",
@@ -65,5 +64,5 @@ def test_an_aggregate_cannot_read_the_value_of_a_call(store):
 
 
 def test_an_invariant_fails_without_the_rule(store, monkeypatch):
-    monkeypatch.setattr(select, "evaluate_once", lambda _: None)
+    monkeypatch.setattr("crescando.query.cut.planner.evaluate_once", lambda _: None)
     assert store.sql(f"{INVARIANTS[0]} LIMIT 1").rows() == [(False,)]

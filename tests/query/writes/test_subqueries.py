@@ -6,7 +6,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.query.writes.row_source import StagedQuery
+from crescando.query.cut import SharedJoin
 
 JOINED = "SELECT sum(n) FROM sales JOIN shops ON shop = shops.id"
 
@@ -65,14 +65,14 @@ def test_queries_of_writes_use_shared_joins_and_the_cut(store, statement, line):
 
 
 def test_several_joins_read_one_state(store, monkeypatch):
-    run, calls = StagedQuery.run, []
+    run, calls = SharedJoin.run, []
 
     def with_a_write_in_between(*args):
         calls.append(answer := run(*args))
         store.sql("INSERT INTO sales VALUES (1, 100)")
         return answer
 
-    monkeypatch.setattr(StagedQuery, "run", with_a_write_in_between)
+    monkeypatch.setattr(SharedJoin, "run", with_a_write_in_between)
     result = store.sql(f"UPDATE t SET n = ({JOINED}) + ({JOINED} WHERE n > 0) WHERE id = 1 RETURNING n")
     assert (result.rows(), len(calls)) == ([(60,)], 2)
 

@@ -30,17 +30,18 @@ from crescando.query.execute.analytic.fields import (
     SortKey,
     order_by,
 )
-from crescando.query.execute.analytic.pushdown import Pushdown, TableScan
 from crescando.query.execute.analytic.row_order import Need
 from crescando.query.execute.analytic.scalars import CompileContext, ScalarCompiler
+from crescando.query.execute.analytic.tables import TableKey, table_extracts, table_key, used_columns
 from crescando.query.execute.analytic.terms import Bindings, bounded
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import naming_errors, too_deep
+from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.row_order import is_ordered, passes_order, sensitive_calls
 from crescando.query.logical.substitution import used_fields
 from crescando.query.logical.volatility import have_effects, subqueries_with_effects
 from crescando.query.typer import KeptTypes, TypedColumn, Typing
-from crescando.schema import DataType, TableSchema
+from crescando.schema import DataType
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import GROUPINGS
@@ -104,19 +105,17 @@ class QueryCompiler:
         self._cancellation = cancellation or Cancellation()
         self._typing = Typing(values, fragments, earlier)
         self.kept_types = self._typing.kept
-        self._context = CompileContext(self._typing, Pushdown(values), self._query, uses_guards=uses_guards)
+        self._context = CompileContext(self._typing, self._query, uses_guards=uses_guards)
         self._relations = (f"r{n}" for n in count())
         self._session: SystemSession | None = None
         self._recursion_depth = 0
         self._selects: list[plan.Query] = []
         """The queries whose FROM clauses are being compiled, from the outermost."""
         self._names: list[str] = []
-        self._stored: dict[tuple[int, str], dict[str, str]] = {}
+        self._stored: dict[TableKey, dict[str, str]] = {}
         """The generated column names of each table."""
         self._common: dict[plan.CommonTable, QuerySql] = {}
         """The WITH queries; `sql` is their generated name."""
-        self._positional: list[tuple[TableScan, Sequence[str]]] = []
-        """The columns that aliases name by their position."""
         self._fragments = {
             query: QuerySql(
                 f"SELECT * FROM t{n}", [CompiledField.of(x, self._column(x.name)) for x in columns]
@@ -124,21 +123,19 @@ class QueryCompiler:
             for n, (query, columns) in enumerate((fragments or {}).items())
         }
 
-    def program(self, query: plan.Query) -> CompiledQuery:
-        """Compile a query, or raise `StatementError`."""
+    def program(self, query: plan.Query, rewritten: plan.Query | None = None) -> CompiledQuery:
+        """Compile a query, or raise `StatementError`. Its `rewritten` form filters the extracts."""
         self._typing.statement(query)
         self._context.effect_queries = subqueries_with_effects(query)
         try:
             sql, fields, *_ = self._query(query, Need.SORTED)
         except RecursionError:
             raise too_deep(query.location) from None
-        bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
+        found = table_extracts(query, rewritten or query, self._typing) if self._stored else {}
+        bindings, extracts = self._context.bindings, [found[each] for each in self._stored]
         parameters = {name: bindings.values[name] for name in re.findall(r"\$(p\d+)", sql)}
         inputs = [[field.sql for field in each.fields] for each in self._fragments.values()]
-        inputs += [
-            [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
-            for each in extracts
-        ]
+        inputs += [[self._stored[table_key(each.schema)][name] for name in each.columns] for each in extracts]
         return CompiledQuery(
             measuring.plain(sql),
             fields,
@@ -154,11 +151,10 @@ class QueryCompiler:
     def sources(self, query: plan.Query) -> tuple[ViewSource, ...]:
         """Return the tables that a query reads, and the columns on which it depends."""
         self.program(query)
-        for scan, names in self._positional:
-            scan.used.update(names)
+        tables = used_columns(query, with_renamed=True)
         return tuple(
             ViewSource(schema.name, tuple(x.name for x in used), tuple(x.type.value for x in used))
-            for schema, used in self._context.pushdown.used()
+            for schema, used in (tables[each] for each in self._stored)
             if not is_system_table(schema)
         )
 
@@ -299,8 +295,7 @@ class QueryCompiler:
         return QuerySql(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields, order=order)
 
     # The operators that become one SELECT.
-    def _select(self, query: plan.Query, need: Need, *, is_transparent: bool = False) -> QuerySql:
-        """Compile a SELECT. The caller's filters can reach the tables of one that `is_transparent`."""
+    def _select(self, query: plan.Query, need: Need) -> QuerySql:
         pipeline, input_need = query.pipeline, row_order.input_need(query, need)
         self._selects.append(query)
         source = self._joins(pipeline.source, input_need)
@@ -310,17 +305,16 @@ class QueryCompiler:
         scalars.is_repeated = bool(query.outer or self._recursion_depth)
         if source.order:
             scalars.input_order = dict.fromkeys(sensitive_calls(query), source.order)
-        sql, fields = self._select_list(query, scalars, is_transparent)
+        sql, fields = self._select_list(query, scalars)
         implied = _implied_order(query, source, scalars)
         sorted_by = implied if need is Need.SORTED or pipeline.sort or pipeline.limit else []
         rows = self._rows(query, source, scalars)
         rest, grouped = self._after_groups(query, scalars, sorted_by), dict[str, str]()
-        # GROUP BY comes last, because it depends on the columns that the other clauses use.
         if pipeline.aggregate and pipeline.aggregate.has_keys:
-            rows += f" GROUP BY {self._group(pipeline.aggregate.keys, source, scalars, grouped)}"
+            rows += f" GROUP BY {self._group(query, pipeline.aggregate.keys, scalars, grouped)}"
         with bindings.grouping(bindings.grouped | grouped):
             if grouped:
-                sql, fields = self._select_list(query, scalars, is_transparent)
+                sql, fields = self._select_list(query, scalars)
                 rest = self._after_groups(query, scalars, sorted_by)
             hidden, order = self._hidden(self._exported_order(query, scalars, implied, need))
         sql += hidden + rows + rest
@@ -331,7 +325,7 @@ class QueryCompiler:
             # DuckDB omits the calls of unused outputs. This condition uses them, and is always true.
             used = f"length(CAST(hash({', '.join(effects)}) AS VARCHAR)) > 0"
             return QuerySql(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
-        return QuerySql(sql, fields, source.scans if is_transparent else (), order)
+        return QuerySql(sql, fields, order)
 
     def _rows(self, query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> str:
         """Return the clauses FROM and WHERE."""
@@ -343,18 +337,13 @@ class QueryCompiler:
         if guard := self._context.guards.get(query):
             conditions.append(guard)
         if row_filter := query.pipeline.row_filter:
-            conditions.append(scalars.condition(row_filter.condition, source.scans))
+            conditions.append(scalars.condition(row_filter.condition))
         return f"{sql} WHERE {' AND '.join(conditions)}" if conditions else sql
 
-    def _select_list(
-        self, query: plan.Query, scalars: ScalarCompiler, is_transparent: bool
-    ) -> tuple[str, list[CompiledField]]:
+    def _select_list(self, query: plan.Query, scalars: ScalarCompiler) -> tuple[str, list[CompiledField]]:
         pipeline = query.pipeline
         outputs = scalars.select(pipeline.outputs, _constant_keys(query))
-        fields = [
-            each._replace(sql=self._column(each.name), origin=each.origin if is_transparent else None)
-            for each in outputs
-        ]
+        fields = [each._replace(sql=self._column(each.name)) for each in outputs]
         sql = "SELECT "
         if pipeline.distinct:
             keys = ", ".join(self._key(scalars, each) for each in pipeline.distinct.keys)
@@ -389,8 +378,8 @@ class QueryCompiler:
 
     def _group(
         self,
+        query: plan.Query,
         items: Sequence[Expr | plan.GroupingSet],
-        source: FromItem,
         scalars: ScalarCompiler,
         grouped: dict[str, str],
     ) -> str:
@@ -410,27 +399,14 @@ class QueryCompiler:
             return sql
 
         keys = list(map(key, items))
-        replaced = set(grouped)
-        if replaced:
+        if grouped:
             grouped.update((each, each) for each in plain)
         if not keys:
             return "ALL"
         if any(each.startswith(("ROLLUP", "CUBE", "GROUPING")) for each in keys):
             return ", ".join(keys)
-        # A primary key determines the other columns of its table.
-        for fields in source.tables:
-            origins = [(each.origin, each) for each in fields if each.origin]
-            for scan in dict.fromkeys(origin[0] for origin, _ in origins):
-                used = {
-                    name: _position(each, scalars.outputs)
-                    for (owner, name), each in origins
-                    if owner is scan and name in scan.used
-                }
-                spelled = {name for (owner, name), each in origins if owner is scan and each.sql in replaced}
-                if scan.schema.unique_key and all(
-                    used.get(name) in keys or name in spelled for name in scan.schema.unique_key
-                ):
-                    keys += (each for name, each in used.items() if name not in spelled)
+        for each in determined_fields(query.pipeline.source, items, set(used_fields(query))):
+            keys.append(_position(self._context.fields[each], scalars.outputs))
         return ", ".join(dict.fromkeys(keys))
 
     def _tail(self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey]) -> str:
@@ -451,8 +427,6 @@ class QueryCompiler:
                 return FromItem()
             case plan.Scan():
                 return self._scan(item)
-            case plan.SubqueryScan(view=TableSchema() as view):
-                return self._view(item, view, need)
             case plan.SubqueryScan(common=plan.CommonTable() as table):
                 query = self._common[table]
                 if (
@@ -465,7 +439,7 @@ class QueryCompiler:
                     return self._aliased(f"({query.sql})", query.fields, item.fields, query.order)
                 return self._aliased(query.sql, query.fields, item.fields)
             case plan.SubqueryScan():
-                with self._for_outer_rows(item.query):
+                with naming_errors(item.view) if item.view else self._for_outer_rows(item.query):
                     query = self._query(item.query, need)
                 values = [query.fields[at] for at in item.positions]
                 return self._aliased(
@@ -481,11 +455,9 @@ class QueryCompiler:
         """With guards, restrict a lateral subquery to the keys of the outer rows; see `guards`."""
         fields = self._context.fields
         used = walk.fields(query.outer) if self._context.uses_guards else ()
-        plain = {each: fields[each].use() for each in used}
+        plain = {each: fields[each] for each in used}
         for each, value in plain.items():
-            fields[each] = value._replace(
-                sql=f"CASE WHEN {value.sql} IS NOT NULL THEN {value.sql} END", origin=None
-            )
+            fields[each] = value._replace(sql=f"CASE WHEN {value.sql} IS NOT NULL THEN {value.sql} END")
         yield
         fields.update(plain.items())
 
@@ -493,30 +465,13 @@ class QueryCompiler:
         schema = table.schema
         if table.is_served:
             self._session = self._context.session(table.session)
-        if (key := (schema.id, schema.name)) not in self._stored:
+        if (key := table_key(schema)) not in self._stored:
             self._stored[key] = {name: self._column(name) for name in schema.column_names}
-        scan, stored = TableScan(schema), self._stored[key]
         values = [
-            CompiledField.of(self._typing.of(field), stored[name], (scan, name))
+            CompiledField.of(self._typing.of(field), self._stored[key][name])
             for field, name in zip(table.fields, table.names, strict=True)
         ]
-        self._positional.append((scan, table.names[: table.n_aliases]))
-        source = self._aliased(
-            f"t{len(self._fragments) + self._context.pushdown.add(scan)}", values, table.fields
-        )
-        return source._replace(scans=(scan,))
-
-    def _view(self, scan: plan.SubqueryScan, view: TableSchema, need: Need) -> FromItem:
-        query = scan.query
-        with naming_errors(view):
-            is_opaque = query in self._fragments or (need is Need.KEYS and is_ordered(query))
-            if not is_opaque and _only_filters(query):
-                inner = self._select(query, need, is_transparent=True)
-            else:
-                inner = self._query(query, need)
-            sql = f"({bounded(inner.sql)})"
-        source = self._aliased(sql, [inner.fields[at] for at in scan.positions], scan.fields, inner.order)
-        return source._replace(scans=inner.scans)
+        return self._aliased(f"t{len(self._fragments) + list(self._stored).index(key)}", values, table.fields)
 
     def _series(self, series: plan.Series, need: Need) -> FromItem:
         bounds = list(map(ScalarCompiler(self._context).value, series.bounds))
@@ -539,7 +494,7 @@ class QueryCompiler:
         """Name a relation, whose `values` become those of `fields`."""
         relation = next(self._relations)
         visible = {
-            x: CompiledField.of(self._typing.of(x), f"{relation}.{y.sql}", y.origin)
+            x: CompiledField.of(self._typing.of(x), f"{relation}.{y.sql}")
             for x, y in zip(fields, values, strict=True)
         }
         self._context.fields.update(visible.items())
@@ -564,17 +519,13 @@ class QueryCompiler:
     def _join(self, join: plan.Join, left: FromItem, right: FromItem) -> FromItem:
         side, fields = join.side, self._context.fields
         both = left.joined(f" {side} JOIN", right)
-        # The condition removes no rows from the preserved side of an outer join.
-        filtered = {"INNER": both.scans, "LEFT": right.scans, "RIGHT": left.scans, "FULL": ()}[side]
-        condition = "TRUE" if join.on is None else ScalarCompiler(self._context).condition(join.on, filtered)
+        condition = "TRUE" if join.on is None else ScalarCompiler(self._context).condition(join.on)
         if lateral.needs_inner_filter(join, condition):
             both, condition = left.joined(f" {side} JOIN", lateral.filtered_item(right, condition)), "TRUE"
         for each in join.merged:
             column = self._typing.of(each.field)
             listed = ", ".join(self._context.coerced(fields[x], column.type) for x in (each.left, each.right))
             fields[each.field] = CompiledField.of(column, f"coalesce({listed})")
-        for scan in {"INNER": (), "FULL": both.scans}.get(side, filtered):
-            scan.is_nullable = True
         joined = both._replace(sql=f"{both.sql} ON {condition}")
         if side != "INNER" and "SELECT " in condition:
             return self._projected_join(join, joined)
@@ -590,12 +541,12 @@ class QueryCompiler:
             return item
         own = set(join.columns())
         fields = [each for each in used_fields(query) if each in own]
-        values = [self._context.fields[each].use() for each in fields]
+        values = [self._context.fields[each] for each in fields]
         named = [each._replace(sql=self._column(each.name)) for each in values]
         outputs = ", ".join(f"{value.sql} AS {name.sql}" for value, name in zip(values, named, strict=True))
         hidden, order = self._hidden(item.order)
         sql = f"(SELECT {outputs or 'TRUE'}{hidden} FROM {item.sql})"
-        return self._aliased(sql, named, fields, order)._replace(scans=item.scans)
+        return self._aliased(sql, named, fields, order)
 
 
 def _implied_order(query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> list[SortKey]:
@@ -643,14 +594,6 @@ def _named_like(first: QuerySql, columns: Sequence[TypedColumn]) -> list[Compile
 
 def _count(value: CompiledField) -> str:
     return str(min(value.constant, _ROWS_MAX)) if isinstance(value.constant, int) else value.sql
-
-
-def _only_filters(query: plan.Query) -> bool:
-    """Return whether a query only joins, filters and projects."""
-    # An aggregate in a subquery can belong to this query.
-    inner = walk.queries_in(each.term for each in query.pipeline.outputs)
-    has_aggregate = any(isinstance(x, plan.Aggregation) for each in inner for x in each.operands)
-    return query.pipeline.only_filters and not has_aggregate
 
 
 def _position(value: CompiledField, outputs: Sequence[CompiledField]) -> str:

@@ -1,12 +1,11 @@
 """Fetches a DuckDB query's *extracts*: the rows and columns that it needs of each table, from one state.
 
-One table is fetched by an ordinary read. Several tables, or a read that is too large, use a pin: filtered
-tables are read first, and the join keys of a small one filter the tables after it.
+One table is fetched by an ordinary read. Several tables, or a read that is too large, use a pin.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -23,7 +22,7 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.display import as_sql
-from crescando.expressions.expression import ColumnName, Expr, connect
+from crescando.expressions.expression import Expr
 from crescando.expressions.values.columns import column_from_list
 from crescando.memory.pool import POOL
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
@@ -37,9 +36,6 @@ from crescando.types import Position
 
 LEASE_S = 60.0
 """Reading renews the lease, so it only bounds how long the pin of a failed client remains."""
-
-KEYS_MAX, KEY_BYTES_MAX = 4096, 1 << 18
-"""The size up to which the join keys of an extract filter the extracts that are read after it."""
 
 WARNED_ROWS = 250_000
 """A query that copies this many rows to the client has a warning."""
@@ -93,24 +89,6 @@ class TableExtract:
     schema: TableSchema
     columns: tuple[str, ...]
     where: Expr | None
-    partners: tuple[tuple[str, str, str], ...] = ()
-    """Each column that must equal a column of another extract, with that one's table and name."""
-
-    @property
-    def is_whole(self) -> bool:
-        """Whether it always has all rows."""
-        return self.where is None and not self.partners
-
-    def restricted(self, known: Mapping[str, Pages]) -> Expr | None:
-        """Return the predicate, restricted to the join keys of the small extracts among `known`."""
-        tests = [] if self.where is None else [self.where]
-        for column, table, name in self.partners:
-            if table in known and sum(map(len, known[table])) <= KEYS_MAX:
-                keys = {key for page in known[table] for key in page.column(name)}
-                if sum(len(key) for key in keys if isinstance(key, (str, bytes))) > KEY_BYTES_MAX:
-                    continue
-                tests.append(ColumnName(column).isin(keys - {None}))
-        return connect("and", *tests) if tests else None
 
     def request(self, home: Dispatcher) -> Request:
         """Return its read, which any schema change makes stale."""
@@ -164,21 +142,21 @@ class ExtractFetch:
     def _by_pin(self, dispatcher: Dispatcher) -> list[Pages]:
         pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], LEASE_S, self.left_s())
         try:
-            tables: dict[str, Pages] = {}
+            tables: list[Pages] = []
             reservation, n_bytes = POOL.reservation(), 0
-            for extract in sorted(self.extracts, key=lambda each: each.where is None):
+            for extract in self.extracts:
                 extract.check(pinned.ticket.schema(extract.schema.name))
-                where, pages = extract.restricted(tables), []
+                pages = []
                 for part in pinned.parts(extract.schema.name, 1):
                     for page in read_pinned(
-                        dispatcher, pinned.ticket, part, extract.columns, where, (), self.left_s()
+                        dispatcher, pinned.ticket, part, extract.columns, extract.where, (), self.left_s()
                     ):
                         self.cancellation.check()
                         n_bytes += sum(map(column_bytes, page._columns))
                         reservation.grow(n_bytes, may_wait=False)
                         pages.append(page)
-                tables[extract.schema.name] = pages
-            return [tables[extract.schema.name] for extract in self.extracts]
+                tables.append(pages)
+            return tables
         finally:
             with suppress(CrescandoError):  # The lease ends it too.
                 pinned.close(timeout_s=0)

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crescando.expressions.parameters import UNBOUND, Value
-from crescando.query.execute.analytic.pushdown import Origin, TableScan
 from crescando.query.execute.analytic.terms import sql_type
 from crescando.query.typer import TypedColumn
 from crescando.schema import DataType
@@ -18,26 +17,19 @@ class CompiledField(NamedTuple):
     name: str
     sql: str
     type: DataType
-    origin: Origin | None = None
     constant: Value = UNBOUND
     """See `TypedColumn.constant`."""
 
     @staticmethod
-    def of(column: TypedColumn, sql: str, origin: Origin | None = None) -> CompiledField:
+    def of(column: TypedColumn, sql: str) -> CompiledField:
         """Return a typed column with its SQL."""
-        return CompiledField(column.name, sql, column.type, origin, column.constant)
+        return CompiledField(column.name, sql, column.type, column.constant)
 
     def cast(self, kind: DataType) -> CompiledField:
         """Return the value in the type that `TypedColumn.exact` has chosen."""
         if kind is self.type:
             return self
         return CompiledField(self.name, f"CAST({self.sql} AS {sql_type(kind)})", kind)
-
-    def use(self) -> CompiledField:
-        """Mark the source column, if any, as one that its table scan must fetch."""
-        if self.origin:
-            self.origin[0].used.add(self.origin[1])
-        return self
 
 
 class SortKey(NamedTuple):
@@ -62,8 +54,6 @@ class QuerySql(NamedTuple):
 
     sql: str
     fields: Sequence[CompiledField]
-    scans: tuple[TableScan, ...] = ()
-    """For a view that only joins, filters and projects, the scans that the caller's conditions may filter."""
     order: Sequence[SortKey] = ()
     """The hidden columns after the fields, if the reader has asked for `Need.KEYS`."""
 
@@ -73,11 +63,10 @@ class FromItem(NamedTuple):
 
     sql: str = ""
     tables: tuple[Sequence[CompiledField], ...] = ()
-    scans: tuple[TableScan, ...] = ()
     order: Sequence[SortKey] = ()
 
     def joined(self, word: str, other: FromItem) -> FromItem:
         """Return both items, connected by a comma or a JOIN keyword."""
         sql = f"{self.sql}{word} {other.sql}" if self.sql else other.sql
         order = [*self.order, *other.order] if self.order or not self.sql else []
-        return FromItem(sql, self.tables + other.tables, self.scans + other.scans, order)
+        return FromItem(sql, self.tables + other.tables, order)

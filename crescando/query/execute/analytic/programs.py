@@ -30,8 +30,9 @@ class Programs:
         queries: Collection[plan.Query],
         fragments: Mapping[plan.Query, Sequence[TypedColumn]] | None = None,
         types: KeptTypes | None = None,
+        rewritten: plan.Query | None = None,
     ) -> None:
-        self.root, self._fragments, self._types = root, fragments, types
+        self.root, self._fragments, self._types, self.rewritten = root, fragments, types, rewritten
         self._parameters = walk.parameters([term for each in queries for term in each.terms()])
         self._is_reusable = all(map(_is_reusable, queries))
         self._recent: dict[Hashable, CompiledQuery] = {}
@@ -43,7 +44,7 @@ class Programs:
         key = self.key(values)
         if (program := self._recent.get(key)) is None:
             compiler = QueryCompiler(values, cancellation, self._fragments, earlier=self._types)
-            program, self._types = compiler.program(self.root), compiler.kept_types
+            program, self._types = compiler.program(self.root, self.rewritten), compiler.kept_types
             if key is not None:
                 self._recent = dict([*self._recent.items(), (key, program)][-_PROGRAMS_MAX:])
         return program

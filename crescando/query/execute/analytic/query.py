@@ -1,4 +1,4 @@
-"""Runs one query in DuckDB, for `select.plan_query`: compiles it, fetches its tables' rows and executes it.
+"""Runs one query in DuckDB, for `select.AnalyticPlan`: compiles it, fetches its tables' rows and executes it.
 
 The work runs in its own thread while the caller waits, so that a timeout or cancellation can interrupt it.
 """
@@ -45,6 +45,7 @@ from crescando.query.execute.analytic.threads import THREADS
 from crescando.query.execute.running import PlannedFor, verified
 from crescando.query.logical import walk
 from crescando.query.logical.plan import Query
+from crescando.query.rewrite.rules import for_any_parameters
 from crescando.query.rewrite.single_evaluation import with_late_outputs
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
 from crescando.sql.information_schema import is_system_table
@@ -212,8 +213,9 @@ class AnalyticQuery:
                 refreshing.result(seconds)
             return verified(dispatcher.catalog(), planned_for)
 
-        def guarded(query: Query) -> CompiledQuery:
-            return QueryCompiler(values, cancellation, uses_guards=True).program(with_late_outputs(query))
+        def guarded(programs: Programs) -> CompiledQuery:
+            compiler = QueryCompiler(values, cancellation, uses_guards=True)
+            return compiler.program(with_late_outputs(programs.root), programs.rewritten)
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()
@@ -224,10 +226,14 @@ class AnalyticQuery:
                 self._bound = query, catalog
             programs = self._programs
             if programs is None or programs.root is not query:
-                programs = self._programs = Programs(query, walk.queries(query))
+                rewritten = for_any_parameters(query) if dispatcher.home.execution == "auto" else None
+                programs = Programs(
+                    query, walk.queries(query), rewritten=rewritten.root if rewritten else None
+                )
+                self._programs = programs
             program = programs.get(values, cancellation)
             try:
-                return _guarded_on_error(use, program, partial(guarded, query))
+                return _guarded_on_error(use, program, partial(guarded, programs))
             except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:
                 known, catalog = catalog, current()
                 if catalog == known and not isinstance(error, SchemaChanged | TableChangedError):

@@ -26,7 +26,6 @@ from crescando.query.execute.analytic.aggregates import checked_sum, corrected, 
 from crescando.query.execute.analytic.draws import Draws, is_random
 from crescando.query.execute.analytic.fields import CompiledField, QuerySql, SortKey, order_by
 from crescando.query.execute.analytic.guards import effect_guards, subquery_guards
-from crescando.query.execute.analytic.pushdown import Pushdown, TableScan
 from crescando.query.execute.analytic.row_order import Need
 from crescando.query.execute.analytic.row_tests import row_test
 from crescando.query.execute.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
@@ -59,7 +58,6 @@ class CompileContext:
     """What all expressions of a statement share."""
 
     typing: Typing
-    pushdown: Pushdown
     query: Callable[[plan.Query, Need], QuerySql]
     bindings: Bindings = field(default_factory=Bindings)
     draws: Draws = field(default_factory=Draws)
@@ -147,7 +145,7 @@ class ScalarCompiler:
     def value(self, term: Expr) -> CompiledField:
         """Compile an expression."""
         if isinstance(term, plan.Reference) and isinstance(term.target, plan.Field):
-            return self._context.grouped(self._context.fields[term.target].use())
+            return self._context.grouped(self._context.fields[term.target])
         return self._written(self._typing.expression(term), self._operands(term))
 
     def key(self, term: Expr) -> str:
@@ -155,13 +153,11 @@ class ScalarCompiler:
         value = self.value(term)
         return self._context.bindings.key(value.sql, value.type)
 
-    def condition(self, term: Expr, scans: Sequence[TableScan] = ()) -> str:
-        """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
+    def condition(self, term: Expr) -> str:
+        """Compile a predicate."""
         self._conjuncts = {x.target for x in walk.conditions(term) if isinstance(x, plan.Reference)}
         parts, operands = [], self._operands(term)
         for typed in self._typing.conditions(term):
-            origins = {name: each.origin for name, each in self._inputs(typed, operands).items()}
-            self._context.pushdown.offer(typed.expression, typed.term, origins, scans)
             parts.append((can_fail(typed.term), self._written(typed, operands).sql))
         # Guards come first; the conjuncts stay separate so that DuckDB finds the join keys.
         return bounded(" AND ".join(sql for _, sql in sorted(parts, key=lambda pair: pair[0])))
@@ -213,8 +209,8 @@ class ScalarCompiler:
         query = cast(plan.Subquery, reference.target).query
         outer = {x.target: context.fields[x.target] for x in query.outer if isinstance(x.target, plan.Field)}
         for column, value in outer.items():
-            masked = f"CASE WHEN {guard} THEN {context.grouped(value.use()).sql} END"
-            context.fields[column] = value._replace(sql=bounded(masked), origin=None)
+            masked = f"CASE WHEN {guard} THEN {context.grouped(value).sql} END"
+            context.fields[column] = value._replace(sql=bounded(masked))
         context.guards[query] = guard
         operand = self._operand(reference)
         del context.guards[query]
@@ -225,7 +221,7 @@ class ScalarCompiler:
         context = self._context
         match target := reference.target:
             case plan.Field() | plan.Output():
-                value = context.fields[target].use()
+                value = context.fields[target]
             case plan.Aggregation():
                 fraction = self._group_fraction(target)
                 with context.bindings.grouping(context.bindings.grouped if target.window else {}):

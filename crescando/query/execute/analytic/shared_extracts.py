@@ -105,7 +105,11 @@ class SharedExtracts:
             for extract, entry in entries.items():
                 is_unchanged = entry.stamps == stamps[extract]
                 entry.stamps, entry.pages = stamps[extract], entry.pages if is_unchanged else None
-                if entry.pages is None and entry.n_bytes <= BYTES_MAX and (is_unchanged or extract.is_whole):
+                if (
+                    entry.pages is None
+                    and entry.n_bytes <= BYTES_MAX
+                    and (is_unchanged or extract.where is None)
+                ):
                     wanted[extract] = TableExtract(extract.schema, extract.columns, None)
             kept = {extract: entry.pages for extract, entry in entries.items() if entry.pages is not None}
             if wanted:

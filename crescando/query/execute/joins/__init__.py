@@ -2,10 +2,9 @@
 
 `query` resolves names, `tree` arranges the tables around the largest, and `binding` makes the request.
 `scheduler` collects statements, and `rounds` sends them as one batch, with the `copies` of tables that
-storage processes lack. A statement that does not fit, or that fails, runs in DuckDB instead (`plan`).
+storage processes lack. A statement that does not fit, or that fails, is cut instead (`cut.shared_join`).
 """
 
-from crescando.query.execute.joins.plan import SharedJoin
 from crescando.query.execute.joins.scheduler import JoinScheduler
 
-__all__ = ["JoinScheduler", "SharedJoin"]
+__all__ = ["JoinScheduler"]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -15,17 +17,37 @@ from crescando.engine.plugin import create_engine
 from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Kind, Operation, Shape
-from crescando.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ResultPage
+from crescando.expressions.binder.template import Params
+from crescando.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ResultPage, SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.extracts import ExtractFetch, Pages, TableExtract
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.plans import ParamValues
+from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.registry import select
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, Position, ProcessId
 
 _SENDER = ProcessId("", "")
+
+
+class LocalJoin(SqlPlan):
+    """If the engine declines the join too, `whole` reports that the query needs DuckDB."""
+
+    def __init__(self, context: PlanContext, template: JoinTemplate, whole: SqlPlan) -> None:
+        super().__init__(context)
+        self._template, self._whole = template, whole
+
+    def run(self, run: StatementRun, params: Params) -> Any:
+        """See `SqlPlan.run`."""
+        with suppress(UnshareableError, SchemaChanged):
+            return run_locally(run, self._template, self.timed_values(params))
+        return self._whole.run(run, params)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """See `SqlPlan.explain`."""
+        return self._whole.explain(run, params)
 
 
 def run_locally(run: StatementRun, template: JoinTemplate, values: ParamValues) -> Answer:

@@ -1,14 +1,13 @@
 """Matches a logical plan that has joins or subqueries with tables, conditions and clauses, for `tree`.
 
 It accepts inner and left joins, [NOT] EXISTS and [NOT] IN as conjuncts of WHERE, and scalar subqueries that
-aggregate or name a key; other queries run in DuckDB. A merged view adds its tables and conditions to those
-of the query, and any other subquery becomes a table with a `Body`.
+aggregate or name a key; other queries are cut. Each subquery that the rules have left is a nested join.
+It becomes a table with a `Body`, unless it is only a part of an inner join.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 
 from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
@@ -25,17 +24,19 @@ from crescando.expressions.expression import (
 )
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import SCALAR, JoinBinder, JoinColumn, tables_of
-from crescando.query.execute.merging import Select, UnmergeableError, aggregate, has_aggregate, is_aggregate
+from crescando.query.execute.merging import Select, aggregate, has_aggregate, is_aggregate
 from crescando.query.logical import plan, walk
+from crescando.query.logical.errors import NESTING_MAX
 from crescando.query.logical.regularity import has_outer_aggregate
 from crescando.query.rewrite.first_rows import RowsWanted
+from crescando.query.rewrite.flattening import self_typed
 from crescando.query.typer import Typing
+from crescando.query.typer.operators import GenericTyping
 from crescando.schema import TableSchema
-from crescando.sql.information_schema import is_system_table
 
 
 class UnshareableError(Exception):  # A signal, not an error.
-    """The statement must run in DuckDB. EXPLAIN shows the message."""
+    """Storage cannot run a query as one fragment. EXPLAIN shows the message."""
 
 
 @dataclass(eq=False)
@@ -82,7 +83,7 @@ def _numbers(tables: Sequence[JoinTable]) -> set[int]:
 class JoinQuery(Select):
     """A SELECT on several tables, or a view or subquery of `outer`.
 
-    Unsupported forms raise `UnshareableError`, `UnmergeableError` or `StatementError`.
+    It must have no `obstacle_to_storage`. Unsupported forms raise `UnshareableError` or `StatementError`.
 
     Attributes
     ----------
@@ -97,34 +98,26 @@ class JoinQuery(Select):
     def __init__(
         self,
         query: plan.Query,
-        outer: JoinQuery | None = None,
-        typing: Typing | None = None,
+        typing: Typing,
         wanted: RowsWanted | None = None,
-        *,
-        was_join: bool = False,
+        outer: JoinQuery | None = None,
     ) -> None:
         self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
         self.all_tables: list[JoinTable] = [] if outer is None else outer.all_tables
-        self._needs_join = was_join
+        self._typing = typing
+        self._depth: int = outer._depth + 1 if outer and query.is_nested else 0
+        if self._depth > NESTING_MAX:
+            raise UnshareableError("its subqueries are nested too deeply")
         self._uncorrelated: list[Expr] = []
-        super().__init__(query, outer, typing)
-        if outer is None and not (self.names and (len(self.all_tables) > 1 or self._needs_join or wanted)):
-            raise UnshareableError("it joins no tables")
-        if wanted and (self.is_grouped or self.is_distinct or self.has_limit or self.has_offset):
-            raise UnshareableError("it needs the first rows of partitions after groups or a limit")
+        super().__init__(query, outer._terms if outer and query.outer else None)
         self.wanted = wanted
-        if outer is not None:
-            outer._needs_join |= self._needs_join
         if self.group_by and self._uncorrelated:
             self.having = None if self.having is None else self._per_group(self.having)
             self.items = [(name, self._per_group(term)) for name, term in self.items]
             self.order_by = [
                 Ordering(self._per_group(x.term), x.is_descending, x.are_nulls_first) for x in self.order_by
             ]
-
-    def _admit_holistic(self) -> None:
-        self._needs_join = True
 
     def _per_group(self, term: Expr) -> Expr:
         """Make the uncorrelated subqueries available to groups, each of which has a row with their value."""
@@ -139,35 +132,42 @@ class JoinQuery(Select):
         self.tables.append(table)
         return table
 
-    def _table(self, source: plan.Operator, kind: JoinKind) -> None:
-        item = self._relation(source)
+    def _table(self, item: plan.Operator, kind: JoinKind) -> None:
         if isinstance(item, plan.SubqueryScan):
-            self._view(item, self._inner(item), kind)
-        elif not is_system_table(item.schema):
+            self._nested_join(item, kind)
+        elif isinstance(item, plan.Scan):
             number = self._add(item.schema, kind).number
             stored = {each.name: each for each in item.schema.columns}
             for each, name in zip(item.fields, item.names, strict=True):
                 self._terms[each] = JoinColumn(number, stored[name].id, name, stored[name])
         else:
-            raise UnshareableError("it reads a system table")
+            raise UnshareableError("it has a join in parentheses, or a query without FROM")
 
-    def _view(self, item: plan.SubqueryScan, query: JoinQuery, kind: JoinKind) -> None:
-        """Add a view, a WITH query or a subquery of FROM."""
-        if kind == "inner":
-            with suppress(UnmergeableError):
-                self._merge(item, query)
-                self.tables += query.tables
-                self.conditions += query.conditions
-                return
-        if query.order_by or (kind == "inner" and not query.is_grouped):
-            raise UnshareableError(
-                "a subquery of FROM is sorted, or can be neither merged nor joined as groups"
-            )
-        terms = self._define(item, self._subquery(query, kind)[1])
-        if kind == "left" and not all(isinstance(each, JoinColumn) for each in terms):
-            raise UnshareableError(
-                "a left-joined subquery has a computed output"
-            )  # An expression would not be NULL in a row without a match.
+    def _nested_join(self, item: plan.SubqueryScan, kind: JoinKind) -> None:
+        """Add a subquery of FROM."""
+        query, pipeline = JoinQuery(item.query, self._typing, outer=self), self.query.pipeline
+        terms = [term for _, term in query.items]
+        if query.is_distinct and not query.is_grouped:
+            query.group_by, query.is_grouped, query.is_distinct = terms, True, False
+        if kind == "inner" and not (query.is_grouped or item.query.pipeline.limit):
+            if not (self.tables or pipeline.combines_rows):
+                self.order_by = query.order_by
+            self.tables += query.tables
+            self.conditions += query.conditions
+        elif query.order_by:
+            raise UnshareableError("a grouped, limited or left-joined subquery is sorted")
+        else:
+            _, terms = self._subquery(query, kind)
+        if not GenericTyping.is_exact([each.term for each in item.query.pipeline.outputs]):
+            raise UnshareableError("the types of a subquery's outputs are not fixed")
+        columns = self._typing.statement(item.query)
+        for each, at in zip(item.fields, item.positions, strict=True):
+            # An expression would not be NULL in a row without a match.
+            if kind == "left" and not isinstance(terms[at], JoinColumn):
+                raise UnshareableError("a left-joined subquery has a computed output")
+            if (term := self_typed(terms[at], columns[at])) is None:
+                raise UnshareableError("an output of a subquery cannot be repeated")
+            self._terms[each] = term
 
     def _subquery(self, query: JoinQuery, kind: JoinKind) -> tuple[JoinTable, list[Expr]]:
         """Add a subquery as a table; return that and the subquery's outputs.
@@ -237,9 +237,6 @@ class JoinQuery(Select):
             raise UnshareableError("a condition has an aggregate")
         return conjuncts(whole)
 
-    def _filter_rows(self, predicate: Expr) -> None:
-        self.conditions.append(predicate)
-
     def _where(self, operator: plan.Filter) -> None:
         for each in conjuncts(operator.condition):
             is_negated = isinstance(each, Call) and each.op == "not"
@@ -254,7 +251,7 @@ class JoinQuery(Select):
     def _nested(self, subquery: plan.Subquery) -> JoinQuery:
         if has_outer_aggregate(subquery.query):  # Merging may turn its outer columns into constants.
             raise UnshareableError("a subquery aggregates the outer query's columns")
-        query = JoinQuery(subquery.query, self)
+        query = JoinQuery(subquery.query, self._typing, outer=self)
         if query.order_by:  # Never bound, it could hide a type error.
             raise UnshareableError("a subquery has ORDER BY")
         return query
@@ -295,17 +292,11 @@ class JoinQuery(Select):
         return value
 
     def _operand(self, reference: plan.Reference) -> Expr:
-        if isinstance(target := reference.target, plan.Subquery) and target.form == "VALUE":
+        if isinstance(target := reference.target, plan.Subquery):
+            if target.form != "VALUE":
+                raise UnshareableError(f"it has a subquery of the form {target.form} within an expression")
             return self._scalar(target)
         return super()._operand(reference)
-
-    def _output(self, output: plan.Output) -> Expr:
-        n_tables, term = len(self.tables), super()._output(output)
-        if len(self.tables) > n_tables and not output.has_alias:
-            raise UnshareableError(
-                "a subquery in the select list has no alias"
-            )  # The name would come from the subquery.
-        return term
 
     def primary_key(self, column: ColumnName) -> Sequence[Expr]:
         """See `Select.primary_key`."""

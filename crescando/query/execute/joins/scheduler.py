@@ -32,9 +32,8 @@ from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size
-from crescando.expressions.binder.template import Params
 from crescando.protocol.requests import Request
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS, SharedJoin
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import JoinRound, JoinStatement, JoinStatistics
@@ -175,14 +174,6 @@ class JoinScheduler:
         )
         return found
 
-    def run(self, plan: SharedJoin, run: StatementRun, params: Params) -> Any:
-        """Execute a join, and block until it has a result."""
-        answer = None
-        with suppress(*FALLBACK_ERRORS):
-            if not plan.prefers_cut(params):
-                answer = self.answer(run.dispatcher, run, JoinStatement(plan.template, plan.values(params)))
-        return plan.run(run, params) if answer is None else answer
-
     def answer(self, dispatcher: Dispatcher, run: StatementRun, statement: JoinStatement) -> Answer | None:
         """Execute a join in storage. If that fails, return None or raise one of `FALLBACK_ERRORS`."""
         run.check(is_change=False)
@@ -244,20 +235,10 @@ class JoinScheduler:
         return answer
 
     def submit(
-        self,
-        dispatcher: Dispatcher,
-        plan: SharedJoin,
-        params: Params,
-        fallback: Callable[[], StatementHandle],
+        self, dispatcher: Dispatcher, statement: JoinStatement, fallback: Callable[[], StatementHandle]
     ) -> Any:
         """Start a join and return its handle. `fallback` starts it in DuckDB, without blocking."""
         dispatcher.check_usable()
-        try:
-            statement = JoinStatement(plan.template, plan.values(params))
-        except FALLBACK_ERRORS:
-            return fallback()
-        if plan.prefers_cut(params):
-            return fallback()
         with self.lock:
             lane, handle = self._collect(dispatcher, statement, fallback)
             assert lane.collecting is not None

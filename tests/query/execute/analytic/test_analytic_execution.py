@@ -82,19 +82,6 @@ def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
         pins[0].renew()
 
 
-def test_the_keys_of_a_filtered_table_filter_its_partner(store, monkeypatch):
-    def counted(*args):
-        pages = list(read(*args))
-        rows.append(sum(map(len, pages)))
-        return pages
-
-    read, rows = extracts.read_pinned, []
-    monkeypatch.setattr(extracts, "read_pinned", counted)
-
-    query = "SELECT a.n, rank() OVER () FROM a JOIN b USING (id) WHERE b.n = 20"
-    assert (in_duckdb(store, query).rows(), sum(rows)) == ([(20, 1)], 2)
-
-
 def test_a_dispatcher_can_fetch_with_ordinary_reads(store, monkeypatch):
     monkeypatch.setattr(store._dispatcher, "fetch_tables", lambda fetch: fetch.by_reads(store._dispatcher))
     monkeypatch.delattr(extracts, "pin")

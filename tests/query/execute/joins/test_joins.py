@@ -20,7 +20,7 @@ from crescando.errors import (
     UnknownColumnError,
 )
 from crescando.query import executor
-from crescando.query.execute.joins import copies, plan, rounds, scheduler
+from crescando.query.execute.joins import copies, rounds, scheduler
 from tests.scale import full_only, scaled
 from tests.sql import joins
 from tests.sql.paths import duckdb_runs, in_duckdb
@@ -264,7 +264,7 @@ def test_a_row_error_fails_only_its_own_statement(store, duckdb):
 
 @pytest.mark.parametrize("engine", ["scan", "kv"])
 def test_joins_need_no_duckdb(engine, duckdb, monkeypatch):
-    monkeypatch.setattr(plan, "has_duckdb", lambda: False)
+    monkeypatch.setattr("crescando.query.cut.shared_join.has_duckdb", lambda: False)
     with crescando.open(spec=ClusterSpec(engine=engine)) as store:
         store.sql("CREATE TABLE t (id INT PRIMARY KEY, parent INT, name TEXT)")
         store.sql("INSERT INTO t VALUES (1, NULL, 'a'), (2, 1, 'b'), (3, 1, 'c')")

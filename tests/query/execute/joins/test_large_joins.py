@@ -15,7 +15,6 @@ from crescando.engine.scan import engine
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.errors import DeadlineError, ReadFailedError
 from crescando.query.execute.analytic import extracts
-from crescando.query.execute.joins import plan
 from tests.engine.compiled import using
 from tests.nodes.clusters import until
 from tests.scale import quick_cases, scaled
@@ -168,7 +167,7 @@ def test_a_join_beyond_the_memory_limit_is_refused_with_its_cause(monkeypatch):
         store.create_table("t", like=rows, primary_key="id").insert(rows).result()
         with duckdb_runs() as fallback:
             assert (store.sql(query, (10**6,)).rows(), fallback.called) == ([(100_000,)], True)
-        monkeypatch.setattr(plan, "has_duckdb", lambda: False)
+        monkeypatch.setattr("crescando.query.cut.shared_join.has_duckdb", lambda: False)
 
         assert store.sql(query, (1_000,)).rows() == [(1_000,)]
         with pytest.raises(ReadFailedError, match="needs more than 2 MiB of memory") as raised:

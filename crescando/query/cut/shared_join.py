@@ -1,0 +1,130 @@
+"""A cut whose only fragment is the whole query, as a shared join."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.errors import StatementError
+from crescando.expressions.binder.template import Params
+from crescando.query.cut.plan import CutPlan
+from crescando.query.execute.direct import DECLINED
+from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.local import LocalJoin
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS, join_lines
+from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.joins.rounds import JoinStatement
+from crescando.query.execute.joins.scheduler import JoinScheduler
+from crescando.query.execute.plans import DirectReads, PlanContext, SqlPlan, indented, reason_of
+from crescando.query.execute.running import StatementRun
+from crescando.query.execute.select import AnalyticPlan
+from crescando.query.extras import has_duckdb
+from crescando.query.logical import plan, walk
+from crescando.query.logical.obstacles import obstacle_to_read, obstacle_to_storage
+from crescando.query.rewrite.rules import Rewritten
+from crescando.query.typer.operators import GenericTyping
+
+
+def as_one_join(written: plan.Query, rewritten: Rewritten | None) -> JoinTemplate | str:
+    """Return a query as one join, which also checks its removed tables, or why it is none."""
+    query, typing = rewritten or (written, GenericTyping())
+    if reason := obstacle_to_storage(query):
+        return reason
+    leaves = [leaf for each in walk.queries(written) for leaf in walk.leaves(each.root)]
+    if any(isinstance(x, plan.SubqueryScan) and x.view and not walk.scans(x.query) for x in leaves):
+        return "no table would reveal that one of its views was replaced"
+    tables = [each.schema for each in leaves if isinstance(each, plan.Scan)]
+    if len(tables) == 1 and not obstacle_to_read(query) and has_duckdb():
+        return "it joins no tables"
+    try:
+        template = JoinTemplate(JoinQuery(query, typing), tables)
+        if has_duckdb():
+            template.require_connected()
+    except (UnshareableError, StatementError) as error:
+        return reason_of(error)
+    return template
+
+
+class SharedJoin(CutPlan):
+    """It is cut further if storage declines the join, or if its rows are in several partitions."""
+
+    needs_duckdb = False
+
+    def __init__(self, context: PlanContext, whole: AnalyticPlan, template: JoinTemplate) -> None:
+        super().__init__(context, whole)
+        self.template = template
+
+    @property
+    def uncut(self) -> SqlPlan:
+        """See `SqlPlan.uncut`."""
+        return self._whole if has_duckdb() else LocalJoin(self._context, self.template, self._whole)
+
+    def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads | None:
+        """See `SqlPlan.direct_reads`."""
+        if (sizes := self._statistics.known_sizes(self.template.schemas)) is None:
+            return None
+        bound, parameters, finish = self.template.bind(values := self.timed_values(params), sizes)
+        return DirectReads(((bound.shape, parameters, self.template.first_groups(values)),), (finish,))
+
+    def prefers_cut(self, params: Params) -> bool:
+        """Return whether the placement of its tables makes several reads cheaper than this join."""
+        if self._context.dispatcher.backend.is_partitioned:
+            with suppress(*DECLINED):
+                values, join = self.timed_values(params), self.template
+                if (join.gathers(values) or join.merges_wide_keys) and has_duckdb():
+                    self._joins = (join,)
+                    parts = self._cut(values, may_join=True).parts
+                    return parts.root not in parts.fragments
+        return False
+
+    def statement(self, params: Params) -> JoinStatement | None:
+        """Return an execution for the `JoinScheduler`, unless it must be cut or has invalid parameters."""
+        with suppress(StatementError):
+            return (
+                None if self.prefers_cut(params) else JoinStatement(self.template, self.timed_values(params))
+            )
+        return None
+
+    def joined(self, run: StatementRun, params: Params) -> Answer | None:
+        """Execute the join in storage, or return None."""
+        if run.may_join and (statement := self.statement(params)):
+            with suppress(*FALLBACK_ERRORS):
+                return JoinScheduler.of(run.dispatcher).answer(run.dispatcher, run, statement)
+        return None
+
+    def run(self, run: StatementRun, params: Params) -> Any:
+        """See `SqlPlan.run`."""
+        if (answer := self.joined(run, params)) is not None:
+            return answer
+        if not has_duckdb():
+            return self.uncut.run(run, params)
+        return self._run_cut(run, params, self.prefers_cut(params))
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the tree that the current table sizes select."""
+        if self.prefers_cut(params):
+            return super().explain(run, params)
+        lines = self._whole.explain(run, params)
+        copies = ", with copies of tables" if self._statistics.expects_copies else ""
+        fallback = "DuckDB" if has_duckdb() else "the client"
+        executor = f"executor: a prepared program{copies}; after a row error or a refusal, {fallback}"
+        with suppress(*FALLBACK_ERRORS):
+            return [
+                *join_lines(run, self.template, self.timed_values(params)),
+                "Fallback:",
+                *indented(lines),
+                executor,
+            ]
+        return lines
+
+    def declined_paths(self, run: StatementRun, params: Params) -> list[str]:
+        """Add why the join cannot run with these parameters and the present table sizes."""
+        if self.prefers_cut(params):
+            return [*self.declined, "No shared join: its rows are in several partitions"]
+        try:
+            join_lines(run, self.template, self.timed_values(params))
+        except FALLBACK_ERRORS as error:
+            return [*self.declined, f"No shared join: {reason_of(error)}"]
+        return list(self.declined)
