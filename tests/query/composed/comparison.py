@@ -15,10 +15,10 @@ import numpy as np
 
 import crescando
 from benchmarks.peers.databases.postgres_server import SETTINGS, PostgresServer
+from crescando.query.cut import SharedJoin
 from crescando.query.cut import plan as cut
 from crescando.query.cut.cutter import Cutter
 from crescando.query.execute.analytic import AnalyticQuery
-from crescando.query.execute.joins.scheduler import JoinScheduler
 from tests.query.composed.effects import SEQUENCE, SETTING
 from tests.query.composed.expressions import render
 from tests.query.composed.queries import Statement
@@ -159,7 +159,7 @@ def _counting_paths(counts):
     with (
         counting(AnalyticQuery, "run", "uncut in DuckDB"),
         counting(cut, "_remainder", "remainders"),
-        counting(JoinScheduler, "run", "shared joins"),
+        counting(SharedJoin, "run", "shared joins"),
         counting(Cutter, "_apply", lambda cutter, rule, *_: rule.__name__),
     ):
         yield

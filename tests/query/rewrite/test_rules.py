@@ -14,10 +14,13 @@ from crescando.query.rewrite.rules import OBSERVER, RULES, Pass, Rule
 from crescando.query.typer import Typing
 from tests.query.conftest import fill
 from tests.query.plans.cases import examples
+from tests.query.rewrite.test_readers import stacked
 from tests.query.rules import name_of
+from tests.scale import scaled
 from tests.sql.paths import in_duckdb, in_storage
 
 QUERIES = [before for before, _ in examples().values() if not re.search("random|nextval", before)]
+QUERIES += map(stacked, range(scaled(8, 200)))
 
 # The cutter relies on the forms that `completion` establishes.
 OPTIONAL = {each.name for each in RULES if each.function.__module__ != completion.__name__}
