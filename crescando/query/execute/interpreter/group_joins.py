@@ -1,7 +1,8 @@
 """Aggregates the partners of each row of a join by ranges, without building the pairs.
 
 In ``SELECT day, sum(price) FROM days LEFT JOIN sales ON sold <= day GROUP BY day``, the partners of a day
-are a range of the sorted sales. That is aggregated like the frame of a window.
+are a range of the sorted sales. That is aggregated like the frame of a window. If the groups or the
+aggregates need the pairs, these are built from the ranges, provided that they hardly overlap.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from typing import NamedTuple
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions import joining
 from crescando.engine.expressions.distinct import stable_order
 from crescando.expressions.expression import Call, Expr
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions
+from crescando.query.execute.interpreter.groups import grouped
 from crescando.query.execute.interpreter.joins import partner_runs
 from crescando.query.execute.interpreter.vectors import (
     ROWS_MAX,
@@ -28,19 +31,25 @@ from crescando.query.execute.interpreter.vectors import (
 from crescando.query.logical import plan, walk
 from crescando.query.typer.expressions import TypedExpression
 
+_PAIRS_PER_ROW = 2
+"""Up to this many pairs for each input row take about as much memory and time as the inputs."""
+
 
 class GroupJoin(NamedTuple):
-    """A join that is grouped by `keys` of one input. Its partners have the arguments of `calls`."""
+    """A join that is grouped by `keys` of one input. Its partners have the arguments of the aggregates.
+
+    It has no `keys` if it needs the pairs.
+    """
 
     join: plan.Join
     are_keys_left: bool
     keys: Sequence[Expr]
     partner_keys: Sequence[Expr]
-    calls: Sequence[plan.Aggregation]
+    groups: plan.GroupBy
 
 
 def group_join_of(query: plan.Query) -> GroupJoin | None:
-    """Recognize a query that groups a join with an inequality by the columns of one input."""
+    """Recognize a query that groups a join with an inequality."""
     join, groups = query.pipeline.source, query.pipeline.aggregate
     if query.outer or not (groups and groups.keys) or groups.sets:
         return None
@@ -62,8 +71,14 @@ def group_join_of(query: plan.Query) -> GroupJoin | None:
         keys = [each for each in groups.terms() if walk.fields([each]) <= own]
         others = [each for each in groups.terms() if not walk.fields([each]) <= own]
         if keys and (arguments | walk.fields(others)).issubset(partners.columns()):
-            return GroupJoin(join, rows is join.left, keys, others, groups.calls)
-    return None
+            return GroupJoin(join, rows is join.left, keys, others, groups)
+    if any(map(_equates_columns, tests)):
+        return None  # DuckDB hashes such a join.
+    return GroupJoin(join, join.side == "LEFT", (), (), groups)
+
+
+def _equates_columns(test: Expr) -> bool:
+    return isinstance(test, Call) and test.op == "=" and all(walk.fields([each]) for each in test.args)
 
 
 def group_joined(
@@ -73,11 +88,8 @@ def group_joined(
     right: VectorRows,
     conditions: Sequence[TypedExpression],
 ) -> VectorRows | None:
-    """Return the groups, unless rows have equal keys or the partners of a row are not one range."""
+    """Return the groups, unless the partners of a row are not one range, or it takes too many pairs."""
     rows, partners = (left, right) if operator.are_keys_left else (right, left)
-    keys = [expressions.value(each, rows) for each in operator.keys]
-    if len(numbered(identities(keys), rows.n_rows)[0]) < rows.n_rows:
-        return None
     if (found := partner_runs(expressions, rows, partners, conditions)) is None:
         return None
     order, (starts, sizes) = found
@@ -85,6 +97,13 @@ def group_joined(
         starts, sizes = np.where(sizes > 0, starts, len(order)), np.maximum(sizes, 1)
         order = np.append(order, -1)
     partners = VectorRows({x: padded(value, order) for x, value in partners.values.items()}, len(order))
+    keys = [expressions.value(each, rows) for each in operator.keys]
+    if not keys or len(numbered(identities(keys), rows.n_rows)[0]) < rows.n_rows:
+        if sizes.sum() > _PAIRS_PER_ROW * (rows.n_rows + partners.n_rows):
+            return None
+        pairs = rows.take(np.arange(rows.n_rows).repeat(sizes))
+        pairs.values.update(partners.take(joining.ranges(starts, sizes)).values)
+        return grouped(expressions, operator.groups, pairs, None)
     ranges, n_parts = Ranges(np.arange(len(order)), starts, starts + sizes), 1
     if keys := [expressions.value(each, partners) for each in operator.partner_keys]:
         firsts, ids = numbered(identities(keys), partners.n_rows)
@@ -97,7 +116,7 @@ def group_joined(
     groups = rows.take(matched // n_parts)
     for field in walk.fields(operator.partner_keys):
         groups.values[field] = partners.values[field].take(ranges.order[ranges.starts])
-    for call in operator.calls:
+    for call in operator.groups.calls:
         groups.values[call] = aggregated(expressions, call, partners, ranges)
     return groups
 
