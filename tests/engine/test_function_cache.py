@@ -59,6 +59,22 @@ def test_the_least_recently_used_and_the_oversized_are_dropped():
     assert [doubled(large), doubled(large), doubled(dictionary)] == [3_000, 3_000, 0]
 
 
+def test_strings_keep_their_codes_until_there_are_too_many():
+    doubled = Doubling(200_000)
+
+    def n_calls(numbers):
+        strings = list(map(str, numbers))
+        lasting = doubled.cache.with_lasting_codes(from_results(strings, STRING))
+        assert to_column(lasting).to_list() == strings
+        return doubled(lasting.dictionary, lasting.data)
+
+    assert [n_calls(range(100)), n_calls(range(149, 49, -1))] == [100, 50]
+    assert [n_calls(range(9_000)), n_calls(range(100))] == [9_000, 0]
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(n_calls, (range(n, n + 300) for n in range(100, 9_000, 100))))
+    assert n_calls(range(100)) == 100
+
+
 def test_threads_fill_one_entry():
     doubled, dictionary = Doubling(), Dictionary(map(str, range(20_000)))
     blocks = np.random.default_rng(0).integers(len(dictionary), size=(80, 300))

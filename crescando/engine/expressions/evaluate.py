@@ -29,6 +29,7 @@ from crescando.engine.columns.sort_keys import Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
 from crescando.engine.expressions import (
     decimals,
+    json_casts,
     predicates,
     printed,
     repeats,
@@ -102,11 +103,18 @@ def _applied(term: Apply, frame: RowFrame) -> Value:
     handler = _SPECIAL.get(term.op)
     if handler is not None:
         return handler(term, frame)
+    if term.op in json_casts.CASTS and frame.n_rows > 1 and (cast := json_casts.member_cast_of(term)):
+        values = [evaluate(each, frame) for each in cast.arguments()]
+        return _mapped(values, cast.computed(values, _strict))
     if term.type is DataType.FLOAT64 and frame.n_rows >= ROWS_MIN:
         planned = frame.evaluator.plan(term)
         if planned is not None:
             return _fused(planned[0], planned[1], frame)
     return _STRICT.get(term.op, _function)(term, [evaluate(argument, frame) for argument in term.args])
+
+
+def _strict(term: Apply, values: list[Value]) -> Value:
+    return _STRICT.get(term.op, _function)(term, values)
 
 
 def _fused(program: str, operands: tuple[Term, ...], frame: RowFrame) -> Value:
@@ -488,8 +496,7 @@ class _BranchMerger:
             value = self._recoded(value) if self._kind.is_textual else convert(value, self._kind)
             self._data = np.where(mask, value.data, self._data)
         self._valid = np.where(mask, True if value.valid is None else value.valid, self._valid)
-        error = 0 if value.error is None else value.error
-        self._error = np.where(mask, error, self._error).astype(np.uint8, copy=False)
+        self._error = np.where(mask, np.uint8(0) if value.error is None else value.error, self._error)
 
     def _recoded(self, value: Value) -> Value:
         if self._dictionary is None:

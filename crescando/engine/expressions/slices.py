@@ -57,11 +57,22 @@ def distinct_slices(value: Value) -> tuple[Slices, I64]:
     return slices, index
 
 
+def is_readable(kind: DataType) -> bool:
+    """Return whether `numbers_in` can yield a type."""
+    return kind.is_exact or kind in (VARDECIMAL, DataType.FLOAT64)
+
+
 def read_numbers(kind: DataType, strings: Value) -> Incomplete | None:
-    """Cast strings such as ``-1.50``, on which all rules for numbers agree. Return None for other types."""
-    if not (kind.is_exact or kind in (VARDECIMAL, DataType.FLOAT64)):
+    """Apply `numbers_in` to a value, or return None for other types."""
+    if not is_readable(kind):
         return None
     slices, index = distinct_slices(strings)
+    value, is_declined = numbers_in(kind, slices)
+    return Incomplete(value.take(index), is_declined[index])
+
+
+def numbers_in(kind: DataType, slices: Slices) -> Incomplete:
+    """Cast strings such as ``-1.50``, on which all rules for numbers agree."""
     units, scales = kernels.selected(read_decimals)(*slices)
     is_declined, scales = scales < 0, np.maximum(scales, 0)
     value: Value
@@ -78,4 +89,4 @@ def read_numbers(kind: DataType, strings: Value) -> Incomplete | None:
         shifts = np.maximum(kind.scale - scales, 0)
         value = Value(kind, units * POWERS[shifts])
         is_declined |= (scales > kind.scale) | (np.abs(units) >= POWERS[kind.precision - shifts])
-    return Incomplete(value.take(index), is_declined[index])
+    return Incomplete(value, is_declined)

@@ -198,6 +198,8 @@ _SAME_WIDTH = {1: np.uint8, 2: np.int16, 4: np.int32, 8: np.int64}
 def distinct_codes(codes: NDArray[Any], n_strings: int) -> tuple[I64, I64]:
     """Return the distinct codes in ascending order, and each row's index among them."""
     if n_strings > 16 * len(codes) + 1024:
+        if (codes[1:] > codes[:-1]).all():  # Usual for a column of unique strings.
+            return codes.astype(np.int64), np.arange(len(codes))
         used, where = np.unique(codes, return_inverse=True)
         return used.astype(np.int64), where.astype(np.int64)
     seen = np.zeros(n_strings, np.bool_)
@@ -239,6 +241,7 @@ def concatenate(values: Sequence[Value], lengths: Sequence[int]) -> Value:
         dictionary = parts[0].get_dictionary()
         if any(value.dictionary is not dictionary for value in parts):
             dictionary = new_dictionary(kind)
+            dictionary.lineage.is_transient = True
             parts = [recode(value, dictionary) for value in parts]
     valid = None
     if any(value.valid is not None for value in parts):

@@ -4,6 +4,9 @@ A code never changes its meaning, so no write invalidates a result. Results are 
 them, and freed with their dictionary. String results get a dictionary that only grows too, so a function of
 those is cached in turn. The cache affects only speed.
 
+The strings of a query's result have new codes in each execution. For a function that costs far more than
+hashing them, `ResultCache.with_lasting_codes` first encodes them in a dictionary that the cache owns.
+
 Invariants:
 
 - No thread waits for another, so two may compute the same result.
@@ -21,11 +24,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Lineage
+from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.columns.dictionary_view import DictionaryView
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.values import Value, concatenate, distinct_codes, new_dictionary, recode
+from crescando.engine.guard import unguarded
 from crescando.engine.statement.functions import PLUGIN_CODES
 from crescando.schema import DataType
 
@@ -43,6 +48,9 @@ _CODES_PER_ROW = 4_096
 
 _STRING_BYTES_MAX = 1_024
 """Results that are longer on average would displace too many others."""
+
+_RESULT_BYTES_PER_BYTE = 10
+"""Allows for collation keys, which are several times as long as their strings, and for their dictionary."""
 
 _ENTRY_BYTES = 8_192
 _MISSING, _KNOWN, _NULL = 0, 1, 2  # A larger state is `_NULL` plus a cause.
@@ -68,6 +76,13 @@ class _Changes:
                     self._pending.popleft()()
             finally:
                 self._turn.append(True)
+
+
+def _extended(array: NDArray[Any], size: int) -> NDArray[Any]:
+    """Append zeros without writing them, so that the pages of unused slots need not become resident."""
+    larger = np.zeros(size, array.dtype)
+    larger[: len(array)] = array
+    return larger
 
 
 class _Entry:
@@ -114,8 +129,8 @@ class _Entry:
 
     def _store(self, slots: I64, found: Value, n_slots: int) -> None:
         if (size := len(self._states)) < n_slots:
-            self._data = np.pad(self._data, (0, n_slots - size + size // 8))
-            self._states = np.pad(self._states, (0, len(self._data) - size))
+            self._data = _extended(self._data, n_slots + size // 8)
+            self._states = _extended(self._states, len(self._data))
         if (strings := self._strings) and self._view:
             found = recode(found, strings)
             if len(self._view) < len(strings):
@@ -125,7 +140,7 @@ class _Entry:
         states: Any = _KNOWN if found.valid is None else np.where(found.valid, _KNOWN, _NULL)
         self._data[slots] = found.data
         if found.error is not None:
-            # The code of a plug-in's failure can get another meaning, so it is not kept.
+            # The code of a plug-in's failure does not fit a state, so it is not kept.
             failures = np.where(found.error < PLUGIN_CODES.start, found.error + _NULL, _MISSING)
             states = np.where(found.error, failures, states)
         self._states[slots] = states
@@ -138,6 +153,7 @@ class ResultCache:
         self._bytes_max, self._changes = bytes_max, _Changes()
         self._sizes: OrderedDict[tuple[weakref.ref[Lineage], Hashable], int] = OrderedDict()
         self._n_swept = self.n_bytes = 0
+        self._forget_strings()
 
     def apply(self, key: Hashable, argument: Value, kind: DataType, compute: Compute) -> Value:
         """Return ``compute(argument)``, a row-wise function with the result type `kind` that `key` names."""
@@ -152,8 +168,37 @@ class ResultCache:
         self._changes.submit(partial(self._account, dictionary.lineage, key))
         return found
 
+    def with_lasting_codes(self, strings: Value) -> Value:
+        """Return strings with the codes that they had in earlier calls, or unchanged if that fails."""
+        source, view = strings.get_dictionary(), self._view
+        used, index = distinct_codes(strings.data, len(source))
+        if _RESULT_BYTES_PER_BYTE * source.bytes_of(used) > _STRING_BYTES_MAX * len(used):
+            return strings
+        distinct = source.take(used)
+        if (codes := view.find_array(distinct)).min(initial=0) < 0:
+            self._changes.submit(partial(self._add_strings, distinct, int(distinct.lengths[codes < 0].sum())))
+            view = self._view
+            if (codes := view.find_array(distinct)).min() < 0:
+                return strings
+        return Value(strings.type, codes[index], strings.valid, strings.error, view)
+
+    def _add_strings(self, strings: StringArray, n_new_bytes: int) -> None:
+        bytes_max = self._bytes_max // 2 // _RESULT_BYTES_PER_BYTE
+        if len(strings.heap) > bytes_max:
+            return
+        has_overflowed = None in self._strings.lineage.results.values()
+        if has_overflowed or self._strings.string_bytes + n_new_bytes > bytes_max:
+            self._forget_strings()
+        unguarded(self._strings.intern_array, strings)  # It may run in the thread of another query.
+        self._view = DictionaryView(self._strings)
+
+    def _forget_strings(self) -> None:
+        self._strings = Dictionary()
+        self._view = DictionaryView(self._strings)
+
     def clear(self) -> None:
         """Free all results."""
+        self._changes.submit(self._forget_strings)
         self._changes.submit(partial(self._evict, 0))
 
     def _account(self, owner: Lineage, key: Hashable) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from crescando.datatypes import json
+from crescando.engine import kernels
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.joining import (
     ByteSet,
@@ -28,7 +29,7 @@ from crescando.engine.expressions.joining import (
 from crescando.engine.expressions.slices import Incomplete, Slices
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions.array_packing import unpacked_arrays
-from crescando.engine.functions.json_normalizing import are_valid
+from crescando.engine.functions.json_outlines import are_valid
 from crescando.engine.functions.vectors import aligned, constant_of, is_small
 from crescando.engine.kernels.base import I64, Mask
 from crescando.schema import DataType
@@ -78,6 +79,14 @@ def _or_null(documents: Value) -> list[Slices]:
     return [strings, _NULL.only(strings.lengths == 0)]
 
 
+def _n_openers(documents: StringArray) -> I64:
+    if not (compiled := kernels.compiled("documents")):
+        return _OPENERS.counts(documents)
+    arrays, objects = (compiled.count_byte(*part_of(documents), each) for each in b"[{")
+    counts: I64 = arrays + objects
+    return counts
+
+
 def enclosed(
     opener: bytes, members: Sequence[Slices], counts: I64, closer: bytes, is_declined: Mask | bool = False
 ) -> Incomplete:
@@ -87,9 +96,14 @@ def enclosed(
     is_declined = is_declined | (sizes > json.LENGTH_MAX - len(opener + closer))
     if is_declined.any():
         members = [each.only((~is_declined).repeat(counts)) for each in members]
-    contents = part_of(runs_of(joined(members, n_members), counts))
-    documents = joined([constant(opener), contents, constant(closer)], len(counts))
-    if (sizes >= json.DEPTH_MAX).any() and (may_be_deep := _OPENERS.counts(documents) > json.DEPTH_MAX).any():
+    if counts.all():  # The brackets can be parts of the members, which saves a copy.
+        is_first = run_starts(counts)
+        parts = [constant(opener).only(is_first), *members, constant(closer).only(np.roll(is_first, -1))]
+        documents = runs_of(joined(parts, n_members), counts)
+    else:
+        contents = part_of(runs_of(joined(members, n_members), counts))
+        documents = joined([constant(opener), contents, constant(closer)], len(counts))
+    if (sizes >= json.DEPTH_MAX).any() and (may_be_deep := _n_openers(documents) > json.DEPTH_MAX).any():
         is_declined[may_be_deep] |= ~are_valid(part_of(documents).take(may_be_deep.nonzero()[0]))
     return Incomplete(value_of(documents, DataType.STRING), is_declined)
 

@@ -24,6 +24,7 @@ from crescando.engine.expressions.joining import (
 )
 from crescando.engine.expressions.slices import Incomplete, Slices
 from crescando.engine.expressions.values import Value
+from crescando.engine.functions.json_outlines import are_valid
 from crescando.engine.functions.vectors import is_small
 from crescando.engine.guard import claim
 from crescando.engine.kernels.base import I64, Mask
@@ -53,15 +54,6 @@ class _Tokens(NamedTuple):
         return found
 
 
-def are_valid(documents: Slices) -> Mask:
-    """Return which documents are known to be valid, and within the limit on nesting."""
-    if not (compiled := kernels.compiled("documents")):
-        return np.zeros(len(documents.starts), np.bool_)
-    indices = np.zeros(len(documents.starts), np.int64)
-    is_valid: Mask = compiled.members(*documents, np.zeros(0, np.uint8), indices)[1] != DECLINED
-    return is_valid
-
-
 def normalized(value: Value) -> Incomplete | None:
     """Compute ``jsonb_input``."""
     if is_small(value) or not kernels.compiled("documents"):
@@ -78,6 +70,8 @@ def normal_forms(strings: StringArray) -> tuple[StringArray, Mask]:
         return strings, is_declined
     if is_declined.any():
         strings = strings.take(np.arange(len(strings)), ~is_declined)
+    if kernels.compiled("documents").are_normal(*part_of(strings)).all():
+        return strings, is_declined
     strings = _without_space(strings)
     tokens = _split(strings)
     is_declined[_with_rare_spellings(strings, tokens)] = True

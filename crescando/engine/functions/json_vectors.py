@@ -14,13 +14,14 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions.joining import ByteSet, escape_positions, run_sums
-from crescando.engine.expressions.slices import Incomplete, Slices, distinct_slices
+from crescando.engine.expressions.slices import Incomplete, Slices, distinct_slices, numbers_in
 from crescando.engine.expressions.values import Value, interned
-from crescando.engine.functions.json_normalizing import are_valid, normal_forms
+from crescando.engine.functions.json_normalizing import normal_forms
+from crescando.engine.functions.json_outlines import are_valid, outlines_of, parsed
 from crescando.engine.functions.vectors import constant_of
 from crescando.engine.guard import claim
 from crescando.engine.kernels.base import I64, Mask
-from crescando.engine.kernels.documents import DECLINED
+from crescando.engine.kernels.documents import DECLINED, MARK_BYTES, MISSING
 from crescando.engine.kernels.strings import gather_slices
 from crescando.schema import DataType
 
@@ -65,26 +66,23 @@ class _Documents:
         self._kernels = kernels.compiled("documents")
         self.slices, self._index = distinct_slices(value)
         self.openers = self.slices.bytes_at(0)
-
-    def search(self, step: _Step) -> tuple[Slices, I64]:
-        """Return a member of each part, and the number of its members."""
-        key = np.frombuffer(_NO_KEY if step.key is None else step.key.encode(), np.uint8)
-        position = _NO_INDEX if step.position is None else step.position
-        indices = np.full(len(self.openers), position)
-        if position < 0:
-            indices += self.search(_Step())[1]
-        starts, lengths, counts = self._kernels.members(*self.slices, key, indices)
-        return Slices(self.slices.heap, starts, lengths), counts
+        codes = np.empty(len(self.openers), np.int64)
+        codes[self._index] = value.data
+        self._outlines = outlines_of(Value(value.type, codes, dictionary=value.dictionary))
 
     def descend(self, steps: Sequence[_Step]) -> None:
-        for step in steps:
-            self.slices = self.search(step)[0]
+        for depth, step in enumerate(steps):
+            key = np.frombuffer(_NO_KEY if step.key is None else step.key.encode(), np.uint8)
+            position = _NO_INDEX if step.position is None else step.position
+            outlines = parsed(self.slices) if depth else self._outlines
+            starts, lengths = self._kernels.members(*self.slices, *outlines, key, position)
+            self.slices = Slices(self.slices.heap, starts, lengths)
 
     def check(self) -> I64:
         """Decline the documents that are invalid or start with a space; return the numbers of members."""
-        members, counts = self.search(_Step())
-        self.decline((members.lengths == DECLINED) | (self.openers <= ord(" ")))
-        return counts
+        sizes = self._outlines.lengths
+        self.decline((sizes == DECLINED) | (self.openers <= ord(" ")))
+        return np.maximum(sizes // MARK_BYTES - 1, 0)
 
     def decline(self, where: Mask) -> None:
         self.slices.lengths[where] = DECLINED
@@ -158,10 +156,7 @@ def _steps(selector: Any) -> list[_Step]:
     return [_Step(each, index_of(each)) for each in selector]
 
 
-def extracted(
-    value: Value, selector: Value, *, as_text: bool = False, is_jsonb: bool = False
-) -> Incomplete | None:
-    """Return the member that a key, index or path selects."""
+def _members(value: Value, selector: Value, *, as_text: bool, is_jsonb: bool) -> _Documents | None:
     if not kernels.compiled("documents") or not (steps := _steps(constant_of(selector))):
         return None
     documents = _Documents(value)
@@ -170,7 +165,26 @@ def extracted(
     documents.descend(steps)
     if as_text:
         documents.unquote(is_jsonb=is_jsonb)
-    return documents.strings()
+    return documents
+
+
+def extracted(
+    value: Value, selector: Value, *, as_text: bool = False, is_jsonb: bool = False
+) -> Incomplete | None:
+    """Return the member that a key, index or path selects."""
+    documents = _members(value, selector, as_text=as_text, is_jsonb=is_jsonb)
+    return None if documents is None else documents.strings()
+
+
+def extracted_numbers(kind: DataType, value: Value, selector: Value, *, as_text: bool) -> Incomplete | None:
+    """Cast the selected members that are plain numbers or NULL. Those are alike in both types of JSON."""
+    if (documents := _members(value, selector, as_text=as_text, is_jsonb=False)) is None:
+        return None
+    is_present = documents.slices.lengths != MISSING
+    found, is_declined = numbers_in(kind, documents.slices)
+    documents.decline(is_declined & is_present)
+    found.valid = None if is_present.all() else is_present
+    return documents.result(found)
 
 
 def has_key(value: Value, key: Value) -> Incomplete | None:

@@ -18,6 +18,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.intervals import Spans
 from crescando.engine.expressions.slices import Incomplete
+from crescando.engine.expressions.ties import COSTLY_KEYS
 from crescando.engine.expressions.values import (
     Errors,
     Value,
@@ -72,14 +73,18 @@ def cached(
     if n_rows < cache.ROWS_MIN or not encoded:
         return compute(values)
     varying = [n for n, each in enumerate(values) if not _is_uniform(each)] or encoded[:1]
-    if varying[1:] or (at := varying[0]) not in encoded or values[at].get_dictionary().lineage.is_transient:
+    if varying[1:] or (at := varying[0]) not in encoded:
         return compute(values)
+    if (argument := values[at]).get_dictionary().lineage.is_transient:
+        if key not in COSTLY_KEYS or argument.type is not DataType.STRING:
+            return compute(values)
+        argument = cache.RESULTS.with_lasting_codes(argument)
     others = [each.slice(0, 1) for n, each in enumerate(values) if n != at]
     constants = tuple(map(_constant_key, others))
     if sum(len(each or "") for each in constants) > cache.CONSTANT_BYTES_MAX:
         return compute(values)
     key = key, kind, tuple(each.type for each in values), at, constants
-    return cache.RESULTS.apply(key, values[at], kind, lambda x: compute([*others[:at], x, *others[at:]]))
+    return cache.RESULTS.apply(key, argument, kind, lambda x: compute([*others[:at], x, *others[at:]]))
 
 
 def _is_uniform(value: Value) -> bool:
@@ -125,15 +130,29 @@ def completed(
     accepts_null: bool = False,
 ) -> Value:
     """Apply `map_distinct` to the rows that a vectorised function has declined, or else to all."""
-    if found is None or found.is_declined.all():
-        return map_distinct(function, values, kind, accepts_null=accepts_null)
+    compute = partial(map_distinct, function, kind=kind, accepts_null=accepts_null)
+    if found is None:
+        return compute(values)
+    return completed_by(found, compute, values, accepts_null=accepts_null)
+
+
+def completed_by(
+    found: Incomplete,
+    compute: Callable[[Sequence[Value]], Value],
+    values: Sequence[Value],
+    *,
+    accepts_null: bool = False,
+) -> Value:
+    """Apply another function of vectors to the declined rows."""
+    if found.is_declined.all():
+        return compute(values)
     is_needed = found.is_declined & (accepts_null | values[0].known())
     if not is_needed.any():
         return found.value
     n_rows = _row_count(values)
     rows = broadcast_array(is_needed, (n_rows,)).nonzero()[0]
     arguments = [each.broadcast(n_rows).take(rows) for each in values]
-    others = map_distinct(function, arguments, kind, accepts_null=accepts_null)
+    others = compute(arguments)
     index = np.arange(n_rows)
     index[rows] = n_rows + np.arange(len(rows))
     return concatenate([found.value, others], [n_rows, len(rows)]).take(index)

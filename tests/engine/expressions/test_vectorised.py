@@ -1,6 +1,7 @@
 """Functions that run in kernels return what their forms for single values do, errors included."""
 
 import math
+from contextlib import suppress
 from decimal import Decimal
 from random import Random
 
@@ -8,7 +9,8 @@ import numpy as np
 import pytest
 
 from crescando.client.data.column_rows import ColumnRows
-from crescando.datatypes import STORED_AS
+from crescando.datatypes import STORED_AS, json
+from crescando.datatypes.registry import DataError
 from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL
 from crescando.engine.expressions.aggregate import Accumulator, finish
 from crescando.engine.expressions.values import Value, to_column
@@ -61,17 +63,24 @@ INVALID = [
 KEYS = ["a", "a", "b", "ab", "", "0", "é", "-1"]
 
 
+def applied(op, *terms, target=None):
+    return Apply(op, terms, result_type(op, [each.type for each in terms], target))
+
+
 def check(op, *arguments, target=None):
     """Compare both evaluators on arguments that are pairs of a type and a list."""
-    kinds = [kind for kind, _ in arguments]
+    terms = [ColumnRef(n, kind) for n, (kind, _) in enumerate(arguments)]
+    check_term(applied(op, *terms, target=target), *arguments)
+
+
+def check_term(term, *arguments):
     columns = [column_from_list(values, ColumnDef("x", kind)) for kind, values in arguments]
-    term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result_type(op, kinds, target))
     value = ColumnRows(columns, len(columns[0])).evaluated(term)
-    scalar = compile_term(term, {n: n for n in range(len(kinds))}, ())
+    scalar = compile_term(term, {n: n for n in range(len(columns))}, ())
     rows = zip(*(each.to_list() for each in columns), strict=True)
     for n, (row, result) in enumerate(zip(rows, to_column(value).to_list(), strict=True)):
         found = Cause(value.error[n]) if value.error is not None and value.error[n] else result
-        assert repr(found) == repr(scalar(row)), (op, target, row)
+        assert repr(found) == repr(scalar(row)), (term, row)
 
 
 def document(rng, depth):
@@ -116,6 +125,50 @@ def test_json_access():
             check("json_typeof", documents)
             check("json_array_length", documents)
             check("jsonb_scalar", documents, (STRING, ["number"] * n))
+
+
+def test_a_key_with_quotes_does_not_match_several_fields(kernel_set):
+    check("json_get", (STRING, ['{"a":1,"b":2}'] * 2), (STRING, ['a":1,"b'] * 2))
+
+
+def test_casts_of_members(kernel_set):
+    documents, key, json_type = (ColumnRef(n, STRING) for n in range(3))
+    strings = [
+        applied("json_get_text", documents, key),
+        applied("trim", applied("jsonb_get_text", documents, key)),
+        applied("jsonb_scalar", applied("jsonb_get", documents, key), json_type),
+    ]
+    odd = [*SCALARS, *INVALID, '"7"', '" 7"', r'"\u0037"', "40000", "9" * 19, "[1]", "0.1234567890123456789"]
+    for seed in range(scaled(12, 160)):
+        rng = Random(seed)
+        members = [odd[seed * 7 % len(odd)], *(Decimal(n).scaleb(-(seed % 3)) for n in range(-20, 20))]
+        rows = [None, "{}", "[1]", *(f'{{"b": "{"x" * 60}", "a": {each}}}' for each in members)]
+        constants = [(STRING, [x] * len(rows)) for x in ("a", rng.choice([*["number"] * 5, "boolean"]))]
+        for string in strings:
+            casts = [applied("cast", string, target=x) for x in (VARDECIMAL, PRICE, INT, DataType.INT16)]
+            for term in (*casts, applied("float8in", string)):
+                check_term(term, (STRING, rows), *constants)
+
+
+def test_documents_that_are_nearly_normalized():
+    rng = Random(0)
+    strings = ['{"b": 1, "a": 2}', '{"a": 1, "a": 2}', '{"ab": {}, "b": 1}', r'[{"ab": 1, "\n": 2}]']
+    strings += [r'"\/"', *(f"[{each}]" for each in SCALARS)]
+    for _ in range(scaled(100, 4_000)):
+        with suppress(DataError):
+            strings.append(damaged(rng, json.normalized(document(rng, 3)), " a-e"))
+    with using("numba"):
+        for string in strings:
+            check("jsonb_input", (STRING, [string, *[None] * 20]))
+
+
+def test_floats_to_strings(kernel_set):
+    rng = Random(0)
+    floats = [None, 0.0, -0.0, math.nan, math.inf, 1e-4, 1e6, 1e15, 1e15 - 1, 0.1 + 0.2]
+    for _ in range(scaled(1_000, 20_000)):
+        floats.append(round(rng.uniform(-1, 1) * 10 ** rng.randint(-4, 16), rng.randrange(9)))
+    check("float8out", (FLOAT, floats))
+    check("float4out", (DataType.FLOAT32, floats))
 
 
 def test_numbers_from_and_to_strings(kernel_set):

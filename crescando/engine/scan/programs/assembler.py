@@ -98,6 +98,7 @@ class Assembler:
     """The instructions of one scan."""
 
     def __init__(self) -> None:
+        self.tile_rows_min = TILE_ROWS
         self.output = ScanOutput()
         self.has_expanded = False
         self._nodes = [_Node(_SCRATCH, 0)]
@@ -314,7 +315,7 @@ class Assembler:
             words[starts[search] + ops.X] = starts[match] + words[starts[match] + ops.LENGTH] - starts[search]
         has_calls = any(each.operation == ops.CALL for each in self._nodes)
         runs_python = has_calls or kernels.compiled("programs") is None
-        header = self._header(CALLING_TILE_ROWS if runs_python else TILE_ROWS, table)
+        header = self._header(CALLING_TILE_ROWS if runs_python else self.tile_rows_min, table)
         n_test_words = sum([each.n_words for each in tests])
         header[ops.CODE_WORDS], header[ops.N_TESTS] = len(words), n_test_words // ops.TEST_WORDS
         header[ops.N_ARGUMENTS] = n_arguments + n_test_words

@@ -40,9 +40,8 @@ _AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 16, 1 << 10
 """Each miss also fills entries in advance, four times as many as the one before, up to these numbers.
 Check with ``bench-functions``."""
 
-_PARSED_PER_AHEAD = 8
-"""A run of JSON documents is filled ahead by one for so many needed ones, since parsing those beyond the end
-of a scanned period costs more than the suspensions that it saves."""
+_DOCUMENT_TILE_ROWS = 1 << 13
+"""A memo of JSON documents is filled for larger tiles instead of ahead, so it parses only selected rows."""
 
 _DENSE_MIN = 1 << 7
 """So many missing entries in a run show that the scan needs most of the following ones too.
@@ -136,6 +135,8 @@ class MemoLookup:
     def emit(self, assembler: Assembler) -> Operand:
         """Return the result of each row."""
         index, kind, slots, valid = constant(0), self._term.type, Slots(1, self._bind), TRUE
+        if self._parses_documents:
+            assembler.tile_rows_min = _DOCUMENT_TILE_ROWS
         for each in self._digits:
             index = assembler.add(index.times(each.size), each.emit(assembler))
         wanted = ops.ANY_VALUE if self._is_nullable else ops.NOT_NULL_VALUE
@@ -256,9 +257,8 @@ class MemoLookup:
         is_dense = is_run and len(missing) >= _DENSE_MIN
         n_ahead_max = _AHEAD_MAX if is_dense else self._ahead_max
         n_filled = memo.n_ahead = min(max(4 * memo.n_ahead, 8 * len(missing)), n_ahead_max)
-        if is_dense and self._parses_documents:
-            memo.n_ahead = min((memo.n_dense + len(missing)) // _PARSED_PER_AHEAD, n_ahead_max)
-            n_filled = len(missing) + memo.n_ahead
+        if self._parses_documents and len(missing) >= _DENSE_MIN:
+            memo.n_ahead, n_filled = 0, len(missing)
         if is_dense and not binding.is_join:
             self._count_dense(memo, n_filled)
         first = int(missing[-1]) + 1 if is_run else memo.cursor
