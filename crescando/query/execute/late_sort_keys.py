@@ -10,11 +10,11 @@ from crescando.client.execution.merge import Resent, rows_answer
 from crescando.engine.expressions.ties import ties_of
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.shape import Column
-from crescando.expressions.expression import Call, ColumnName, Expr, Literal, ResolvedColumn
+from crescando.expressions.expression import Call, ColumnName, Expr, Literal
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import sortable_column
 from crescando.protocol.requests import ReadOutcome
-from crescando.query.logical.tie_breakers import is_costly_key, rarely_ties
+from crescando.query.logical.tie_breakers import is_costly_key
 from crescando.schema import DataType
 
 _ROWS_MIN = 16
@@ -45,7 +45,7 @@ class LateSortKeys:
     Attributes
     ----------
     outputs : list of (str, Expr)
-        What storage returns, with strings in place of the keys that follow a column that `rarely_ties`.
+        What storage returns, with strings in place of the costly keys that follow another key.
     terms : dict
         Those keys by index, over the returned columns.
     """
@@ -56,17 +56,18 @@ class LateSortKeys:
         self.outputs, self._order, self._n_shown = list(outputs), order, n_shown
         self.terms: dict[int, Expr] = {}
         self._bound: BoundTerms = {}
-        has_few_ties = False
+        follows_key = False
         for at, _ in order:
             name, term = outputs[at]
             match term:
-                case ResolvedColumn():
-                    has_few_ties |= rarely_ties(term.definition.type)
                 case Call(op="is_null", args=(key,)) if is_costly_key(key):
                     self.outputs[at] = name, key.children()[0].is_null()
-                case Call(args=(string, Literal() as collation)) if has_few_ties and is_costly_key(term):
-                    self.outputs[at] = name, string
-                    self.terms[at] = Call(term.op, (ColumnName(str(at)), collation))
+                case Call(args=(string, Literal() as collation)) if follows_key and is_costly_key(term):
+                    if at >= n_shown:
+                        self.outputs[at] = name, string
+                        self.terms[at] = Call(term.op, (ColumnName(str(at)), collation))
+                case _:
+                    follows_key = True
 
     def finish(self, offset: int, outcome: ReadOutcome) -> Answer:
         """Build the result of the read."""

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from crescando.engine.expressions.ties import COSTLY_KEYS
-from crescando.engine.statement.functions import TIMESTAMPS
 from crescando.expressions.expression import Call, Expr
-from crescando.query.logical import plan, walk
-from crescando.schema import DataType
+from crescando.query.logical import plan
 
 
 def is_costly_key(term: Expr) -> bool:
@@ -16,22 +12,15 @@ def is_costly_key(term: Expr) -> bool:
     return isinstance(term, Call) and term.op in COSTLY_KEYS
 
 
-def rarely_needed_keys(query: plan.Query, type_of: Callable[[Expr], DataType]) -> list[Expr]:
-    """Return the costly keys of ORDER BY that follow a time or a measurement, and so have few ties to break.
+def rarely_needed_keys(query: plan.Query) -> list[Expr]:
+    """Return the costly keys that follow another key in a sort, a window or an aggregate.
 
-    Storage should not compute these. It should compute the others, since it keeps them for later statements.
+    Storage should not compute these, since only the client sees which rows tie.
     """
     pipeline = query.pipeline
-    if pipeline.limit and not (pipeline.distinct or query.outer):
-        return []  # Its input can be too large for the interpreter, and DuckDB would compute all keys.
-    terms = [each.term for each in pipeline.sort.keys] if pipeline.sort else []
-    return [
-        term
-        for at, term in enumerate(terms)
-        if is_costly_key(term) and any(rarely_ties(type_of(walk.without_aliases(x))) for x in terms[:at])
-    ]
-
-
-def rarely_ties(kind: DataType) -> bool:
-    """Return whether a type is usual for times and measurements, as opposed to categories."""
-    return kind in TIMESTAMPS or (kind.is_numeric and not kind.is_integer)
+    later = list(pipeline.sort.keys[1:]) if pipeline.sort else []
+    for call in pipeline.calls:
+        later += call.order[1:]
+        if window := call.window:
+            later += window.order if window.partition else window.order[1:]
+    return [each.term for each in later if is_costly_key(each.term)]

@@ -84,7 +84,7 @@ class Split:
         self._keys = list(map(walk.without_aliases, groups.terms())) if groups else []
         if not (has_only(query, _SPLITTABLE) and all(map(walk.is_scalar, self._keys))):
             raise UnsplittableError
-        self._tie_breakers = set(map(signature_of, rarely_needed_keys(query, type_of)))
+        self._tie_breakers = set(map(signature_of, rarely_needed_keys(query)))
         self._outputs: list[plan.Output] = []
         self._exported: dict[str, plan.Field] = {}
         self._moved: dict[plan.Query, plan.Query] = {}

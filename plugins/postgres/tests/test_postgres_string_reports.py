@@ -7,7 +7,7 @@ import pytest
 from test_postgres_follow_meaning import LOCALES, differences, follow  # noqa: F401
 
 import crescando
-from crescando.engine.functions import collations, json_vectors
+from crescando.engine.functions import cache, collations, json_outlines
 from tests.engine.compiled import using
 from tests.scale import full_only, scaled
 
@@ -77,7 +77,10 @@ def sort(rng):
     def key(term):
         return term + rng.choice(["", " DESC", " NULLS FIRST", " DESC NULLS LAST"])
 
-    first, string = rng.choice(["at", "n", "g", "exact"]), rng.choice(["s", "upper(s)", "s || g"])
+    first, string = (
+        rng.choice(["at", "n", "g", "exact", "left(u, 1)"]),
+        rng.choice(["s", "upper(s)", "s || g"]),
+    )
     order, limit = (
         f"{key(first)}, {key(string)}",
         rng.choice(["", "LIMIT 5", "LIMIT 40 OFFSET 7", "LIMIT 0", "OFFSET 3"]),
@@ -94,6 +97,10 @@ def sort(rng):
         f"SELECT id, lag(id) OVER (ORDER BY id) FROM {rows} ORDER BY {order}, id {limit}",
         f"SELECT * FROM ({ranked}) x WHERE r < 4 ORDER BY id",
         f"SELECT (SELECT id FROM t WHERE g = o.id ORDER BY {order}, u LIMIT 1) FROM t o ORDER BY o.id",
+        f"SELECT id, rank() OVER (PARTITION BY {first} ORDER BY {key(string)}) FROM {rows} ORDER BY id",
+        f"SELECT id, count(*) OVER (ORDER BY {order} GROUPS 1 PRECEDING EXCLUDE TIES) FROM {rows} ORDER BY 1",
+        f"""SELECT array_agg(id ORDER BY {order}, u || 1 / g) FILTER (WHERE g > 0) FROM {rows}
+            GROUP BY {rng.choice(["n", "ROLLUP (n)"])} ORDER BY grouping(n), n""",
     ]
     return rng.choice(queries)
 
@@ -113,9 +120,18 @@ def test_only_tied_or_returned_strings_get_a_key(follow, monkeypatch):  # noqa: 
         "SELECT DISTINCT ON (id / 2) id FROM t ORDER BY id / 2, exact DESC, u",
         "SELECT u FROM t GROUP BY u ORDER BY max(at), u LIMIT 2",
         "SELECT id FROM t ORDER BY exact DESC, u",
+        "SELECT id FROM t ORDER BY id * 7 % 200, u",
+        "SELECT id FROM t ORDER BY c, -id, u",
+        "SELECT rank() OVER (PARTITION BY g ORDER BY id / 7, u) FROM t WHERE id > 1 ORDER BY id",
+        "SELECT rank() OVER (PARTITION BY exact ORDER BY u) FROM t ORDER BY id",
+        "SELECT array_agg(id ORDER BY id / 7, u) FROM t GROUP BY g ORDER BY g",
     ]
+    cache.RESULTS.clear()
     assert differences(pair, queries) == []
     assert 0 < len(calls) < 10
+
+    assert differences(pair, [f"SELECT id FROM t ORDER BY id % {n}, u" for n in (2, 3, 4)]) == []
+    assert 200 <= len(calls) < 210
 
 
 def test_a_document_that_is_stored_as_written_is_normalized_within_a_built_one():
@@ -132,15 +148,17 @@ def test_a_document_that_is_stored_as_written_is_normalized_within_a_built_one()
 
 
 @pytest.mark.real_thresholds
-def test_a_scan_of_a_period_parses_few_documents_beyond_it(monkeypatch):
-    sliced, sizes = json_vectors.distinct_slices, []
-    monkeypatch.setattr(json_vectors, "distinct_slices", lambda x: sizes.append(len(x.data)) or sliced(x))
+def test_a_scan_parses_the_selected_documents_once_for_all_fields(monkeypatch):
+    parsed, sizes = json_outlines.parsed, []
+    monkeypatch.setattr(json_outlines, "parsed", lambda x: sizes.append(len(x.starts)) or parsed(x))
     with using("numba"), crescando.open(dialect="postgres") as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, d jsonb)")
-        store.sql("INSERT INTO t SELECT i, jsonb_build_object('a', i) FROM generate_series(1, 20000) i")
-        query = "SELECT sum((d ->> 'a')::int) FROM t WHERE id BETWEEN 5000 AND 5999"
-        assert store.sql(query).rows() == [(sum(range(5000, 6000)),)]
-    assert 1000 <= sum(sizes) < 1500
+        built = "jsonb_build_object('a', i, 'b', -i, 'c', repeat('x', 80))"
+        store.sql(f"INSERT INTO t SELECT i, {built} FROM generate_series(1, 20000) i")
+        query = """SELECT sum((d ->> 'a')::int), min((d -> 'b')::numeric), count(d ->> 'c')
+            FROM t WHERE id BETWEEN 5000 AND 5999"""
+        assert store.sql(query).rows() == [(sum(range(5000, 6000)), -5999, 1000)]
+    assert sum(sizes) == 1000
 
 
 def test_lists_and_builders_take_parameters_and_can_be_stored(source_server, fresh_server):

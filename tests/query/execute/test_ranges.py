@@ -96,7 +96,7 @@ def grouped_ranges(rng):
     others = ["count(DISTINCT s)", "sum(coalesce(i, 5))", "count(*) FILTER (WHERE g IS NULL)", "sum(y)"]
     calls = ", ".join([*rng.sample(AGGREGATES, 2), rng.choice(others)])
     keys, where = (
-        rng.choice(["x, y", "x, y", "x, y, g", "s, x, y, i IS NULL", "x"]),
+        rng.choice(["x, y", "x, y", "x, y, g", "s, x, y, i IS NULL", "x", "y", "y + g"]),
         rng.choice(["true", "true", "y > 0", "g IS NULL"]),
     )
     source = (
@@ -142,6 +142,37 @@ def test_the_interpreter_has_the_results_of_postgresql(store, oracle, generate):
             found, is_interpreted = interpreted(session, query)
         assert Counter(found.rows()) == Counter(oracle.execute(query).fetchall()), (zone, query)
         assert is_interpreted, (zone, query)
+
+
+@pytest.mark.parametrize("zone", ZONES)
+@pytest.mark.parametrize(
+    "frame",
+    [
+        "RANGE '1 month' PRECEDING",
+        "DESC RANGE BETWEEN '1 month -3 days' PRECEDING AND '1 month' FOLLOWING",
+        "NULLS FIRST RANGE BETWEEN '1 month' FOLLOWING AND '1 year 1 month' FOLLOWING",
+        "RANGE BETWEEN '2 months' PRECEDING AND '1 month' PRECEDING",
+    ],
+)
+def test_a_frame_does_not_recede_at_the_end_of_a_month(store, oracle, zone, frame):
+    oracle.execute(f"SET TIME ZONE '{zone}'")
+    with store.subsession() as session:
+        session.sql(f"SET TIME ZONE '{zone}'")
+        for key in ("at", "tz", "tz - interval '700 hours'"):
+            query = f"""SELECT id, count(*) OVER w, last_value(i) OVER w FROM t
+                WINDOW w AS (PARTITION BY id % 2 ORDER BY {key} {frame}) ORDER BY id"""
+            assert session.sql(query).rows() == oracle.execute(query).fetchall(), query
+
+
+def test_disjoint_ranges_can_have_as_many_pairs_as_their_input(store, monkeypatch):
+    query = """SELECT x / 400, count(*), sum(id - x) FROM generate_series(1, 420, 10) x
+        LEFT JOIN t ON id >= x AND id < x + 10 GROUP BY 1 ORDER BY 1"""
+    for module in (operators, vectors):
+        monkeypatch.setattr(module, "ROWS_MAX", N_ROWS // 4)
+
+    found, is_interpreted = interpreted(store, query)
+    assert is_interpreted
+    assert found.rows() == [(0, N_ROWS, 40 * sum(range(10))), (1, 2, None)]
 
 
 def test_a_grouped_range_join_builds_no_pairs(store, monkeypatch):

@@ -175,7 +175,7 @@ def _of_sorted_rows(arguments: Arguments, members: Members) -> Value:
     if call.is_distinct or (call.window and call.within):
         raise UnimplementedError
     order = call.within or call.order
-    keys = arguments.sort_keys(order)
+    keys = arguments.sort_keys(order, members)
     if call.signature.method == "percentile":
         if not order:
             raise UnimplementedError

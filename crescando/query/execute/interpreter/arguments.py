@@ -8,8 +8,9 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value
-from crescando.expressions.expression import Ordering
+from crescando.expressions.expression import Expr, Ordering
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
+from crescando.query.execute.interpreter.members import Members
 from crescando.query.execute.interpreter.vectors import (
     DeclinedError,
     UnimplementedError,
@@ -18,6 +19,7 @@ from crescando.query.execute.interpreter.vectors import (
     padded,
 )
 from crescando.query.logical import plan
+from crescando.query.logical.tie_breakers import is_costly_key
 from crescando.query.typer.expressions import TypedExpression
 from crescando.schema import DataType
 
@@ -54,13 +56,24 @@ class Arguments:
             raise DeclinedError
         return found
 
-    def sort_keys(self, order: Sequence[Ordering]) -> list[I64]:
-        """Return the keys of an ORDER BY clause."""
-        keys = []
+    def sort_keys(self, order: Sequence[Ordering], members: Members) -> list[I64]:
+        """Return the keys of an ORDER BY clause. A costly one is arbitrary where earlier ones decide."""
+        keys: list[I64] = []
         for each in order:
-            value = self._guarded(self._expressions.typed, self._expressions.typing.expression(each.term))
+            if keys and is_costly_key(each.term):
+                self._value_of(each.term.children()[0])  # The string can fail in any row.
+                if not len(tied := members.where(self.is_kept).tied_rows(keys)):
+                    continue
+                places = np.zeros(self._rows.n_rows, np.int64)
+                places[tied] = np.arange(len(tied))
+                value = self._expressions.value(each.term, self._rows.take(tied)).take(places)
+            else:
+                value = self._value_of(each.term)
             keys += keys_of(value, is_descending=each.is_descending, are_nulls_first=each.are_nulls_first)
         return keys
+
+    def _value_of(self, term: Expr) -> Value:
+        return self._guarded(self._expressions.typed, self._expressions.typing.expression(term))
 
     def _guarded(
         self, evaluate: Callable[[TypedExpression, VectorRows], Value], typed: TypedExpression

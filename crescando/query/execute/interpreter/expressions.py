@@ -39,7 +39,7 @@ _STRING_BYTES_MAX, _INLINE_STRING_BYTES_MAX = 1 << 26, 1 << 22
 _SLOW_FAMILIES = "regexes", "arrays", "plug-ins"
 _CHEAP_SCALARS = "parse_date", "parse_timestamp", "parse_instant", "concat_ws"
 
-_LIST_FUNCTIONS = {"array_to_string": 256, "instant_series": 1, "timestamp_series": 1}
+_LIST_FUNCTIONS = {"array_to_string": 256, "collation_key": 256, "instant_series": 1, "timestamp_series": 1}
 """Their results have size limits, so each ends soon for this many rows."""
 
 
@@ -148,9 +148,9 @@ class Expressions:
             rows = rows.take(self.holds(each, rows).nonzero()[0])
         return rows
 
-    def sort_keys(self, order: Sequence[Ordering], rows: VectorRows) -> list[I64]:
-        """Return the keys of an ORDER BY clause. A costly one is arbitrary where earlier ones decide."""
-        keys: list[I64] = []
+    def sort_keys(self, order: Sequence[Ordering], rows: VectorRows, first: Sequence[I64] = ()) -> list[I64]:
+        """Return some `first` keys and those of ORDER BY. A costly one is arbitrary where others decide."""
+        keys = list(first)
         for each in order:
             if keys and is_costly_key(each.term):
                 self.value(each.term.children()[0], rows)  # The string can fail in any row.

@@ -45,7 +45,7 @@ def _check_size(value: Value, n_added: int = 0) -> None:
 def listed(arguments: Arguments, members: Members) -> Value:
     """Return an array or a string for each group. Without ORDER BY, the rows keep their order."""
     call, value, is_array = arguments.call, arguments.value(), arguments.call.name == "array_agg"
-    keys = arguments.sort_keys(call.order)
+    keys = arguments.sort_keys(call.order, members)
     if call.is_distinct and not (keys or is_array):
         keys = keys_of(value)
     members = members.where(arguments.is_kept).where(None if is_array else value.valid).sorted(keys)

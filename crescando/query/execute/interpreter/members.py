@@ -9,6 +9,7 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.distinct import extreme_rows
+from crescando.engine.expressions.ties import ties_of
 from crescando.engine.expressions.values import Value
 from crescando.query.execute.interpreter.vectors import identities, numbered, ordered, padded
 
@@ -45,6 +46,10 @@ class Members(NamedTuple):
         """Sort stably by group, and within it by some keys."""
         order, _ = ordered(self._with_groups(keys), len(self.rows))
         return self._take(order)
+
+    def tied_rows(self, keys: Sequence[I64]) -> I64:
+        """Return the rows that have the same keys as another row of one of their groups."""
+        return np.unique(self.rows[ties_of(self._with_groups(keys), len(self.rows)).rows])
 
     def distinct(self, value: Value) -> Members:
         """Keep the first of equal values in each group."""

@@ -8,7 +8,7 @@ from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 from crescando.expressions.expression import Call, Expr
-from crescando.expressions.interval import UNITS, parts_of
+from crescando.expressions.interval import DAY_US, UNITS, parts_of
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.vectors import (
@@ -18,10 +18,22 @@ from crescando.query.execute.interpreter.vectors import (
     applied,
     converted,
 )
+from crescando.query.logical import plan, walk
 from crescando.schema import DataType
 
-_TIME_STEPS = "add_months", "date_add", "add_micros"
-"""In the order in which the parts of an interval are added."""
+_TIME_STEPS = {"add_months": 30.0 * DAY_US, "date_add": float(DAY_US), "add_micros": 1.0}
+"""The nominal microseconds of each part of an interval, in the order in which the parts are added."""
+
+
+def has_receding_bounds(call: plan.Aggregation) -> bool:
+    """Return whether a later row can have an earlier bound, because the length of its offset varies.
+
+    A month before both March 30, 23:00 and March 31, 01:00 is February 28. PostgreSQL never moves a frame
+    backward, whereas DuckDB does.
+    """
+    bounds = call.window.frame.bounds if call.window and call.window.frame else ()
+    parts = [part for offset, _ in bounds if offset is not None for part in parts_of(offset)]
+    return any(UNITS[unit][0] == "add_months" or walk.fields([amount]) for unit, amount in parts)
 
 
 def key_and_bound(
@@ -33,6 +45,8 @@ def key_and_bound(
         key = converted(key, DataType.TIMESTAMP_NTZ, n_rows)
     if key.type.is_timestamp:
         bound, steps = key, _interval_steps(expressions, offset, rows)
+        if np.any(sum(amounts * _TIME_STEPS[op] for op, amounts in steps.items()) < 0):
+            raise DeclinedError
         for op in _TIME_STEPS:
             if op in steps:
                 amount = Value(DataType.INT64, steps[op] if is_added else -steps[op])
@@ -76,8 +90,10 @@ def _interval_steps(expressions: Expressions, offset: Expr, rows: VectorRows) ->
             if first.keys().isdisjoint(second):
                 return first | second
         case Call(args=(written,)) if len(parts := parts_of(offset)) == 1 and parts[0][1] is written:
-            (op, factor), amount = UNITS[parts[0][0]], _size(expressions, written, rows)
-            if not amount.type.is_integer or (amount.data > np.iinfo(np.int64).max // factor).any():
+            (op, factor), amount = UNITS[parts[0][0]], expressions.value(written, rows)
+            if not (amount.type.is_integer and amount.known().all()):
+                raise DeclinedError
+            if (np.abs(amount.data, dtype=np.float64) * factor >= np.iinfo(np.int64).max).any():
                 raise DeclinedError
             return {op: amount.data.astype(np.int64) * factor}
     raise UnimplementedError

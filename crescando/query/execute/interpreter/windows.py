@@ -38,17 +38,17 @@ class _Window:
 
     def __init__(self, expressions: Expressions, over: plan.Over, rows: VectorRows) -> None:
         self._expressions, self._over, self._rows = expressions, over, rows
-        n_rows, keys = rows.n_rows, expressions.sort_keys(over.order, rows)
+        n_rows = rows.n_rows
         self._places = np.arange(n_rows)
         values = [rows.values[OWNER]] if OWNER in rows.values else []
         if values := values + [expressions.value(each, rows) for each in over.partition]:
             _, partitions = numbered(
                 [x for each in values for x in keys_of(each, are_nulls_first=False)], n_rows
             )
-            self.order, ranks = ordered([partitions, *keys], n_rows)
+            self.order, ranks = ordered(expressions.sort_keys(over.order, rows, [partitions]), n_rows)
             self._partitions = self._runs(partitions[self.order])
         else:
-            self.order, ranks = ordered(keys, n_rows)
+            self.order, ranks = ordered(expressions.sort_keys(over.order, rows), n_rows)
             starts = np.zeros(n_rows, np.int64)
             self._partitions = Ranges(self.order, starts, starts + n_rows)
         self._ranks = ranks[self.order]
@@ -165,7 +165,8 @@ class _Window:
         both = concatenated([each.take(self.order) for each in values], [n_rows, n_rows])
         keys = keys_of(both, is_descending=order.is_descending, are_nulls_first=order.are_nulls_first)
         _, ranks = numbered([np.tile(self._partitions.starts, 2), *keys], 2 * n_rows)
-        return ranks[:n_rows].searchsorted(ranks[n_rows:], side)
+        # A frame never moves backward; see `has_receding_bounds`.
+        return np.maximum.accumulate(ranks[:n_rows].searchsorted(ranks[n_rows:], side))
 
 
 def _identity(over: plan.Over) -> Hashable:
