@@ -56,10 +56,13 @@ class CatalogRequests(ConfigRequests):
         self.catalog_changes: set[Future[Any]] = set()  # DDL requests that have not completed.
         self._tables: Catalog = {}
         self._stored = EMPTY_CATALOG
-        self.sole_config: Callable[[], StoreConfig | None] = lambda: None
-        """Returns the configuration of the only router, if that runs in this process."""
+        self.sole_config: Callable[[], tuple[int, StoreConfig] | None] = lambda: None
+        """Returns the log position and configuration of the only router, if that runs in this process."""
         self._cached_config: StoreConfig | None = None
         """A result of `sole_config` whose catalog is the cached one."""
+        self._fetched: Future[Catalog] = Future()
+        """Has the cached catalog as its result."""
+        self._fetched.set_result(self._tables)
         super().__init__(core, loop, transport, ended)
 
     def catalog(self) -> Catalog:
@@ -72,10 +75,9 @@ class CatalogRequests(ConfigRequests):
 
     def refresh_catalog(self) -> Future[Catalog]:
         """Fetch the leader's catalog and cache it."""
-        done: Future[Catalog] = Future()
         if self._has_current_catalog():
-            done.set_result(self._tables)
-            return done
+            return self._fetched
+        done: Future[Catalog] = Future()
 
         def accept(catalog: Catalog, *, is_last: bool) -> bool:
             resolve(done, catalog)
@@ -88,7 +90,7 @@ class CatalogRequests(ConfigRequests):
         """Return whether the leader would send the cached catalog, even after the pending requests."""
         if self._cached_config is None or self._closed or self._futures or self._operations:
             return False
-        return self._cached_config is self.sole_config()
+        return (sole := self.sole_config()) is not None and sole[1] is self._cached_config
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         """Create a table; the result is its schema with catalog ids."""
@@ -195,18 +197,30 @@ class CatalogRequests(ConfigRequests):
                 on_refused(completion.error)
             elif completion.error is not None:
                 fail(done, completion.error)
-            else:
+            elif not (self._adopt_sole_config() and check(self._tables, is_last=False)):
                 self._poll_catalog(_lookup_after_change(done), check)
 
         self._schedule(partial(self._configure, message, on_decided), done)
         self.catalog_changes.add(done)
         done.add_done_callback(self.catalog_changes.discard)
 
+    def _adopt_sole_config(self) -> bool:
+        """Cache the configuration without a request, if the only router runs in this process."""
+        if (sole := self.sole_config()) is None:
+            return False
+        position, config = sole
+        self.core.config_cache.adopt(position, config)
+        self._note_layout(config)
+        self._set_catalog(config)
+        self._cached_config = config
+        return True
+
     def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
         def update_and_check(config: StoreConfig, *, is_last: bool) -> bool:
-            self._set_catalog(config)
-            current = self.sole_config()
-            self._cached_config = current if current and current.catalog == config.catalog else None
+            # A reply may be older than a configuration that has been adopted meanwhile.
+            if not self._adopt_sole_config():
+                self._set_catalog(config)
+                self._cached_config = None
             return check(self._tables, is_last=is_last)
 
         self._poll_config(done, update_and_check)
@@ -218,12 +232,16 @@ class CatalogRequests(ConfigRequests):
         # An unchanged schema keeps its identity, by which plans are cached.
         old, tables = self._tables, [without_hidden_columns(x) if x.locked_by else x for x in config.tables]
         self._tables = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
+        fetched: Future[Catalog] = Future()
+        fetched.set_result(self._tables)
+        self._fetched = fetched
 
     def _is_current(self, schema: TableSchema | None) -> bool:
         """Return whether a schema's ids still denote the same table, which may have been altered since."""
         if schema is None or (cached := self._tables.get(schema.name)) is schema or cached == schema:
             return True
-        if any(each.process == self.core.me and schema.id in each.held for each in self._stored.drafts):
+        drafts = (each for each in self._stored.drafts if each.process == self.core.me)
+        if any(schema.id in each.held or schema.id in each.reserved for each in drafts):
             return True  # Only the transaction knows its name.
         return cached is not None and _is_later_version(schema, cached)
 

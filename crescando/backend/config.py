@@ -117,13 +117,16 @@ class ConfigRequests(ClientDriver):
         def on_reply(reply: Completion) -> None:
             if isinstance(reply.outcome, ConfigState):
                 config = _decoded(reply.outcome.config)
-                self.is_partitioned = config.holders((KeyRange(0, 0),)) != config.holders((FULL_RING,))
+                self._note_layout(config)
                 on_config(reply.outcome.position, config)
             else:
                 fail(done, reply.error or ClosedError("no response was received"))
 
         self.core.query_config(self._register(on_reply))
         self._pump.schedule_turn()
+
+    def _note_layout(self, config: StoreConfig) -> None:
+        self.is_partitioned = config.holders((KeyRange(0, 0),)) != config.holders((FULL_RING,))
 
     def _poll_config(self, done: Future[Any], check: PollCheck[StoreConfig], attempt: int = 1) -> None:
         """Fetch the configuration until `check` accepts it, because a new leader may lag behind.

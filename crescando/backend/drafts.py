@@ -5,15 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import Any
 
 from crescando.backend.catalog import LOCK_POLL_S, CatalogRequests
+from crescando.backend.driver import resolving
 from crescando.client.futures.promise import fail, resolve
+from crescando.engine.statement.shape import JoinShape
 from crescando.errors import OUTDATED, ClosedError, RefusedError
 from crescando.protocol.commits import encode_writes
-from crescando.protocol.requests import Request
+from crescando.protocol.requests import Request, RequestBatch
 from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.records import TokenBatch
 from crescando.routing.base import Refusal
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import (
@@ -28,6 +32,7 @@ from crescando.routing.control import (
     Stage,
     encode_message,
 )
+from crescando.routing.drafts import RESERVED_MAX
 from crescando.runtime.loop import LoopThread
 from crescando.schema import TableSchema
 from crescando.transport.base import Transport
@@ -50,6 +55,8 @@ class DraftRequests(CatalogRequests):
         self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
     ) -> None:
         self._stamps = count(1)
+        self._deferred: dict[int, tuple[int, TableSchema]] = {}
+        """The arguments of `defer_table`, by table id."""
         super().__init__(core, loop, transport, ended)
 
     def preview(
@@ -57,8 +64,10 @@ class DraftRequests(CatalogRequests):
     ) -> tuple[Sequence[TableSchema], dict[int, int]]:
         """See `Backend.preview`."""
         stored = self.stored_catalog()
-        unused = dict(zip((each.id for each in stored.tables), stored.next_columns, strict=True))
-        before = Catalog(tuple(tables), tuple(unused.get(each.id, 0) for each in tables), stored.next_table)
+        unused = dict(zip([each.id for each in stored.tables], stored.next_columns, strict=True))
+        # The store may not have a deferred table yet.
+        next_columns = [unused.get(each.id, each.columns[-1].id + 1) for each in tables]
+        before = Catalog(tuple(tables), tuple(next_columns), stored.next_table)
         try:
             after = before.after(_MESSAGES[method](*arguments), self.core.me).tables
         except Refusal as refusal:
@@ -73,6 +82,9 @@ class DraftRequests(CatalogRequests):
         released: Sequence[int] = (),
         merged: Sequence[int] = (),
         preempted: Sequence[int] = (),
+        *,
+        reserves_ids: bool = False,
+        deferred: Sequence[TableSchema] = (),
     ) -> Future[Catalog]:
         """See `Backend.stage`."""
         done: Future[Catalog] = Future()
@@ -84,6 +96,8 @@ class DraftRequests(CatalogRequests):
             tuple(released),
             tuple(merged),
             tuple(preempted),
+            RESERVED_MAX if reserves_ids else 0,
+            tuple(deferred),
         )
 
         def is_staged(_: object, *, is_last: bool) -> bool:
@@ -95,6 +109,35 @@ class DraftRequests(CatalogRequests):
 
         self._change_catalog(message, done, is_staged, waits=False)
         return done
+
+    def defer_table(self, owner: int, table: TableSchema) -> None:
+        """See `Backend.defer_table`."""
+        self._deferred[table.id] = owner, table
+
+    def withdraw_tables(self, tables: Sequence[int]) -> None:
+        """See `Backend.withdraw_tables`."""
+        for each in tables:
+            self._deferred.pop(each, None)
+
+    def _on_dequeued(self, batches: Sequence[TokenBatch]) -> None:
+        if self._deferred:
+            for each in batches:
+                self._create_deferred(each)
+        super()._on_dequeued(batches)
+
+    def _create_deferred(self, batch: TokenBatch) -> None:
+        """Create the deferred tables of each draft that some operations use. If that fails, so do they."""
+        requests, used = batch.requests, set[int]()
+        for shape in [requests.shape] if isinstance(requests, RequestBatch) else [x.shape for x in requests]:
+            used.add(shape.table)
+            if isinstance(shape, JoinShape):
+                used.update(shape.checked_tables)
+        deferred = self._deferred.copy()
+        for owner in {deferred[each][0] for each in used & deferred.keys()}:
+            tables = tuple(table for key, table in deferred.values() if key == owner)
+            self.withdraw_tables([each.id for each in tables])
+            message, done = Stage(owner, stamp=0, deferred=tables), Future[None]()
+            self._when_connected(partial(self._configure, message, resolving(done)), done)
 
     def publish(
         self,

@@ -60,18 +60,26 @@ def namespaces_of(catalog: Mapping[str, TableSchema], database: str = names.DATA
     return sorted(each for each in found if each.database == database)
 
 
-def placed(tables: Sequence[TableSchema], sender: ProcessId | None = None) -> list[TableSchema]:
+def placed(
+    tables: Sequence[TableSchema], sender: ProcessId | None = None, before: Sequence[TableSchema] = ()
+) -> list[TableSchema]:
     """Derive `namespace` and `temporary_of` for all entries of a catalog, after a change by `sender`.
 
-    Raises `RefusedError` if an entry has lost its schema.
+    The entries `before` the change are placed already. Raises `RefusedError` if an entry has lost its schema.
     """
     catalog, result = {each.name for each in tables}, []
+    known = {each.name: each for each in before}
+    if any(name.startswith((names.SCHEMA_ENTRY, names.DATABASE_ENTRY)) for name in catalog ^ known.keys()):
+        known = {}
     for table in tables:
-        namespace, before = namespace_of(table.name, catalog), table.namespace
-        if namespace == names.PUBLIC != before and table.stored_name.startswith(before.prefix):
-            raise RefusedError(f"{OUTDATED}; {table.stored_name!r} needs the schema {before.schema!r}")
+        if known.get(table.name) is table:
+            result.append(table)
+            continue
+        namespace, old = namespace_of(table.name, catalog), table.namespace
+        if namespace == names.PUBLIC != old and table.stored_name.startswith(old.prefix):
+            raise RefusedError(f"{OUTDATED}; {table.stored_name!r} needs the schema {old.schema!r}")
         owner = (table.temporary_of or sender) if namespace.is_temporary else None
-        is_unchanged = namespace == before and owner == table.temporary_of
+        is_unchanged = namespace == old and owner == table.temporary_of
         result.append(table if is_unchanged else replace(table, namespace=namespace, temporary_of=owner))
     return result
 

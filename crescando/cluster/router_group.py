@@ -50,13 +50,17 @@ class RouterGroup:
         self._processes.run(core, ended=ended)
         self._started.append(me)
 
-    def sole_config(self) -> StoreConfig | None:
-        """Return the current configuration if one router runs and no other ever has; for any thread."""
+    def sole_config(self) -> tuple[int, StoreConfig] | None:
+        """Return the position and configuration if one router runs and no other ever has; for any thread."""
         if len(self._started) != 1:
             return None
         process = self._processes[self._started[0]]
         core = process.core
-        return core.mseq.config if process.is_running and isinstance(core, Router) else None
+        return (
+            (core.mseq.position, core.mseq.config)
+            if process.is_running and isinstance(core, Router)
+            else None
+        )
 
     def members(self) -> tuple[ProcessId, ...]:
         """Return the members after the latest change; called in the loop's thread."""

@@ -9,6 +9,7 @@ from collections import deque
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import SpecError
+from crescando.types import HIDDEN
 
 NATIVE, POSTGRES = DIALECTS = "crescando", "postgres"
 
@@ -35,7 +36,7 @@ class VisibleSchemas:
         if catalog is not known:
             recent = self._recent.copy()
             if (found := next((each for each in recent if each[0] is catalog), None)) is None:
-                new = {name: schema for name, schema in catalog.items() if not schema.is_hidden}
+                new = {name: schema for name, schema in catalog.items() if not name.startswith(HIDDEN)}
                 self._recent.appendleft(found := (catalog, next((x for _, x in recent if x == new), new)))
             _, visible = self._latest = found
         return visible

@@ -19,6 +19,7 @@ import collections
 from bisect import bisect_left
 from collections.abc import Container, Sequence
 from itertools import count, pairwise
+from operator import attrgetter
 
 import msgspec
 from msgspec.structs import replace
@@ -63,6 +64,8 @@ from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import HIDDEN, ProcessId
 
+_ID = attrgetter("id")
+
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
     """The tables by ascending id, the next ids of their columns and of tables, counters, locks and drafts."""
@@ -84,7 +87,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         return next((x for x in self.drafts if x[:2] == (process, owner)), Draft(process, owner))
 
     def by_id(self, table_id: int) -> TableSchema | None:
-        index = bisect_left(self.tables, table_id, key=_id_of)
+        index = bisect_left(self.tables, table_id, key=_ID)
         if index < len(self.tables) and self.tables[index].id == table_id:
             return self.tables[index]
         return None
@@ -166,8 +169,9 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def _drafted(self, message: Stage | Publish, draft: Draft) -> Catalog:
         drafts = tuple(each for each in self.drafts if each is not draft)
-        next_columns = dict(zip(map(_id_of, self.tables), self.next_columns, strict=True))
+        next_columns = dict(zip(map(_ID, self.tables), self.next_columns, strict=True))
         lost: set[int] = set()
+        next_table = self.next_table
         if isinstance(message, Stage):
             drafts, lost = preempted(drafts, message.preempted)
             merged = [x for x in drafts if x.process == draft.process and x.owner in message.merged]
@@ -175,9 +179,11 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             draft = draft._replace(held=tuple(key for x in (draft, *merged) for key in x.held))
             tables, after = staged(released(self.tables, lost), draft, message, next_columns, self.next_table)
             drafts = (*drafts, after)
+            if message.n_reserved:
+                next_table = after.reserved[-1] + 1
         else:
             tables = published(self.tables, draft, message, next_columns)
-        changed = replace(self, drafts=drafts)._changed(tables, draft.process)
+        changed = replace(self, drafts=drafts, next_table=next_table)._changed(tables, draft.process)
         if isinstance(message, Publish):
             _check_sequences(changed.tables, self.tables)
         is_mirror = isinstance(message, Publish) and message.is_mirror
@@ -314,7 +320,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             if n > 1:
                 raise Refusal(Refused.TABLE_EXISTS(table=name))
         try:
-            tables = placed(_without_abandoned(tables, held), sender)
+            tables = placed(_without_abandoned(tables, held), sender, self.tables)
             tables = with_sequence_rules(tables, self.tables)
             tables = linked(
                 [
@@ -379,10 +385,6 @@ def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
     return loads.without_tables(after.tables, before.tables)
 
 
-def _id_of(table: TableSchema) -> int:
-    return table.id
-
-
 def difference(tables: Sequence[TableSchema], others: Sequence[TableSchema]) -> list[TableSchema]:
     """Return the tables that have no equal among `others`."""
     by_id = {each.id: each for each in others}
@@ -396,7 +398,7 @@ def _copy_name(table: TableSchema) -> str:
 def _without_abandoned(tables: Sequence[TableSchema], held: Container[int]) -> list[TableSchema]:
     """Omit the hidden tables whose original is no longer locked."""
     in_use = {_copy_name(each) for each in tables if each.locked_by and each.id not in held}
-    return [each for each in tables if each.id in held or each.name in in_use or not each.is_hidden]
+    return [x for x in tables if not x.name.startswith(HIDDEN) or x.id in held or x.name in in_use]
 
 
 def _check_temporary(tables: Sequence[TableSchema], changed: Sequence[TableSchema]) -> None:

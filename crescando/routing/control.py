@@ -146,6 +146,7 @@ class Stage(msgspec.Struct, frozen=True, array_like=True, tag="stage"):
     ----------
     owner, stamp : int
         The draft among those of its process, and the number by which that recognises this message's effect.
+        With 0, the draft keeps its stamp.
     locks : tuple of (int, int)
         The id and version of each entry to lock.
     tables : tuple of TableSchema
@@ -163,6 +164,10 @@ class Stage(msgspec.Struct, frozen=True, array_like=True, tag="stage"):
     """Other drafts of the sender, which end and pass their entries to this one."""
     preempted: tuple[int, ...] = ()
     """Entries that a mirror needs. The other drafts that hold any of them lose all that they hold."""
+    n_reserved: int = 0
+    """How many table ids to reserve for the draft."""
+    deferred: tuple[TableSchema, ...] = ()
+    """Hidden tables to create with reserved ids. Any whose id is no longer reserved is ignored."""
 
 
 class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):

@@ -26,6 +26,9 @@ from crescando.routing.definitions import canonical, check_layout, checked, lock
 from crescando.schema import TableSchema
 from crescando.types import ProcessId
 
+RESERVED_MAX = 16
+"""The table ids that one `Stage` can reserve. Those that the draft does not use are lost."""
+
 
 class Draft(NamedTuple):
     """The ascending ids of the entries that one transaction holds, and the stamp of its latest `Stage`."""
@@ -34,6 +37,8 @@ class Draft(NamedTuple):
     owner: int
     held: tuple[int, ...] = ()
     stamp: int = 0
+    reserved: tuple[int, ...] = ()
+    """The ids with which it may still create tables."""
 
 
 def released(tables: Iterable[TableSchema], ids: Collection[int]) -> list[TableSchema]:
@@ -48,7 +53,7 @@ def released(tables: Iterable[TableSchema], ids: Collection[int]) -> list[TableS
 def preempted(drafts: tuple[Draft, ...], ids: Collection[int]) -> tuple[tuple[Draft, ...], set[int]]:
     """Empty the drafts that hold any of these entries. Return all drafts, and the entries that they lose."""
     losers = [each for each in drafts if any(key in each.held for key in ids)]
-    kept = tuple(each._replace(held=()) if each in losers else each for each in drafts)
+    kept = tuple(each._replace(held=(), reserved=()) if each in losers else each for each in drafts)
     return kept, {key for each in losers for key in each.held}
 
 
@@ -81,7 +86,20 @@ def staged(
             added = (replace(each, nullable=True) for each in hidden_columns(new))
             new = replace(old, columns=(*without_hidden_columns(old).columns, *added))
         by_id[new.id] = _replacing(old, new, next_columns)
-    return list(by_id.values()), draft._replace(held=tuple(sorted(held)), stamp=message.stamp)
+    if not 0 <= message.n_reserved <= RESERVED_MAX:
+        raise Refusal(f"a transaction can reserve at most {RESERVED_MAX} table ids at a time")
+    for new in message.deferred:
+        if new.id in draft.reserved:
+            _check_column_ids(new, (), 0)
+            by_id[new.id] = replace(_storage(new), version=1)
+            held.add(new.id)
+    unused = [key for key in draft.reserved if key not in held]
+    after = draft._replace(
+        held=tuple(sorted(held)),
+        stamp=message.stamp or draft.stamp,
+        reserved=(*unused, *range(next_id, next_id + message.n_reserved)),
+    )
+    return [by_id[key] for key in sorted(by_id)], after
 
 
 def published(

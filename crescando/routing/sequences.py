@@ -62,9 +62,11 @@ def find(counters: Iterable[Counter], table: int, column: int) -> Counter | None
 
 def surviving(counters: tuple[Counter, ...], tables: Iterable[TableSchema]) -> tuple[Counter, ...]:
     """Return the counters whose columns still are identity columns of `tables`."""
+    counted = {each.table for each in counters}
     columns = {
         (table.id, column.id)
         for table in tables
+        if table.id in counted
         for column in table.columns
         if column.identity and column.has_sequence
     }

@@ -123,9 +123,7 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
 
     def listed(self, *, implicit: bool = False) -> list[Namespace]:
         """Return the schemas in the order of search; `implicit` adds those that need not be listed."""
-        first = [each for each in (TEMPORARY, "pg_catalog") if implicit and each not in self.items]
-        schemas = (self.user if each == "$user" else each for each in (*first, *self.items) if each)
-        return list(dict.fromkeys(map(self.namespace, schemas)))
+        return list(_listed(self, implicit))
 
     def has(self, namespace: Namespace, catalog: Container[str]) -> bool:
         """Return whether a schema exists for this session."""
@@ -142,6 +140,13 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
         """``public``, if the path is one of those that meant it in 0.2.0, such as an empty one."""
         is_implied = SCHEMA not in self.items and _IMPLY_PUBLIC.issuperset(map(str.lower, self.items))
         return [Namespace(self.database)] * is_implied
+
+
+@lru_cache(maxsize=1024)
+def _listed(path: SearchPath, implicit: bool) -> tuple[Namespace, ...]:
+    first = [each for each in (TEMPORARY, "pg_catalog") if implicit and each not in path.items]
+    schemas = (path.user if each == "$user" else each for each in (*first, *path.items) if each)
+    return tuple(dict.fromkeys(map(path.namespace, schemas)))
 
 
 @lru_cache(maxsize=1024)

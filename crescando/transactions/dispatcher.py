@@ -202,6 +202,24 @@ class TransactionDispatcher(Dispatcher):
                 self._work.used_enforcement.deferred.follow_renames(before, draft.catalog.current())
             draft.end_statement()
 
+    def try_add_index(self, name: str, add: Callable[[TableSchema], TableSchema]) -> bool:
+        """Record an index that is not unique, if the transaction has created its table and need not wait."""
+        with self.lock:
+            self.check_usable()
+            self.check_writable()
+            draft, table = self.draft, self.catalog().get(name)
+            if (
+                self._queue
+                or draft is None
+                or table is None
+                or table.view
+                or not draft.catalog.is_new(table.id)
+            ):
+                return False
+            self._work.blind.clear()
+            draft.record_index(add(table))
+            return True
+
     def can_buffer(self, n_rows: int, n_bytes: int) -> bool:
         """Return whether a large insert should lock its rows, instead of rewriting its table with a load.
 
@@ -339,6 +357,8 @@ class TransactionDispatcher(Dispatcher):
             self._work.overlays[each].log for each in tables if each in self._work.overlays
         ):
             return None
+        if self.draft is not None:
+            yield from self.draft.create_deferred(filter(None, map(self.catalog().get, tables)))
         snapshot = self._sender.snapshot
         if snapshot is not None and self._sender.private and not snapshot.schemas.keys() >= set(tables):
             return None

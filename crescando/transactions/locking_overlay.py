@@ -30,7 +30,7 @@ from crescando.transactions.probes import Probe
 from crescando.transactions.reads import ReadSet
 from crescando.transactions.rounds import SHARED_MAX, Rounds
 from crescando.transactions.sender import Sender
-from crescando.types import Position
+from crescando.types import NO_POSITION, Position
 
 LISTED_MAX = 10_000
 """A write that finds more rows is committed as a statement, restricted to their hashes if those fit."""
@@ -40,6 +40,8 @@ class LockingOverlay(KeyedOverlay):
     """`_locked` holds the stored rows that the commit validates; `_base` can also have outdated ones."""
 
     locker: Locker
+    has_stored_rows = True
+    """False if the transaction has created the table and buffers all its rows, so that it needs no lookup."""
     _truncation: Request | None = None
     _rewritten: Request | None = None
     """The delete that only selects the rows of the current `rewrite`."""
@@ -71,6 +73,8 @@ class LockingOverlay(KeyedOverlay):
 
     def look_up(self, lookup: Lookup, values: Sequence[Values]) -> Steps[Found]:
         """Read some rows in the next round, which can return further ones."""
+        if not self.has_stored_rows:
+            return {}
         after = self.locker.read_after(self.layout.schema.id)
         found, self.reads.position = yield from self._rounds.look_up(lookup, values, after)
         return found
@@ -149,6 +153,8 @@ class LockingOverlay(KeyedOverlay):
                 self._keep(key, name, found[key][0] if key in found else None, self.reads.position)
 
     def _keep(self, key: Values, name: Name, row: Values | None, position: int) -> None:
+        if not self.has_stored_rows:
+            position = NO_POSITION  # Nothing was read, so the commit has no position to check the lock from.
         self._base[key] = row
         self.locker.remember(self._locked, key, [] if row is None else [row])
         self.locker.remember(self.locker.rows, name, LockedRow(self.layout, row, self._rows, position))
@@ -241,6 +247,8 @@ class LockingOverlay(KeyedOverlay):
         if not self.log:
             return (yield from self._read_stored(request))
         layout, where = self.layout, request.shape.where
+        if not self.has_stored_rows:
+            return self._combine(request, where, self._rows.items(), None)
         after = self.locker.read_after(layout.schema.id)
         # A few rows are cheaper to replace here than to exclude in the store.
         if now := self._rounds.read_now(layout.whole_rows(where), request.parameters, after):
@@ -250,6 +258,8 @@ class LockingOverlay(KeyedOverlay):
         return (yield from self.read_together(self._sender, [(self, request)], is_recorded=False))[0]
 
     def _read_stored(self, request: Request) -> Steps[ReadOutcome]:
+        if not self.has_stored_rows:
+            return outcome_of(request.shape, [], self.reads.position)
         after = self.locker.read_after(self.layout.schema.id)
         if now := self._rounds.read_now(request.shape, request.parameters, after):
             return outcome_of(request.shape, now[1], Position(now[0]))

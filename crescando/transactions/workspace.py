@@ -118,6 +118,7 @@ class Workspace:
             layout, locker = layout_of(self.home, schema), self.locker
             if locker is not None and schema.primary_key and self.mode.is_read_committed:
                 overlay = LockingOverlay(layout, self.sender, locker, self.rounds)
+                overlay.has_stored_rows = not self._is_empty(schema)
             elif locker is not None and self.mode.is_read_committed:
                 overlay = KeylessLockingOverlay(layout, self.sender, locker, self.rounds.trails)
             else:

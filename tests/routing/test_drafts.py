@@ -43,6 +43,18 @@ STAGED = BEFORE.after(
 HELD, FREE, _, COPY = STAGED.tables
 
 
+def test_only_its_draft_can_use_a_reserved_id_and_only_once():
+    reserved = BEFORE.after(Stage(1, 1, n_reserved=2), ME).after(CreateTable(table("later")), OTHER)
+    creation = Stage(1, 0, deferred=(replace(table(f"{HIDDEN}a$x"), id=3),))
+    after = reserved.after(creation, ME)
+    assert [each.id for each in after.tables] == [0, 1, 2, 3, 5]
+    assert after.draft(ME, 1) == (ME, 1, (3,), 1, (4,))
+    assert after.after(creation, ME) == after
+    assert reserved.after(creation, OTHER).by_id(3) is None
+    for ended in (after.after(Stage(1, 2, released=(3,)), ME), reserved.after(Publish(1), ME)):
+        assert ended.after(creation, ME).by_id(3) is None
+
+
 def test_an_abandoned_draft_leaves_only_used_ids_and_versions():
     for after in (STAGED.after(Publish(1), ME), STAGED.among({OTHER})):
         assert after.tables == (replace(BEFORE.tables[0], version=3), *BEFORE.tables[1:])
@@ -60,6 +72,7 @@ def test_an_abandoned_draft_leaves_only_used_ids_and_versions():
         (DropTable(COPY.name), LOCKED),
         (CreateTable(table("child", "t")), LOCKED),
         (Stage(2, 2, ((HELD.id, HELD.version),)), LOCKED),
+        (Stage(1, 2, n_reserved=17), "at most 16"),
         (Stage(1, 2, ((FREE.id, 7),)), OUTDATED),
         (Stage(1, 2, (), (table("visible"),)), "not hidden"),
         (Stage(1, 2, (), (replace(COPY, columns=(KEY, replace(ADDED, id=0))),)), "must ascend"),

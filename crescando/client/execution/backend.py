@@ -200,8 +200,19 @@ class Backend(Protocol):
         released: Sequence[int] = (),
         merged: Sequence[int] = (),
         preempted: Sequence[int] = (),
+        *,
+        reserves_ids: bool = False,
+        deferred: Sequence[TableSchema] = (),
     ) -> Future[Any]:
         """Change what a draft holds, without waiting for locks; see `routing.control.Stage`."""
+        ...
+
+    def defer_table(self, owner: int, table: TableSchema) -> None:
+        """Create a draft's hidden table, which has a reserved id, just before the first operation on it."""
+        ...
+
+    def withdraw_tables(self, tables: Sequence[int]) -> None:
+        """Undo `defer_table` for those of some tables that no operation has used."""
         ...
 
     def publish(

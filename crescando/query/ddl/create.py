@@ -180,7 +180,8 @@ def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -
     def change(schema: TableSchema) -> TableSchema:
         return structs.replace(schema, constraints=tuple(map(resolved, schema.constraints)))
 
-    for table in catalog.values():
+    referrers = {x.name: x for x in catalog.values() for key in x.constraints if type(key) is ForeignKey}
+    for table in referrers.values():
         if any(resolved(each) != each for each in table.constraints):
             changes.change_table(run, table.name, change)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import asdict, replace
 
@@ -11,9 +12,10 @@ from crescando.catalog.references import linked
 from crescando.catalog.remarks import with_originals
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.dependents import dependents
-from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
-from crescando.errors import RefusedError, StatementError
+from crescando.errors import CrescandoError, RefusedError, StatementError
+from crescando.expressions.expression import ColumnName
 from crescando.expressions.parser import parse_where
 from crescando.expressions.plugin_calls import refuse_plugins
 from crescando.query.ddl import changes
@@ -22,35 +24,59 @@ from crescando.query.ddl.expressions import with_names_quoted
 from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, Parsed
+from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 def create_index(run: StatementRun, parsed: Parsed) -> None:
     """Execute CREATE INDEX."""
     node = parsed.tree
-    args = node.args
+    name = changes.base_table(name_of(node.this), run.catalog()).name
+    if node.args["modifier"] == "unique":
+        changes.change_table(run, name, partial(_with_index, node))
+        return
+    run.check()
+    change = SchemaChange(run.dispatcher, run.left_s, f"the change of table {name!r}")
 
-    def change(schema: TableSchema) -> TableSchema:
-        name = resolved(args["name"], schema.constraint_names) if "name" in args else ""
-        taken = [*_names(schema, are_constraints=True), *_names(schema, are_constraints=False)]
-        if name and name in (schema.constraint_names if args["modifier"] else taken):
-            if args["may_exist"]:
-                return schema
-            raise RefusedError(
-                f"table {schema.name!r} already has an index or constraint named {name!r}", sqlstate="42P07"
-            )
-        index = _index(node, name, schema)
-        if args["modifier"] != "unique":
-            return replace(schema, indexes=(*schema.indexes, index))
+    def attempt(catalog: Catalog) -> None:
+        old = changes.base_table(ColumnName(name), catalog)
+        require_unlocked([old])
+        if (new := _with_index(node, old)) != old:
+            change.commit([new])
+
+    change.announce([name])
+    change.run(attempt)
+
+
+def try_create_index(dispatcher: Dispatcher, node: Node) -> bool:
+    """Execute a bound CREATE INDEX if that needs neither the store nor a lock."""
+    if node.args["modifier"] or not isinstance(dispatcher, TransactionDispatcher):
+        return False
+    try:
+        return dispatcher.try_add_index(node.name, partial(_with_index, node))
+    except CrescandoError:
+        return False  # `create_index` reports it through the statement's handle.
+
+
+def _with_index(node: Node, schema: TableSchema) -> TableSchema:
+    args = node.args
+    name = resolved(args["name"], schema.constraint_names) if "name" in args else ""
+    taken = [*_names(schema, are_constraints=True), *_names(schema, are_constraints=False)]
+    if name and name in (schema.constraint_names if args["modifier"] else taken):
+        if args["may_exist"]:
+            return schema
+        raise RefusedError(
+            f"table {schema.name!r} already has an index or constraint named {name!r}", sqlstate="42P07"
+        )
+    index = _index(node, name, schema)
+    if args["modifier"] == "unique":
         fields, columns = asdict(index) | node.value, tuple(dict.fromkeys(index.key_columns))
         if not index.where and index.elements == tuple(map(quoted, columns)):
             del fields["elements"]
-        return changes.with_constraint(schema, Unique(columns, is_index=True, **fields))
-
-    changes.change_table(
-        run,
-        changes.base_table(name_of(node.this), run.catalog()).name,
-        lambda schema: with_originals(change(schema), args.get("originals", ())),
-    )
+        schema = changes.with_constraint(schema, Unique(columns, is_index=True, **fields))
+    else:
+        schema = replace(schema, indexes=(*schema.indexes, index))
+        schema.validate()
+    return with_originals(schema, args["originals"]) if args.get("originals") else schema
 
 
 def _index(node: Node, name: str, schema: TableSchema) -> Index:

@@ -98,8 +98,13 @@ class Definition(SqlPlan):
         self.is_write = self._key in _CHANGES or self._key == "create table"
 
     def try_submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle | None:
-        """Complete maintenance at once. It has no effect, and PostgreSQL's binder has checked its names."""
-        if not (self._context.is_postgres and self._key in ("analyze", "reindex", "vacuum")):
+        """Complete a statement that needs no worker. PostgreSQL's binder has checked its names."""
+        if not self._context.is_postgres:
+            return None
+        if self._key == "create index":
+            if params or not indexes.try_create_index(dispatcher, self.parsed.tree):
+                return None
+        elif self._key not in ("analyze", "reindex", "vacuum"):
             return None
         dispatcher.check_usable()
         return StatementHandle(StatementRun(dispatcher, 0.0), COMPLETED)

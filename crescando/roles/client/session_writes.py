@@ -199,7 +199,7 @@ def _changed_tables(payload: bytes, tables: Iterable[TableSchema]) -> list[int |
     if isinstance(message, control.Redefine):
         return [*(each.id for each in message.tables), *(table for table, _ in message.dropped)]
     if isinstance(message, control.Stage):
-        return [*(each.id for each in message.tables), *message.released]
+        return [*(each.id for each in (*message.tables, *message.deferred)), *message.released]
     if isinstance(message, control.DropTable | control.ColumnMessage):
         name = message.name if isinstance(message, control.DropTable) else message.table
         return [next((each.id for each in tables if each.name == name), None)]

@@ -70,7 +70,7 @@ from crescando.routing.rubberband.run import MALFORMED, route_run
 from crescando.routing.rubberband.transfers import RangeTransfer, borders, transfers, wanted
 from crescando.routing.rubberband.zones import initial_ring, violation
 from crescando.routing.store import Founding, ReplicaSet
-from crescando.schema import TableSchema
+from crescando.schema import ReferencePartition, TableSchema
 from crescando.scopes import common
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
@@ -281,7 +281,8 @@ class Rubberband:
     @property
     def lacks_references(self) -> bool:
         """Whether there are reference tables, and no change has begun that copies them to all processes."""
-        return not self.target.has_references and any(each.is_reference for each in self.catalog.tables)
+        partitions = {type(each.partition) for each in self.catalog.tables}
+        return ReferencePartition in partitions and not self.target.has_references
 
     @property
     def tables(self) -> tuple[TableSchema, ...]:
@@ -527,7 +528,9 @@ class Rubberband:
             raise Refusal(problem)
         if self.placement and isinstance(body, CreateTable | Stage):
             for table in (
-                [body.schema] if isinstance(body, CreateTable) else [x for x in body.tables if x.id < 0]
+                [body.schema]
+                if isinstance(body, CreateTable)
+                else [*(x for x in body.tables if x.id < 0), *body.deferred]
             ):
                 if problem := rule_of(self.placement).table_refusal(self.catalog.visible(table)):
                     raise Refusal(problem)

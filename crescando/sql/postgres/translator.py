@@ -37,16 +37,21 @@ class PostgresTranslator:
         self._shapes = RecentCache[list[Variant]](CACHED_MAX)
 
     def translate(
-        self, text: str, schemas: Mapping[str, TableSchema], parameter_oids: Sequence[int] = ()
+        self,
+        text: str,
+        schemas: Mapping[str, TableSchema],
+        parameter_oids: Sequence[int] = (),
+        parsed: Statement | None = None,
     ) -> Translated:
         """Translate one statement, or raise `PostgresError`.
 
         `parameter_oids` are the types that the client declared, where 0 means none. The result holds
-        for the zone and the search path of the current `Clock`.
+        for the zone and the search path of the current `Clock`. `parsed` is the statement, if the caller has
+        parsed but not bound it.
         """
         oids = tuple(parameter_oids)
         found = self.recall(text, schemas, oids)
-        return found if isinstance(found, Translated) else self._translate(text, schemas, oids, found)
+        return found if isinstance(found, Translated) else self._translate(text, schemas, oids, found, parsed)
 
     def recall(
         self, text: str, schemas: Mapping[str, TableSchema], oids: tuple[int, ...]
@@ -74,12 +79,13 @@ class PostgresTranslator:
         schemas: Mapping[str, TableSchema],
         oids: tuple[int, ...],
         splits: list[SplitStatement],
+        parsed: Statement | None,
     ) -> Translated:
         _, zone, _, path = CLOCK.get()
         context = oids, zone, path
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
-        statement = Statement(text)
+        statement = parsed or Statement(text)
         try:
             translated, template = statement.bound(schemas, oids, self._system)
         except PostgresError as error:

@@ -30,6 +30,8 @@ class _Draft(PrivateTables, Protocol):
 
     def redefine_copies(self, copies: Sequence[TableSchema]) -> None: ...
 
+    def require_created(self, needed: Sequence[TableSchema]) -> None: ...
+
 
 class DraftDispatcher(Dispatcher):
     """Sends operations on a draft's tables directly to the store, past the transaction's buffers."""
@@ -81,6 +83,11 @@ class _DraftBackend:
             if stored is not None and end.lock == stored.version:  # A hidden table needs no lock.
                 requests = [replace(requests[0], load=replace(end, lock=0)), *requests[1:]]
         self._backend.submit_batch(requests, pendings, may_defer=may_defer)
+
+    def explain(self, request: Request) -> Future[Any]:
+        if request.schema is not None:
+            self._draft.require_created([request.schema])
+        return self._backend.explain(request)
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         create = self._draft.create_copy if schema.is_hidden else partial(self._draft.apply, "create_table")

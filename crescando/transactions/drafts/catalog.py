@@ -8,10 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import chain, count
+from operator import attrgetter
+from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import ForeignKey
+from crescando.catalog.names import DATABASE_ENTRY
+from crescando.catalog.sequences import sequences_in
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog
 from crescando.schema import ColumnDef, TableSchema
@@ -59,20 +64,25 @@ class PrivateCatalog:
         own = self.definitions.tables
         if not self.stored:
             return committed
-        tables = {name: x for name, x in committed.items() if x.id not in own and not x.is_hidden}
+        tables = {name: x for name, x in committed.items() if x.id not in own and not name.startswith(HIDDEN)}
         tables.update((each.name, each) for each in own.values() if each is not None)
-        return dict(sorted(tables.items(), key=lambda item: item[1].id))
+        return {each.name: each for each in sorted(tables.values(), key=attrgetter("id"))}
 
     def is_new(self, table: int) -> bool:
         """Return whether the transaction has created a stored table, so that no other can read it."""
         return table in self.stored and self.stored[table].is_hidden
 
-    def effect(self, method: str, *arguments: object) -> tuple[dict[int, TableSchema], Definitions]:
+    def effect(self, method: str, *arguments: Any) -> tuple[dict[int, TableSchema], Definitions]:
         """Return the entries that a method of the backend would change, as they are now and afterwards.
 
         Raises `RefusedError` as the store would, except that the locks of others are ignored.
         """
-        current = {each.id: each for each in self.current().values()}
+        subjects = []
+        if method == "create_table":
+            subjects = list(arguments)
+        elif method == "redefine":
+            subjects = list(chain(*arguments))
+        current = {each.id: each for each in _involved(self.current(), subjects)}
         own = self.definitions.tables
         old = {key: _unlocked(x) for key, x in sorted(current.items()) if key in own or not x.is_hidden}
         after, successors = self._backend.preview(list(old.values()), method, *arguments)
@@ -104,6 +114,33 @@ class PrivateCatalog:
         """Return the changes of `stored` that new definitions need."""
         needed = (_extended(self.stored[each.id], each) for each in tables)
         return [each for each in needed if each.columns != self.stored[each.id].columns]
+
+
+def _involved(catalog: Catalog, subjects: list[TableSchema]) -> Iterable[TableSchema]:
+    """Return the entries that can affect, or be affected by, a change of some tables.
+
+    That is all of them, unless the tables are temporary and independent. Only entries of its own schema can
+    depend on a temporary table.
+    """
+    if not subjects or not all(map(_is_independent, subjects)):
+        return catalog.values()
+    ids, names = {each.id for each in subjects}, {each.name for each in subjects}
+    near = [
+        each
+        for each in catalog.values()
+        if each.id in ids or each.name in names or (each.temporary_of and (each.view or each.constraints))
+    ]
+    if not all(map(_is_independent, near)):
+        return catalog.values()
+    return [*near, *filter(None, (catalog.get(DATABASE_ENTRY + x.namespace.database) for x in subjects))]
+
+
+def _is_independent(table: TableSchema) -> bool:
+    """Return whether an entry is a temporary table that names no other entry."""
+    if table.view or table.is_hidden or table.used_types or not table.namespace.is_temporary:
+        return False
+    has_sequences = any(x.identity or x.owns or x.sequence or sequences_in(x.default) for x in table.columns)
+    return not has_sequences and not any(isinstance(each, ForeignKey) for each in table.constraints)
 
 
 def storage_for(table: TableSchema, name: str) -> TableSchema:

@@ -1,4 +1,4 @@
-"""The uncommitted DDL of one transaction. Its methods block, except those that end it.
+"""The uncommitted DDL of one transaction. Most of its methods block; those that end it do not.
 
 Invariants:
 
@@ -40,6 +40,7 @@ from crescando.schema import TableSchema
 from crescando.transactions.commit import are_temporary, leave_snapshot
 from crescando.transactions.drafts.backend import DraftDispatcher
 from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, storage_for
+from crescando.transactions.drafts.deferred import DeferredTables, can_defer
 from crescando.transactions.drafts.rows import BufferedRows
 from crescando.transactions.ending import Ending
 from crescando.transactions.overlay import Overlay
@@ -79,6 +80,9 @@ class Draft:
         self.dispatcher = DraftDispatcher(self._home, self)
         self._saved = WeakSet[Definitions]()
         self.empty_tables: set[int] = set()
+        self._deferred = DeferredTables(self._backend, self._owner)
+        self._was_deferrable = False
+        """Whether `can_defer` held for the latest new entry. A single table needs no reserved ids."""
         self._process = self._backend.process
         self._mutex = threading.RLock()
         self.is_used = self._is_closed = self._is_copying = False
@@ -103,11 +107,17 @@ class Draft:
         while not self._prepare(before, changes):
             before, changes = self.catalog.effect(method, *arguments)
         tables = {
-            key if new is None or key in before else self._create(new, new.name): new
+            key if new is None or key in before else self._add(new): new
             for key, new in changes.tables.items()
         }
         self.empty_tables |= tables.keys() - before.keys()
         self._update(Definitions(tables, changes.originals))
+
+    def record_index(self, table: TableSchema) -> None:
+        """Give a table that the transaction has created a further index, without blocking."""
+        self._before_change(self.catalog.current()[table.name], table)
+        self.catalog.update(Definitions({table.id: table}))
+        self._rows.rebind(table)
 
     def _prepare(self, before: dict[int, TableSchema], changes: Definitions) -> bool:
         """Lock the entries that change; return False if the change must be computed again."""
@@ -137,15 +147,31 @@ class Draft:
         required = {each.id for each in new.columns if not each.nullable}
         return any(x.identity and x.id not in required for x in self.catalog.stored[old.id].columns)
 
-    def _create(self, table: TableSchema, name: str) -> int:
-        hidden = storage_for(table, f"{HIDDEN}{self._home.nonce().hex()}${name}")
-        self._stage(tables=[hidden])
+    def _add(self, table: TableSchema) -> int:
+        """Create or defer the storage of a new entry, and return its id."""
+        was_deferrable, self._was_deferrable = self._was_deferrable, can_defer(table)
+        is_in_series = was_deferrable and self._was_deferrable
+        if not (is_in_series and self._deferred.unused_ids and self.catalog.stored):
+            return self._create(table, table.name, reserves_ids=is_in_series)
+        with self._mutex:
+            self._check_open()
+            hidden = self._deferred.add(self._storage_for(table, table.name))
+        self.catalog.stored[hidden.id] = hidden
+        return hidden.id
+
+    def _storage_for(self, table: TableSchema, name: str) -> TableSchema:
+        return storage_for(table, f"{HIDDEN}{self._home.nonce().hex()}${name}")
+
+    def _create(self, table: TableSchema, name: str, *, reserves_ids: bool = False) -> int:
+        hidden = self._storage_for(table, name)
+        self._stage(tables=[hidden], reserves_ids=reserves_ids)
         return next(key for key, each in reversed(self.catalog.stored.items()) if each.name == hidden.name)
 
     def _update(self, changes: Definitions) -> None:
         self._bypass_snapshot(changes.tables, {each.name for each in changes.tables.values() if each})
         tables = [replace(each, id=key) for key, each in changes.tables.items() if each]
         if outgrown := self.catalog.outgrown(tables):
+            self.require_created(outgrown)
             self._stage(tables=outgrown)
         with self._uninterrupted():
             if any(column.identity for x in tables if x.id in changes.originals for column in x.columns):
@@ -179,6 +205,7 @@ class Draft:
                 interruptibly(self._locks.acquire(each, LockMode.SHARE_ROW_EXCLUSIVE))
         if not self._hold(tables):
             raise RefusedError(OUTDATED)
+        self.require_created(tables)
         return {each.name: self.catalog.current()[each.name] for each in tables}
 
     def _hold(self, tables: Iterable[TableSchema]) -> bool:
@@ -230,6 +257,7 @@ class Draft:
     def _settle(self, name: str) -> None:
         """Give a held table stored rows that include its buffered writes, and that nobody else needs."""
         table, overlays = self.catalog.current()[name], self._rows.overlays
+        self.require_created([table])
         self.empty_tables.discard(table.id)
         self._bypass_snapshot([table.id])
         if self._is_private(table.id):
@@ -298,24 +326,58 @@ class Draft:
         """Drop the hidden tables, or unlock the entries, that are no longer needed."""
         needed = set(self.catalog.definitions.tables).union(*(x.tables for x in self._saved if is_hidden))
         stored = self.catalog.stored
-        if released := [key for key in stored.keys() - needed if stored[key].is_hidden == is_hidden]:
+        released = [key for key in stored.keys() - needed if stored[key].is_hidden == is_hidden]
+        # If an operation has created a deferred table, that is empty and ends with the draft.
+        are_deferred = all(key in self._deferred.tables for key in released)
+        self._deferred.remove(released)
+        if are_deferred:
+            for key in released:
+                del stored[key]
+        else:
             self._stage(released=released)
 
     # The store.
+
+    def create_deferred(self, needed: Iterable[TableSchema]) -> Steps[None]:
+        """Create all deferred tables if one is `needed` for more than an operation in the log."""
+        if not any(each.id in self._deferred.tables for each in needed):
+            return
+        tables = list(self._deferred.tables.values())
+        with self._mutex:
+            self._check_open()
+            staged = self._backend.stage(self._owner, deferred=tables)
+        yield staged
+        after = staged.result()
+        self._deferred.remove(each.id for each in tables)
+        if not all(after.by_id(each.id) for each in tables):
+            self.error = _lost()
+        self.check()
+
+    def require_created(self, needed: Iterable[TableSchema]) -> None:
+        """Like `create_deferred`, but block."""
+        self._wait(self.create_deferred(needed))
+
+    def _check_open(self) -> None:
+        """Raise after `close`, whose request no other may follow. The caller holds the mutex."""
+        if self._is_closed:
+            raise ReadCancelledError("the transaction was rolled back")
+        self.check()
 
     def _stage(
         self,
         locks: Sequence[TableSchema] = (),
         tables: Sequence[TableSchema] = (),
         released: Sequence[int] = (),
+        *,
+        reserves_ids: bool = False,
     ) -> None:
         self._bypass_snapshot(each.id for each in locks)
-        with self._mutex:  # No request may follow that of `close`.
-            if self._is_closed:
-                raise ReadCancelledError("the transaction was rolled back")
-            self.check()
+        with self._mutex:
+            self._check_open()
             self.is_used = True
-            staged = self._backend.stage(self._owner, [(x.id, x.version) for x in locks], tables, released)
+            staged = self._backend.stage(
+                self._owner, [(x.id, x.version) for x in locks], tables, released, reserves_ids=reserves_ids
+            )
         with self._uninterrupted():
             self._wait(_completion(staged))
             if not isinstance(staged.exception(), RefusedError):
@@ -330,7 +392,11 @@ class Draft:
                     stored[old.id] = new
         created = {each.name for each in tables if each.id == NEW}
         stored.update((each.id, each) for each in after.tables if each.name in created)
-        if not all(map(after.by_id, stored)) or not created <= {each.name for each in stored.values()}:
+        if created:  # The ids of a transaction's tables ascend.
+            reserved, newest = after.draft(self._process, self._owner).reserved, max(stored, default=NEW)
+            self._deferred.unused_ids = [key for key in reserved if key > newest]
+        held = stored.keys() - self._deferred.tables.keys()
+        if not all(map(after.by_id, held)) or not created <= {each.name for each in stored.values()}:
             self.error = _lost()
         self.check()
 
@@ -361,6 +427,7 @@ class Draft:
         """Publish the definitions together with the transaction's writes."""
         has_snapshot = self._sender.snapshot is not None
         yield from leave_snapshot(self._sender, list(self._rows.overlays.values()))
+        yield from self.create_deferred(self.catalog.stored.values())
         reads, writes = yield from self._rows.for_commit()
         definitions = self.catalog.definitions
         tables = [each for each in definitions.tables.values() if each and not each.is_hidden]
@@ -379,6 +446,7 @@ class Draft:
         """Discard the draft unless it has been published; return the request for that, if one is needed."""
         with self._mutex, suppress(ClosedError):
             was_closed, self._is_closed = self._is_closed, True
+            self._deferred.remove(self._deferred.tables)
             return self._backend.publish(self._owner) if self.is_used and not was_closed else None
         return None
 

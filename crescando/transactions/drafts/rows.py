@@ -80,6 +80,12 @@ class BufferedRows:
                 else:
                     assert not overlay.log
 
+    def rebind(self, table: TableSchema) -> None:
+        """Like `follow`, for one table that the transaction has created, and that keeps its columns."""
+        if (overlay := self.overlays.get(table.name)) is not None:
+            self._keep_reads(overlay)
+            overlay.rebind(layout_of(self._sender.home, table))
+
     def _keep_reads(self, overlay: Overlay) -> None:
         if not self._catalog.is_new(overlay.layout.schema.id):
             overlay.record_checks()

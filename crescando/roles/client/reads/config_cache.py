@@ -63,6 +63,11 @@ class ConfigCache:
                 return
             self.position = position
 
+    def adopt(self, position: int, config: Config) -> None:
+        """Like `update`, for the Config of a router in this process."""
+        if position > self.position:
+            self.position, self._config = position, config
+
     def refresh(self) -> None:
         """Request the Config again, because the cached one is missing or may be stale."""
         self._needs_refresh = True

@@ -350,7 +350,7 @@ class Executor:
             with suppress(ConstraintError):  # The checks stay pending, and may concern other tables.
                 await transaction.set_constraints(Control("set constraints", defers=None))
         before = self._store.schemas()
-        owner = new_owner(Edit(before, self.settings), translated.new_owner)
+        owner = new_owner(Edit(before, self.settings), translated.new_owner) if translated.new_owner else None
         transfer = None
         if owner and translated.tag.startswith("ALTER"):
             # The trial also keeps the statement's other actions from taking effect before a refusal.
@@ -366,8 +366,7 @@ class Executor:
             await self._change_access(AccessCommand(translated.tag, transfer))
         if translated.tag != "SELECT":
             return Result(translated.tag)
-        ending = [each.value for each in scan(plan.text, POSTGRES) if each.kind == "word"][-3:]
-        if handle.n_created_rows is not None and ending != ["with", "no", "data"]:
+        if handle.n_created_rows or (handle.n_created_rows == 0 and not _lacks_data(plan.text)):
             return Result(f"SELECT {handle.n_created_rows}")
         return Result("CREATE TABLE AS")
 
@@ -636,6 +635,10 @@ class Executor:
 def _creates_rows(plan: Plan) -> bool:
     """Return whether this is CREATE TABLE AS, whose table must not appear before its rows."""
     return plan.translated.kind == "ddl" and plan.translated.tag == "SELECT"
+
+
+def _lacks_data(text: str) -> bool:
+    return [each.value for each in scan(text, POSTGRES) if each.kind == "word"][-3:] == ["with", "no", "data"]
 
 
 def _only_query(plan: Plan) -> Plan:

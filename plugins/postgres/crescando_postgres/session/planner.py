@@ -16,7 +16,7 @@ from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.errors import CrescandoError
 from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.resolver import NoTemporarySchemaError
-from crescando.sql.postgres.statements import Translated
+from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.reader_values import UnexposedSettingError
 from crescando.sql.recent import RecentCache
@@ -75,6 +75,8 @@ class Planner:
     ) -> None:
         self._store, self._shared, self._interrupts = store, shared, interrupts
         self._settings = settings
+        self.parsed: dict[str, Statement] = {}
+        """The statements of the current script that `check_syntax` has parsed. Each can be bound once."""
 
     def translate_now(self, text: str) -> Plan | None:
         """Like `translate` without parameters; return None if the statement must wait or has an error."""
@@ -116,7 +118,9 @@ class Planner:
         check = partial(
             self._settings.clock.run, check_script, statements, self._shared.translator, self._store.schemas()
         )
-        check() if len(source) <= SHORT_LENGTH else await self._interrupts.run(asyncio.to_thread(check))
+        self.parsed = (
+            check() if len(source) <= SHORT_LENGTH else await self._interrupts.run(asyncio.to_thread(check))
+        )
 
     async def refresh(self) -> Schemas:
         """Fetch the schemas; the cached ones may lack another server's DDL."""
@@ -128,7 +132,8 @@ class Planner:
         return self._settings.clock.run(self._plan, text, declared, schemas)
 
     def _plan(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan:
-        return _plan_of(text, schemas, self._shared.translator.translate(text, schemas, declared))
+        parsed = self.parsed.pop(text, None) if self.parsed else None
+        return _plan_of(text, schemas, self._shared.translator.translate(text, schemas, declared, parsed))
 
     def _recall(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan | None:
         """Like `_plan` for a statement of a known shape; return None for any other."""

@@ -366,7 +366,9 @@ class Session:
         write, transaction = self._output.write, self._transaction
         self._interrupts.clear()
         self._activity.end(self._settings.slow_s)
-        self._executor.is_in_script = False
+        if self._executor.is_in_script:
+            self._executor.is_in_script = False
+            self._executor.planner.parsed.clear()
         if self._settings.state is not self._reported_state:
             self._reported_state = self._settings.state
             for name in REPORTED:
