@@ -76,6 +76,7 @@ _OBSERVED_DIRECTLY = {
     "pushdown.enclose": _RETURNS,
     "pushdown.reduce_tested_rows": _REWRITES_BELOW,
     "completion.add_determined_keys": _if_changed(lambda query: len(query.terms())),
+    "scalar_subqueries.combine_bounds": _REWRITES,
     "single_evaluation._materialize_repeated_subqueries": _REWRITES,
     "single_evaluation._share_group_keys": _REWRITES,
     "single_evaluation._add_stage": _RETURNS,

@@ -30,6 +30,7 @@ from crescando.query.rewrite.divisions import Division, divisions
 from crescando.query.rewrite.first_rows import RowsWanted, correlated_keys, rows_wanted
 from crescando.query.rewrite.join_order import avoid_products
 from crescando.query.rewrite.late_keys import LateKeys
+from crescando.query.rewrite.scalar_subqueries import combine_bounds, shared_source, single_row_tables
 from crescando.query.typer import Typing
 from crescando.schema import DataType
 
@@ -69,8 +70,9 @@ class Cutter:
         self._context, self._root, self._typing, self._conditions = context, root, typing, conditions
         self.fragments: dict[plan.Query, Fragment] = {}
         self.remainder: dict[plan.Query, None] = {}
-        self._settled: set[plan.Query] = set()
-        """The lower queries of splits, which must not be merged into their readers again."""
+        self._single_rows = single_row_tables(root)
+        self._settled = set(self._single_rows)
+        """Those and the lower queries of splits, which must not be merged into their readers."""
         self._tested: set[plan.Query] = set()
         """The subqueries of EXISTS."""
         self._reason = ""
@@ -87,7 +89,9 @@ class Cutter:
         if query in self.fragments or query in self.remainder:
             return
         self._reason = reason
-        if self._conditions.defers_keys and self._defer_keys(query):
+        if shared_source(query) in self._single_rows:
+            self._reason = "several subqueries read one row"
+        elif self._conditions.defers_keys and self._defer_keys(query):
             self._reason = "it ranks many groups with wide keys"
         elif query.pipeline.project and not query.outer:
             try:
@@ -125,6 +129,7 @@ class Cutter:
             elif _is_constant_series(leaf) and leaf is not query.pipeline.source:
                 pushdown.enclose(query, leaf)  # Its values can then restrict reads.
         avoid_products(query)
+        combine_bounds(query, partial(self._type_of, query))
         pushdown.reduce_tested_rows(query)
         self._typing.forget_query(refresh(query))
         self._typing.columns(query)

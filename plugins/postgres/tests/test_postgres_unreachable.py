@@ -80,6 +80,7 @@ SWITCHES = (
     "NOT ({n} = 1)",
     "cardinality({ids}) = 0",
     "length({a}) > {n}",
+    "{a} ~ '^[0-9]+$'",
 )
 FILTERS = (
     "i.id = {n}",

@@ -77,6 +77,26 @@ REDUCED = {
         )
         for name, first in {"a row": 190, "no row": 500}.items()
     },
+    "a bound from several subqueries": (
+        "SELECT id, lag(units) OVER (ORDER BY id) FROM lines "
+        "WHERE id > 2 * (SELECT id FROM orders ORDER BY id DESC LIMIT 1) + (SELECT count(*) - 9 FROM orders)",
+        12,
+    ),
+    "one row with several readers": (
+        "WITH latest AS (SELECT * FROM orders ORDER BY id DESC LIMIT 1) "
+        "SELECT id, (SELECT note FROM latest), (SELECT total FROM latest) FROM lines "
+        "WHERE code = (SELECT code FROM latest)",
+        4,
+    ),
+    "keys that are aggregates": (
+        f"SELECT buyer, {NOTES.format('id = max(o.id)')} FROM orders o WHERE buyer < 3 GROUP BY buyer",
+        6,
+    ),
+    "the next row": (
+        f"SELECT {NOTES.format('id = (SELECT min(id) FROM lines WHERE id > o.id)')} "
+        "FROM orders o WHERE buyer = 7",
+        28,
+    ),
     "a constant in a key": (
         "WITH unit AS (SELECT CASE WHEN 2 > 1 THEN 'month' END) "
         "SELECT date_trunc((SELECT * FROM unit), at) AS period, count(*) FROM lines GROUP BY period",
