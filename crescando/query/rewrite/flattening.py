@@ -156,7 +156,7 @@ def _flattened(query: plan.Query, first: plan.Field, typing: Typing) -> plan.Que
     inner_steps = walk.join_steps(inner.source)
     if definitions is None or inner_steps is None:
         return None
-    tests = [*step.conditions, *map(walk.without_aliases, walk.tests_of(inner.row_filter))]
+    tests = [*map(walk.without_aliases, walk.tests_of(inner.row_filter)), *step.conditions]
     if step.is_left:
         # An expression would not be NULL in a row without a match.
         are_columns = all(walk.as_field(each) in inner.source.columns() for each in definitions.values())
@@ -174,8 +174,9 @@ def _flattened(query: plan.Query, first: plan.Field, typing: Typing) -> plan.Que
         tests += steps[1].conditions
         steps[:2] = [walk.JoinStep(steps[1].item, False, ())]
     source = walk.joined(steps[0].item, steps[1:]) if steps else plan.OneRow(())
-    flat = query.with_root(walk.replaced(query.root, query.pipeline.source, source))
-    flat.rewrite(walk.with_row_filter(flat, tests))
+    where = query.pipeline.row_filter  # The subquery's conditions can guard it, and so come first.
+    rows = walk.filtered(source, [*tests, *walk.tests_of(where)], (where or query).location)
+    flat = query.with_root(walk.replaced(query.root, where or query.pipeline.source, rows))
     return _without_constant_keys(Substitution(definitions, flat).query(flat))
 
 
