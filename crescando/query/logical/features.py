@@ -136,6 +136,8 @@ def has_only_at_any_depth(root: plan.Query, accepted: Set[Feature]) -> bool:
 
 def feature_of(operator: plan.Operator) -> Feature:
     """Classify one operator."""
+    if type(operator) in _BY_TYPE:
+        return _BY_TYPE[type(operator)]
     match operator:
         case plan.SubqueryScan(common=plan.CommonTable() as table):
             return Feature.RECURSIVE_SCAN if table.is_recursive else Feature.SHARED_SCAN
@@ -155,7 +157,7 @@ def feature_of(operator: plan.Operator) -> Feature:
             return Feature.DISTINCT_ON if operator.keys else Feature.DISTINCT
         case plan.Limit():
             return Feature.COMPUTED_LIMIT if plan.operands(operator.terms()) else Feature.LIMIT
-    return _BY_TYPE.get(type(operator), Feature.UNKNOWN_OPERATOR)
+    return Feature.UNKNOWN_OPERATOR
 
 
 def _of_groups(groups: plan.GroupBy) -> Feature:

@@ -8,7 +8,7 @@ columns are all `Reference` objects, which an executor replaces with its own ope
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol, Self
+from typing import Any, ClassVar, NamedTuple, Protocol, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -202,14 +202,18 @@ def arguments(operand: Operand) -> Sequence[Expr]:
 def operands(expressions: Iterable[Expr]) -> list[Operand]:
     """Return the operands of expressions, with those of their `arguments`."""
     found: dict[Operand, None] = {}
-    pending = list(expressions)[::-1]
+    pending = [*expressions][::-1]
     while pending:
         term = pending.pop()
-        if not isinstance(term, Reference):
-            pending += reversed(term.children())
-        elif term.target not in found:
-            found[term.target] = None
-            pending += reversed(arguments(term.target))
+        if type(term) is Reference:
+            if (target := term.target) not in found:
+                found[target] = None
+                if type(target) is not Field:
+                    pending += arguments(target)[::-1]
+        elif type(term) is Call:
+            pending += term.args[::-1]
+        else:
+            pending += term.children()[::-1]
     return list(found)
 
 
@@ -231,6 +235,9 @@ def group_keys(items: Sequence[Expr | GroupingSet]) -> list[Expr]:
 # Operators.
 class Operator(Struct, eq=False, frozen=True):
     """Produces rows."""
+
+    n_inputs: ClassVar[int] = 0
+    """For traversals, since `isinstance` is slow for a class with a metaclass."""
 
     def columns(self) -> Sequence[Field | Output]:
         """Return the columns of its rows, without those that a `GroupBy` or a `Window` adds."""
@@ -341,6 +348,7 @@ class Merged(NamedTuple):
 class Join(Operator, frozen=True):
     """Joins leaves or other joins. `side` is INNER, LEFT, RIGHT, FULL or `COMMA`."""
 
+    n_inputs: ClassVar[int] = 2
     left: Operator
     right: Operator
     side: str
@@ -357,6 +365,7 @@ class Join(Operator, frozen=True):
 class Unary(Operator, frozen=True):
     """An operator with one input."""
 
+    n_inputs: ClassVar[int] = 1
     input: Operator
 
     def columns(self) -> Sequence[Field | Output]:
@@ -456,12 +465,15 @@ class With(Unary, frozen=True):
 
 def operators(root: Operator) -> list[Operator]:
     """Return the operators of one query, each after its inputs, and from left to right."""
-    found, pending = [], [root]
+    found: list[Operator] = []
+    pending = [root]
     while pending:
-        found.append(operator := pending.pop())
-        if isinstance(operator, Unary):
-            pending.append(operator.input)
-        elif isinstance(operator, Join):
+        operator: Any = pending.pop()
+        while operator.n_inputs == 1:
+            found.append(operator)
+            operator = operator.input
+        found.append(operator)
+        if operator.n_inputs:
             pending += operator.left, operator.right
     return found[::-1]
 
@@ -577,7 +589,10 @@ class Query(Struct, eq=False):
 
     def terms(self) -> list[Expr]:
         """Return the expressions of its own operators."""
-        return [term for each in reversed(operators(self.root)) for term in each.terms()]
+        found: list[Expr] = []
+        for each in reversed(operators(self.root)):
+            found += each.terms()
+        return found
 
     @property
     def operands(self) -> Sequence[Operand]:

@@ -22,7 +22,7 @@ def has_outer_aggregate(query: plan.Query) -> bool:
     """Return whether a query or one of its correlated subqueries has a call that `belongs_outside`."""
     found = [query]
     for each in found:  # Several references can lead to one subquery, so recursion would be exponential.
-        if each.outer and any(belongs_outside(x, each) for x in _calls(each.terms()) if not x.window):
+        if each.outer and any(belongs_outside(x, each) for x in _calls_of(each) if not x.window):
             return True
         found += (x for x in dict.fromkeys(walk.children(each)) if x.outer and x not in found)
     return False
@@ -48,11 +48,13 @@ def has_regular_calls(query: plan.Query) -> bool:
     pipeline = query.pipeline
     if query.negative_position or has_outer_aggregate(query):
         return False
-    groups = pipeline.aggregate
+    groups, calls = pipeline.aggregate, _calls_of(query)
+    if not (groups or calls):
+        return True
     rows = groups or pipeline.row_filter or pipeline.source
     if _calls(term for each in plan.operators(rows) for term in each.terms()):
         return False
-    for call in _calls(query.terms()):
+    for call in calls:
         if any(each.window or not call.window for each in _calls(plan.arguments(call))):
             return False
     if any(each.window for each in _calls(walk.tests_of(pipeline.group_filter))):
@@ -66,6 +68,10 @@ def is_grouped_properly(query: plan.Query, groups: plan.GroupBy) -> bool:
     operators, outer = plan.operators(query.root), walk.fields(query.outer)
     above = (term for each in operators[operators.index(groups) + 1 :] for term in each.terms())
     return not groups.infers_keys and all(_depends_on(x, keys, outer, has_groups=True) for x in above)
+
+
+def _calls_of(query: plan.Query) -> list[plan.Aggregation]:
+    return [each for each in query.operands if type(each) is plan.Aggregation]
 
 
 def _calls(terms: Iterable[Expr]) -> list[plan.Aggregation]:

@@ -10,11 +10,15 @@ from crescando.expressions.expression import Expr
 from crescando.query.logical import plan, walk
 from crescando.query.logical.copying import PlanCopier
 
+_WITH_FURTHER_USES = {plan.SubqueryScan, plan.SetOperation, plan.With, plan.Join}
+
 
 def used_fields(query: plan.Query) -> list[plan.Field]:
     """Return the columns that a query uses, in its own expressions or in the queries that it encloses."""
     terms = query.terms()
     for operator in plan.operators(query.root):
+        if type(operator) not in _WITH_FURTHER_USES:
+            continue
         match operator:
             case plan.SubqueryScan(is_working_table=False):
                 terms += operator.query.outer
@@ -39,7 +43,8 @@ def refresh(query: plan.Query) -> plan.Query:
         is_lateral = bool(operator.query.outer)
         return operator if operator.is_lateral == is_lateral else replace(operator, is_lateral=is_lateral)
 
-    query.rewrite(walk.transformed(query.root, marked))
+    if any(marked(each) is not each for each in walk.leaves(query.root)):
+        query.rewrite(walk.transformed(query.root, marked))
     query.forget_operands()
     own = set(query.pipeline.source.columns())
     query.outer = [plan.Reference(each, query.location) for each in used_fields(query) if each not in own]

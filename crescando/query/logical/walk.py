@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -29,7 +29,11 @@ GroupItem = Expr | plan.GroupingSet
 
 def leaves(root: plan.Operator) -> list[plan.Leaf]:
     """Return the leaves of one query, from left to right."""
-    return [each for each in plan.operators(root) if isinstance(each, plan.Leaf)]
+    source: Any = root
+    while source.n_inputs == 1:
+        source = source.input
+    found: list[Any] = [x for x in plan.operators(source) if not x.n_inputs] if source.n_inputs else [source]
+    return found
 
 
 def scans(root: plan.Query) -> list[plan.Scan]:
@@ -40,11 +44,12 @@ def scans(root: plan.Query) -> list[plan.Scan]:
 def transformed(root: plan.Operator, convert: Callable[[plan.Operator], plan.Operator]) -> plan.Operator:
     """Convert the operators of one query, each after its inputs. Unchanged subtrees keep their identity."""
     done: list[plan.Operator] = []
+    operator: Any
     for operator in plan.operators(root):
-        if isinstance(operator, plan.Unary):
+        if operator.n_inputs == 1:
             if (source := done.pop()) is not operator.input:
                 operator = replace(operator, input=source)
-        elif isinstance(operator, plan.Join):
+        elif operator.n_inputs:
             right, left = done.pop(), done.pop()
             if left is not operator.left or right is not operator.right:
                 operator = replace(operator, left=left, right=right)
@@ -132,16 +137,16 @@ def children(query: plan.Query) -> list[plan.Query]:
     """Return the queries whose rows a query reads directly."""
     found: list[plan.Query] = []
     for leaf in leaves(query.pipeline.source):
-        if isinstance(leaf, plan.SetOperation):
+        if type(leaf) is plan.SetOperation:
             found += leaf.operands
-        elif isinstance(leaf, plan.SubqueryScan):
+        elif type(leaf) is plan.SubqueryScan:
             found.append(leaf.common.query if leaf.common else leaf.query)
-    return found + [each.query for each in query.subqueries]
+    return found + [each.query for each in query.operands if type(each) is plan.Subquery]
 
 
 def common_tables(query: plan.Query) -> Sequence[plan.CommonTable]:
     """Return the WITH queries that a query defines."""
-    return query.root.tables if isinstance(query.root, plan.With) else ()
+    return query.root.tables if type(query.root) is plan.With else ()
 
 
 def queries(root: plan.Query) -> list[plan.Query]:
@@ -238,6 +243,8 @@ def with_arguments(term: Expr, convert: Convert) -> Expr:
     if not isinstance(term, plan.Reference):
         return with_children(term, convert)
     target = term.target
+    if type(target) is plan.Field:
+        return plan.Reference(target, term.location)
     if isinstance(target, plan.Subquery):
         target = replace(target, tested=list(map(convert, target.tested)))
     elif isinstance(target, plan.Invocation):
@@ -263,23 +270,25 @@ def with_arguments(term: Expr, convert: Convert) -> Expr:
 
 def with_terms(operator: plan.Operator, convert: Convert) -> plan.Operator:
     """Convert the expressions of any operator but a `Project`, whose columns would become other ones."""
+    if not operator.terms():
+        return replace(operator)
     changes: dict[str, object] = {}
     match operator:
-        case plan.Series():
-            changes["bounds"] = list(map(convert, operator.bounds))
-        case plan.Values():
-            changes["rows"] = [list(map(convert, row)) for row in operator.rows]
-        case plan.Join():
-            changes["on"] = optional(convert, operator.on)
         case plan.Filter():
             changes["condition"] = convert(operator.condition)
-        case plan.GroupBy() | plan.Distinct():
-            changes["keys"] = with_group_keys(operator.keys, convert)
+        case plan.Join():
+            changes["on"] = optional(convert, operator.on)
         case plan.SortBy():
             changes["keys"] = with_keys(operator.keys, convert)
         case plan.Limit():
             changes["count"] = optional(convert, operator.count)
             changes["offset"] = optional(convert, operator.offset)
+        case plan.GroupBy() | plan.Distinct():
+            changes["keys"] = with_group_keys(operator.keys, convert)
+        case plan.Series():
+            changes["bounds"] = list(map(convert, operator.bounds))
+        case plan.Values():
+            changes["rows"] = [list(map(convert, row)) for row in operator.rows]
     return replace(operator, **changes)
 
 
@@ -325,7 +334,10 @@ def with_groups(query: plan.Query, source: plan.Operator, convert: Convert) -> p
 
 def with_calls(root: plan.Operator) -> plan.Operator:
     """Make the `GroupBy` and the `Window` of a rewritten query compute the calls that it now uses."""
-    used = plan.operands(term for each in plan.operators(root) for term in each.terms())
+    operators = plan.operators(root)
+    if {plan.GroupBy, plan.Window}.isdisjoint(map(type, operators)):
+        return root
+    used = plan.operands(term for each in operators for term in each.terms())
     calls = [each for each in used if isinstance(each, plan.Aggregation)]
 
     def updated(operator: plan.Operator) -> plan.Operator:

@@ -50,6 +50,8 @@ class UnsplittableError(Exception):  # A signal, not an error.
 
 def signature_of(term: Expr) -> str:
     """Return a string that only equal expressions share."""
+    if walk.as_field(term):
+        return repr(term)
 
     def spelled(column: ColumnName) -> Expr:
         if not (isinstance(column, plan.Reference) and isinstance(column.target, plan.Aggregation)):
@@ -133,6 +135,8 @@ class Split:
             case Call(op="is_null", args=(tested,)) if signature_of(tested) in self._exported:
                 # DuckDB can hash a null-safe equality only if it sees the whole of it.
                 return self._export(tested).is_null()
+        if (field := walk.as_field(term)) and self._is_lower(field):
+            return self._export(term)
         if is_costly_key(term) and signature_of(term) in self._tie_breakers:
             return self._with_arguments(term, self._above)
         is_sum_form = isinstance(term, Call) and term.op in _SUM_FORMS

@@ -36,7 +36,7 @@ class TypedColumn(NamedTuple):
     @staticmethod
     def stored(name: str, column: ColumnDef) -> TypedColumn:
         """Return the type of a table's column."""
-        return TypedColumn(name, column.type, declared=column.declared, is_normalised=column.is_normalised)
+        return TypedColumn(name, column.type, UNBOUND, None, column.declared, column.is_normalised)
 
     @property
     def adapts(self) -> bool:
@@ -54,7 +54,8 @@ class TypedColumn(NamedTuple):
 
         Constants other than NULL become ordinary columns, since an outer join could replace them with NULL.
         """
-        return self._replace(name=name, constant=None if self.constant is None else UNBOUND)
+        constant = None if self.constant is None else UNBOUND
+        return TypedColumn(name, self.type, constant, self.literal_scale, self.declared, self.is_normalised)
 
 
 def shared_type(values: Sequence[TypedColumn], what: str) -> DataType:
