@@ -254,18 +254,23 @@ class Dictionary:
         starts, lengths = strings.starts, strings.lengths
         return self._intern(strings.heap, starts, lengths, hash_strings(strings.heap, starts, lengths))
 
-    def init_single(self, strings: StringArray) -> NDArray[Any]:
-        """Replace the empty string by the only element of `strings`, and return its code.
+    def init_distinct(self, strings: StringArray) -> NDArray[Any]:
+        """Replace the empty string by one or more distinct strings without hashing them; return their codes.
 
         The dictionary must be new and unused, because this changes the meaning of code 0.
         """
         self._check_kind(strings)
-        start, stop = strings.offsets.tolist()
-        self.longest = length = stop - start
-        self._heap = np.empty(length + HEAP_PADDING, np.uint8)
-        self._heap[:length] = strings.heap[start:stop]
-        self._offsets = np.array((0, length), np.uint32)
-        return np.zeros(1, np.int32)
+        offsets, self.n_strings = strings.offsets, len(strings)
+        start, stop = offsets.item(0), offsets.item(-1)
+        n_bytes = stop - start
+        if n_bytes > UNCLAIMED_BYTES:
+            claim_whole(n_bytes)
+        self.longest = n_bytes if self.n_strings == 1 else int((offsets[1:] - offsets[:-1]).max())
+        self._heap = np.empty(n_bytes + HEAP_PADDING, np.uint8)
+        self._heap[:n_bytes] = strings.heap[start:stop]
+        offsets = offsets - start if start else offsets
+        self._offsets = offsets.astype(np.uint32 if n_bytes < NARROW_BYTES else np.int64)
+        return np.arange(self.n_strings, dtype=np.int32)
 
     def intern_at(self, strings: StringArray, indices: NDArray[Any]) -> NDArray[Any]:
         """Return the codes of the strings at `indices` of an array, adding new ones."""

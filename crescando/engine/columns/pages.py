@@ -24,6 +24,11 @@ an eighth of the memory is wasted (measured).
 _SPARE_BYTES = 1 << 22
 """Small arrays grow eightfold, up to this much unused capacity; larger ones double."""
 
+_FIRST_BYTES_MAX = 1 << 20
+"""Up to this size, an array's first contents get no mapping for growth. Those of an intermediate result are
+its last, and a new mapping costs a fault for each page.
+"""
+
 _DOUBLING_BYTES = 1 << 28
 """Above this size, growth tapers to one half."""
 
@@ -36,6 +41,10 @@ def with_capacity(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
     if wanted <= len(array):
         return array
     n_bytes = wanted * array.itemsize
+    if used <= 1 and _MMAP_BYTES // 8 <= n_bytes <= _FIRST_BYTES_MAX:
+        first = np.empty(wanted, array.dtype)
+        first[:used] = array[:used]
+        return first
     spare = max(min(7 * n_bytes, _SPARE_BYTES), min(n_bytes, _DOUBLING_BYTES), n_bytes // 2)
     try:
         larger = allocate_array(max(wanted + spare // array.itemsize, 16), array.dtype, wanted)

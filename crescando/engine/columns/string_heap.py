@@ -39,13 +39,15 @@ class StringArray(Sequence[Any]):
     No string has more than `longest` bytes, which by default is the size of the heap.
     """
 
-    __slots__ = ("_decoded", "binary", "heap", "longest", "offsets")
+    __slots__ = ("_decoded", "binary", "heap", "is_distinct", "longest", "offsets")
 
     def __init__(self, heap: U8, offsets: NDArray[Any], binary: bool = False, longest: int = 0) -> None:
         self.heap = heap
         self.offsets = offsets
         self.binary = binary
         self.longest = longest or heap.size
+        self.is_distinct = False
+        """Whether it is known to have no string twice. This is not serialised."""
         self._decoded: list[Any] | None = None
 
     @staticmethod

@@ -151,9 +151,8 @@ def with_errors(source: Value, target: DataType, data: NDArray[Any], error: Erro
 def interned(strings: StringArray, kind: DataType) -> tuple[Dictionary, NDArray[Any]]:
     """Return a new dictionary of the strings, and the code of each."""
     dictionary = new_dictionary(kind)
-    if len(strings) == 1:
-        # Common for a shape with one operation; a single string needs no hashing.
-        return dictionary, dictionary.init_single(strings)
+    if len(strings) == 1 or (strings.is_distinct and len(strings)):
+        return dictionary, dictionary.init_distinct(strings)
     dictionary.reserve(len(strings))
     return dictionary, dictionary.intern_array(strings)
 
@@ -167,7 +166,7 @@ def from_column(column: Column) -> Value:
     if len(codes) == 0:
         return Value(column.type, np.zeros(len(column), np.int64), column.valid, None, dictionary)
     safe_codes = column.values if column.valid is None else np.where(column.valid, column.values, 0)
-    return Value(column.type, codes[safe_codes], column.valid, None, dictionary)
+    return Value(column.type, codes.take(safe_codes), column.valid, None, dictionary)
 
 
 def to_column(value: Value) -> Column:
@@ -182,7 +181,9 @@ def to_column(value: Value) -> Column:
     if dictionary is None or not value.type.is_textual:
         return Column(value.type, np.ascontiguousarray(data, PHYSICAL[value.type]), valid)
     used, codes = kernels.selected(factorize_codes)(np.ascontiguousarray(data, np.int32), len(dictionary))
-    return Column(value.type, codes, valid, dictionary.take(used))
+    strings = dictionary.take(used)
+    strings.is_distinct = True
+    return Column(value.type, codes, valid, strings)
 
 
 def as_integers(data: NDArray[Any]) -> NDArray[Any]:

@@ -130,7 +130,7 @@ def test_a_pool_may_begin_with_one_text(text: str | bytes) -> None:
     within = StringArray(among.heap, among.offsets[2:4], among.binary)
     for listed in (StringArray.of([text]), among.slice(2, 3), within):
         pool, made = Dictionary(binary=listed.binary), Dictionary([text])
-        assert pool.init_single(listed).tolist() == [0]
+        assert pool.init_distinct(listed).tolist() == [0]
         assert (len(pool), pool.longest, pool.strings) == (1, made.longest, made.strings)
         assert [pool.find(each) for each in (text, *others)] == [0, -1, -1]
         assert pool.codes_in(Dictionary([*others, text])).tolist() == [2]
@@ -142,10 +142,21 @@ def test_a_pool_may_begin_with_one_text(text: str | bytes) -> None:
         assert pool.decode(np.arange(3)) == [text, *others]
 
 
+@pytest.mark.parametrize("n_strings", [3, 5_000])
+def test_distinct_strings_are_hashed_only_for_a_lookup(n_strings):
+    strings = ["ä\0", "", *map(str, range(n_strings))]
+    dictionary = Dictionary()
+    codes = dictionary.init_distinct(StringArray.of(["other", *strings]).slice(1, len(strings) + 1))
+    assert dictionary.decode(codes) == strings
+    assert (dictionary.n_unhashed, dictionary.longest) == (len(strings), Dictionary(strings).longest)
+    assert dictionary.intern(["new", *strings]).tolist() == [len(strings), *codes]
+    assert dictionary.strings == [*strings, "new"]
+
+
 def test_a_pool_begins_with_no_text_of_another_kind() -> None:
     for pool, text in ((Dictionary(), b"a"), (Dictionary(binary=True), "a")):
         with pytest.raises(InvariantError, match="cannot share"):
-            pool.init_single(StringArray.of([text]))
+            pool.init_distinct(StringArray.of([text]))
 
 
 def test_grouped_offsets_may_grow_by_any_number_of_bytes(monkeypatch):

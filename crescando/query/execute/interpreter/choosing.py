@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, KEY_MAX
 from crescando.engine.expressions.distinct import leading_rows
 from crescando.query.execute.interpreter.domains import Result, owners_of
 from crescando.query.execute.interpreter.expressions import Expressions
@@ -100,7 +100,8 @@ def _leading(keys: Sequence[I64], owners: I64 | None, n_rows: int, n_wanted: int
         return leading_rows(keys, n_rows, n_wanted)
     index = np.arange(n_rows)
     for key in keys if n_wanted == 1 and n_rows else ():
-        starts, values = np.flatnonzero(np.diff(owners[index], prepend=-1)), key[index]
-        sizes = np.diff(starts, append=len(index))
-        index = index[values == np.repeat(np.minimum.reduceat(values, starts), sizes)]
+        values, least = key[index], np.full(owners.item(-1) + 1, KEY_MAX)
+        np.minimum.at(least, owners, values)
+        kept = (values == least[owners]).nonzero()[0]
+        index, owners = index[kept], owners[kept]
     return index

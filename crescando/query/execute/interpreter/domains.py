@@ -44,10 +44,10 @@ class Runs(NamedTuple):
     def pairs(self) -> tuple[I64, I64]:
         """Return the number of the run and that of the result's row, for each row of each run."""
         sizes = self.sizes
-        places = np.arange(bounded(int(sizes.sum()))) + np.repeat(
-            self.starts - (sizes.cumsum() - sizes), sizes
-        )
-        return np.repeat(np.arange(len(sizes)), sizes), places
+        places = np.arange(bounded(int(sizes.sum())))
+        runs = np.arange(len(sizes)).repeat(sizes)
+        places += (self.starts - (sizes.cumsum() - sizes))[runs]
+        return runs, places
 
     def take(self, index: I64) -> Runs:
         """Return some of the runs."""

@@ -165,6 +165,9 @@ class Expressions:
 
     def row_count(self, term: Expr) -> int:
         """Return a limit or an offset."""
+        count = self.typing.column(term).constant
+        if type(count) is int and 0 <= count < 1 << 32:
+            return count
         value = self.value(term, VectorRows({}, 1))
         if not (value.type.is_integer and value.known()[0] and 0 <= value.data[0] < 1 << 32):
             raise DeclinedError

@@ -127,7 +127,23 @@ def _pairs(
     """Return the pairs that satisfy some equalities, and some `bounds` on one value of the right rows."""
     order, runs = _runs(equalities, bounds, n_left, n_right, wanted)
     lefts, places = runs.pairs()
-    return lefts, np.sort(lefts * n_right + order[places]) - lefts * n_right if bounds else order[places]
+    rights = order[places]
+    if bounds and ((rights[1:] < rights[:-1]) & (lefts[1:] == lefts[:-1])).any():
+        rights = np.sort(lefts * n_right + rights) - lefts * n_right
+    return lefts, rights
+
+
+def _identities(left: Value, n_left: int, right: Value, n_right: int) -> list[I64]:
+    """Return keys for the rows of both sides, which agree where a left and a right value are equal."""
+    if left.type is DataType.STRING:
+        small, large = sorted((left.get_dictionary(), right.get_dictionary()), key=len)
+        if small is not large and len(small) <= n_left + n_right:
+            codes = large.find_array(small.strings)
+            left, right = (
+                Value(DataType.INT64, codes.take(x.data) if x.dictionary is small else x.data, x.valid)
+                for x in (left, right)
+            )
+    return identities([concatenate([left, right], [n_left, n_right])])
 
 
 def _runs(
@@ -137,8 +153,8 @@ def _runs(
     n_right: int,
     wanted: FirstPartners | None,
 ) -> tuple[I64, Runs]:
-    both = [concatenate([each.left, each.right], [n_left, n_right]) for each in equalities]
-    firsts, ids = numbered(identities(both), n_left + n_right)
+    keys = [key for each in equalities for key in _identities(each.left, n_left, each.right, n_right)]
+    firsts, ids = numbered(keys, n_left + n_right)
     if bounds:
         order, runs = _ranges(bounds, ids[:n_left], ids[n_left:], wanted)
     else:
@@ -203,10 +219,8 @@ def membership(tested: Value, n_tested: int, members: Value, n_members: int) -> 
     """Return ``tested IN members``."""
     if not _share_keys(tested.type, members.type):
         raise UnimplementedError
-    _, ids = numbered(
-        identities([concatenate([tested, members], [n_tested, n_members])]), n_tested + n_members
-    )
-    is_member = np.isin(ids[:n_tested], ids[n_tested:])
+    firsts, ids = numbered(_identities(tested, n_tested, members, n_members), n_tested + n_members)
+    is_member = np.bincount(ids[n_tested:], minlength=len(firsts))[ids[:n_tested]] > 0
     valid = tested.known() & (is_member | members.known().all()) if n_members else None
     return Value(DataType.BOOL, is_member, valid)
 
@@ -216,7 +230,7 @@ def owned_membership(tested: Value, owners: I64, members: Value, member_owners: 
     if not _share_keys(tested.type, members.type):
         raise UnimplementedError
     n_tested, n_members = len(owners), len(member_owners)
-    keys = identities([concatenate([tested, members], [n_tested, n_members])])
+    keys = _identities(tested, n_tested, members, n_members)
     _, ids = numbered([np.append(owners, member_owners), *keys], n_tested + n_members)
     is_member = np.isin(ids[:n_tested], ids[n_tested:]) & tested.known()
     is_empty = np.bincount(member_owners, minlength=n_owners)[owners] == 0
@@ -253,7 +267,10 @@ def joined(
     def paired(lefts: I64, rights: I64, used: set[plan.Operand] | None = None) -> VectorRows:
         values: dict[plan.Operand, Value] = {}
         for rows, index in ((left, lefts), (right, rights)):
-            values |= {x: padded(y, index) for x, y in rows.values.items() if used is None or x in used}
+            is_padded = side != "INNER" and index.min(initial=0) < 0
+            for operand, value in rows.values.items():
+                if used is None or operand in used:
+                    values[operand] = padded(value, index) if is_padded else value.take(index)
         return VectorRows(values, len(lefts))
 
     for each in conditions if pairs is None else ():
@@ -265,7 +282,7 @@ def joined(
         pairs = _pairs(equalities, bounds, left.n_rows, right.n_rows, None if conditions else wanted)
     lefts, rights = pairs
     for condition in conditions:
-        kept = expressions.holds(condition, paired(lefts, rights, inputs_of(condition)))
+        kept = expressions.holds(condition, paired(lefts, rights, inputs_of(condition))).nonzero()[0]
         lefts, rights = lefts[kept], rights[kept]
     lone_rights = _unmatched(rights, right.n_rows) if side in ("RIGHT", "FULL") else rights[:0]
     if side in ("LEFT", "FULL") and len(lone_lefts := _unmatched(lefts, left.n_rows)):
