@@ -45,7 +45,7 @@ class Translations:
             return source.codes_in(target)
         if (known := self._known.get(name)) is None:
             self._forget_unused()
-            known = _Known(np.zeros(0, np.int32), 0, n_to)
+            known = self._known[name] = _initial(self._known.get(name[::-1]), n_from, n_to)
         if n_from > known.n_from or n_to > known.n_to:
             known = self._known[name] = _Known(_extended(known, source, target), n_from, n_to)
         return known.codes[:n_from]
@@ -54,6 +54,18 @@ class Translations:
         for source, target in list(self._known):
             if source() is None or target() is None:
                 self._known.pop((source, target), None)
+
+
+def _initial(inverse: _Known | None, n_from: int, n_to: int) -> _Known:
+    """Return what is known without lookups. Extending it looks up the strings of the smaller dictionary."""
+    if inverse is None:
+        codes = np.full(9 * n_from // 8, -1, np.int32)
+        return _Known(codes, 0, n_to) if n_from <= n_to else _Known(codes, n_from, 0)
+    forward = inverse.codes[: inverse.n_from].copy()  # Another thread may be adding later codes.
+    shared = np.flatnonzero((forward >= 0) & (forward < inverse.n_to))
+    codes = np.full(9 * inverse.n_to // 8, -1, np.int32)
+    codes[forward[shared]] = shared
+    return _Known(codes, inverse.n_to, inverse.n_from)
 
 
 def _extended(known: _Known, source: Dictionary, target: Dictionary) -> I32:
