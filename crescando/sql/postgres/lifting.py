@@ -1,8 +1,9 @@
 """Decides which literals of a bound tree parameters can replace, so that statements share one plan.
 
 A literal in a condition, a limit or a stored value is always *lifted*. One elsewhere is lifted only if it is
-a time or has been seen to vary, because planners can use its value. All such literals with one spelling then
-share their parameters, so that an output still matches its copy in GROUP BY.
+a time, is an integer that a WITH query only names, or has been seen to vary, because planners can use its
+value. All such literals with one spelling then share their parameters, so that an output still matches its
+copy in GROUP BY.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _COMPARING = frozenset({"between", "nullsafeeq", "nullsafeneq", *COMPARISONS})
 _TYPING = _COMPARING | {"cast", "in"}
 """The nodes whose own type does not depend on that of a parameter directly below them."""
 _KEEPING_OUTPUTS = WRITES | {"rollup", "cube", "groupingsets", "routine"}
-_NOTED = _KEEPING_OUTPUTS | {"function", "frame", "eq", "exists"}
+_NOTED = _KEEPING_OUTPUTS | {"function", "frame", "eq", "exists", "cte"}
 _OWN_TYPES: dict[type, DataType] = {int: DataType.INT64, str: DataType.STRING}
 
 
@@ -62,6 +63,8 @@ class Places:
         self._parents: dict[Node, set[Node]] = {}
         self._fixed, self._in_outputs = {-1, *inputs.pinned}, set(inputs.compared)
         self._keeps_outputs = is_locking
+        self._settings = set[int]()
+        """The integers of WITH queries without tables, in which reports declare their parameters."""
         self._visit(tree)
         if self._keeps_outputs:
             self._fixed |= self._in_outputs
@@ -110,6 +113,11 @@ class Places:
         elif node.key == "exists":
             for part in filter(None, (node.this.args.get("limit"), *node.this.expressions)):
                 self._fixed.update(each.start for each in part.parts())
+        elif node.key == "cte" and node.this.key == "select" and not node.this.args.get("from_"):
+            for output in node.this.expressions:
+                slot = output.this if output.key == "alias" else output
+                if slot.key == "slot" and type(constant_in(self._rendered[slot])[0]) is int:
+                    self._settings.add(slot.start)
 
     def _is_compared(self, slot: Node) -> bool:
         """A quoted integer in a comparison is as likely to vary as a bare one."""
@@ -127,7 +135,7 @@ class Places:
         if not self._compared <= spellings.keys():
             candidates -= self._in_outputs
         kept = {spellings[each] for each in spellings.keys() - candidates - self.always}
-        wanted = {spellings[each] for each in candidates & changed} - kept
+        wanted = {spellings[each] for each in candidates & {*changed, *self._settings}} - kept
         return {each for each in candidates if spellings[each] in wanted}
 
     def is_list(self, literals: Sequence[int]) -> bool:

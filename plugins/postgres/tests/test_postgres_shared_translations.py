@@ -115,8 +115,9 @@ def test_other_constants_need_no_translation_or_plan(both, calls, template):
         "SELECT count(*) FROM hits WHERE id > '{n}'",
         "SELECT count(*), 17095000{n} FROM hits WHERE at > to_timestamp(17095000{n}000 / 1000)",
         "SELECT count(*) FROM hits WHERE id > {n}" + " " * 20_000 + "AND id < 50",
+        "WITH given AS (SELECT {n} AS low) SELECT count(*), min(id - low) FROM hits, given WHERE id > low",
     ],
-    ids=["a quoted integer", "times since 1970", "a long query"],
+    ids=["a quoted integer", "times since 1970", "a long query", "a named integer"],
 )
 def test_the_first_refresh_needs_no_translation_or_plan(both, calls, template):
     assert not _differences(*both, [(filled(template, 11),)])
