@@ -8,14 +8,15 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
 from operator import attrgetter
+from queue import Empty, SimpleQueue
 
 from crescando.memory.entry import SMALL_BYTES, Entry
 
 INTERVAL_S = 0.01
 """A query allocates some tens of megabytes in this time, which the pool's margin covers."""
 
-IDLE_ROUNDS = 20
-"""The thread ends after this many rounds without a query, so an idle process has none."""
+IDLE_S = 0.2
+"""The thread ends after this time without a query, so an idle process has none."""
 
 REVOKING_S = 0.1
 """The time that a revoked query has to free its memory before the next one is revoked."""
@@ -54,11 +55,13 @@ class Watcher:
         self._inspect = inspect
         self._turn = threading.Lock()
         """Held while the thread exists."""
-        self._is_wanted = False
+        self._requests = SimpleQueue[None]()
+        """Wakes the thread. Unlike an event, it has no lock that Ctrl-C could leave held."""
 
     def start(self) -> None:
         """Make sure that `inspect` is called at least once more."""
-        self._is_wanted = True
+        if self._requests.empty():
+            self._requests.put(None)
         if self._turn.acquire(blocking=False):
             # From Python 3.12, an exit handler cannot start threads. Claims still apply there.
             with suppress(RuntimeError):
@@ -74,12 +77,15 @@ class Watcher:
 
     def _run(self) -> None:
         try:
-            n_idle = 0
-            while n_idle < IDLE_ROUNDS:
+            while True:
                 time.sleep(INTERVAL_S)
-                self._is_wanted = False
-                n_idle = 0 if self._inspect() else n_idle + 1
+                while not self._requests.empty():
+                    self._requests.get()
+                if not self._inspect():
+                    self._requests.get(timeout=IDLE_S)
+        except Empty:
+            pass
         finally:
             self._turn.release()
-        if self._is_wanted:
+        if not self._requests.empty():
             self.start()

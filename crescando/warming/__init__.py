@@ -10,6 +10,7 @@ Reading order: this file, cache, assistant, locator, boxing.
 
 from __future__ import annotations
 
+import gc
 import importlib.util
 import logging
 import os
@@ -172,6 +173,8 @@ def _warm(compiles: bool) -> None:
                 time.sleep(_POLL_S)
                 _load_ready(directory)
         load(directory)
+        if gc.isenabled():
+            gc.collect(1)  # Otherwise a statement would pause while numba's many objects are promoted.
     except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
         _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
 
