@@ -105,6 +105,7 @@ class ClientDriver:
         self.read_directly: Callable[[Shape, Any], tuple[int, list[tuple[Any, ...]]] | None] | None = None
         """The `SoleReplica.read` of an embedded store."""
         self.watch_directly: Callable[[Sequence[int]], Callable[[], bool] | None] | None = None
+        self.count_directly: Callable[[int], int | None] | None = None
         self.scan_directly: Callable[[Reads], DirectScan | None] | None = None
         """Its `SoleReplica.scan`."""
         self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
@@ -254,6 +255,10 @@ class ClientDriver:
     def watch(self, tables: Sequence[int]) -> Callable[[], bool] | None:
         """Watch tables for changes, if that is possible."""
         return None if self.watch_directly is None else self.watch_directly(tables)
+
+    def approximate_rows(self, table: int) -> int | None:
+        """Return the size of a table, if that needs no read."""
+        return None if self.count_directly is None else self.count_directly(table)
 
     def throttle(self) -> None:
         """Block a thread that is far ahead of the loop."""

@@ -173,7 +173,7 @@ class Cluster(Administration):
         backend.store_failure, backend.sole_config = self._failure, self._routers.sole_config
         if (replica := self._processes.sole_replica) is not None:
             backend.read_directly, backend.scan_directly = replica.read, replica.scan
-            backend.watch_directly = replica.watch
+            backend.watch_directly, backend.count_directly = replica.watch, replica.approximate_rows
         self._backends[core.me] = backend
         return backend
 

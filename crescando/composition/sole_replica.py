@@ -40,7 +40,7 @@ Check with ``bench-tenants``."""
 
 
 class SoleReplica:
-    """Any thread may call `read`, `scan` and `watch`; the other methods belong to the store's loop."""
+    """Any thread may call `read`, `scan`, `watch` and `approximate_rows`; the rest belongs to the loop."""
 
     def __init__(self, readers: Readers) -> None:
         self._readers = readers
@@ -99,6 +99,11 @@ class SoleReplica:
             return None
         is_unchanged = engine.watch(tables)
         return lambda: is_unchanged() and self._sole_engine is engine
+
+    def approximate_rows(self, table: int) -> int | None:
+        """See `Backend.approximate_rows`."""
+        engine = self._sole_engine
+        return None if engine is None else engine.approximate_rows(table)
 
     def _begin(self, scan: ReplicaScan, engine: ScanEngine) -> None:
         """Take the snapshot of a scan or set its result, without notifying the waiter."""

@@ -130,6 +130,10 @@ class Backend(Protocol):
         """
         ...
 
+    def approximate_rows(self, table: int) -> int | None:
+        """Return a table's row count for planning, or None unless this process has its only replica."""
+        ...
+
     def throttle(self) -> None:
         """Apply backpressure between batches: block a thread that is far ahead of the store's loop.
 

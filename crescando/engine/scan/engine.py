@@ -395,6 +395,11 @@ class ScanEngine(OldEngineMethods):
         """See `TableVersions.watch`."""
         return self._versions.watch(tables)
 
+    def approximate_rows(self, table: int) -> int | None:
+        """Return the number of a table's rows, if it exists. Any thread may call it, even during a cycle."""
+        found = self._tables.get(table)
+        return None if found is None else max(found.n_rows, 0)
+
     def defers_all(self, operations: Sequence[Entry]) -> bool:
         """Whether `execute_or_defer` would return at once, having deferred every operation."""
         plain: list[Operation] = []

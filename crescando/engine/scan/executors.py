@@ -39,6 +39,9 @@ ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
 """A program tests about this many keys while the log routes and finds one, or carries one further read.
 Check with ``bench-apps``."""
 
+SCANS_PER_INDEX = 16
+"""Building a table's key index costs about this many scans, so a list of keys first scans as often."""
+
 LONG_ROWS = 1 << 19
 """On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile.
 Check with ``bench-shared``."""
@@ -94,7 +97,7 @@ class Chooser:
             prepared = known.prepared or known.prepare(tables)
             if not (prepared.is_supported and prepared.is_valid(parameters)):
                 return None
-            if prepared.names_keys and _prefers_lookups(tables[shape.table], parameters, len(reads)):
+            if prepared.names_keys and _prefers_lookups(known, tables[shape.table], parameters, len(reads)):
                 return None
             found += (prepared,)
         return found
@@ -260,7 +263,13 @@ def _reads_in_progress(
     return {table: n + sum([each.n_reads_of(table) for each in pending]) for table, n in counts.items()}
 
 
-def _prefers_lookups(table: ScanTable, parameters: tuple[object, ...], n_reads: int) -> bool:
+def _prefers_lookups(
+    known: KnownShape, table: ScanTable, parameters: tuple[object, ...], n_reads: int
+) -> bool:
     """Return whether a read that `names_keys` should take the log, with the other reads of its statement."""
     n_keys = sum([len(each) for each in parameters if isinstance(each, tuple)])
+    if n_keys and 2 * sum([x.n_rows for x in table.all_segments() if x.is_indexed]) < table.n_stored:
+        known.n_unindexed += 1
+        if known.n_unindexed <= SCANS_PER_INDEX:
+            return False
     return table.n_stored >= n_keys * ROWS_PER_LOOKUP + (n_reads - 1) * ROWS_PER_LOGGED_READ

@@ -39,6 +39,8 @@ class KnownShape:
         self.plan, self.versions, self._kept = plan, versions, kept
         self.is_evicted = False
         self.prepared: PreparedShape | None = None
+        self.n_unindexed = 0
+        """How often it has listed keys of a table that had no key index."""
         self.key_statement: KeyStatement | RowInsert | None = None
         self.key_schema: TableSchema | None = None
         """The schema for which `key_statement` has been prepared."""

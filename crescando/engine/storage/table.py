@@ -216,6 +216,13 @@ class ScanTable(SegmentSet):
         self._gc_thresholds.clear()
         self.n_changed += self.n_stored + 1
 
+    def note_load(self, *, has_only_added: bool) -> None:
+        """Schedule the next search for unused strings. Loads that add all their rows leave none."""
+        if self.n_changed or not has_only_added:
+            self.schedule_gc()
+        else:
+            self._gc_thresholds = {column: 2 * len(each) for column, each in self.dictionaries.items()}
+
     def adopt(self, other: ScanTable) -> None:
         """Take over the key ranges and rows of a shadow table that has caught up."""
         if self.schema != other.schema:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from crescando.expressions.expression import Call, Expr, InList
 from crescando.query.cut.batches import BoundRead
 from crescando.query.cut.fragments import read_of
+from crescando.query.execute.joins.rounds import JoinStatistics
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
@@ -26,6 +27,12 @@ class Estimate(NamedTuple):
     rows_max: float
 
 
+class _Table(NamedTuple):
+    n_rows: int | None
+    """None if a read must count them."""
+    has_tests: bool
+
+
 class Estimator:
     """The reads that estimate one query, with some further conditions."""
 
@@ -34,7 +41,8 @@ class Estimator:
     ) -> None:
         self._context, self._values, self._location = context, values, query.location
         self.reads: list[BoundRead] = []
-        """For each table, the count of its rows, and that of those which pass the tests."""
+        """For each table, the count of its rows, and that of those which pass the tests, where needed."""
+        self._tables: list[_Table] = []
         self._n_guessed = 0
         steps = walk.join_steps(query.pipeline.source) or ()
         inner = [each.item for each in steps if not each.is_left]
@@ -43,7 +51,12 @@ class Estimator:
             counted = list(filter(_is_simple, tests))
             self._n_guessed += len(tests) - len(counted)
             counted += (each for each in added if walk.fields([each]).issubset(scan.fields))
-            self.reads += self._count(scan, []), self._count(scan, counted)
+            n_rows = JoinStatistics.of(context.dispatcher).local_size(scan.schema.id)
+            self._tables.append(_Table(n_rows, has_tests=bool(counted)))
+            if n_rows is None:
+                self.reads.append(self._count(scan, []))
+            if counted:
+                self.reads.append(self._count(scan, counted))
 
     def _count(self, scan: plan.Scan, tests: Sequence[Expr]) -> BoundRead:
         location = self._location
@@ -57,8 +70,9 @@ class Estimator:
     def estimate(self, counts: Iterator[int]) -> Estimate:
         """Consume the results of `reads`. Each row of the largest table is assumed to have one partner."""
         largest, share = 0, 1.0
-        for _ in self.reads[::2]:
-            n_rows, n_passing = next(counts), next(counts)
+        for table in self._tables:
+            n_rows = next(counts) if table.n_rows is None else table.n_rows
+            n_passing = next(counts) if table.has_tests else n_rows
             largest, share = max(largest, n_rows), share * n_passing / max(n_rows, 1)
         return Estimate(largest * share * _GUESSED_SHARE**self._n_guessed, largest * share)
 

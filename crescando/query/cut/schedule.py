@@ -117,7 +117,7 @@ def _estimated(run: StatementRun, estimators: Sequence[Estimator]) -> list[Estim
     """Count outside of any transaction, which need not validate these reads."""
     try:
         reads = [read for each in estimators for read in each.reads]
-        answers = read_batch(run, run.dispatcher.home.unordered, reads)
+        answers = read_batch(run, run.dispatcher.home.unordered, reads) if reads else []
     except FALLBACK_ERRORS:  # A table may exist only in the transaction.
         return [Estimate(ASSUMED_ROWS, ASSUMED_ROWS)] * len(estimators)
     counts = (int(each._columns[0].values[0]) for each in answers)

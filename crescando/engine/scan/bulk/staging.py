@@ -75,13 +75,14 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
     def _commit(self, begin: Begin, work: Commit | Publish, counts: ScanStepCounts) -> None:
         table = self._tables[begin.table]
         staged = table.staged[begin.load]
+        n_rows_max = table.n_rows + staged.n_stored
         if isinstance(work, Publish):
             publish(table, staged, counts)
         else:
             drop_losers(staged, work.winners)
             commit(table, staged, begin, counts)
         del table.staged[begin.load]
-        table.schedule_gc()
+        table.note_load(has_only_added=table.n_rows == n_rows_max)
 
     def _stage(self, begin: Begin, work: Stage, position: int, counts: ScanStepCounts) -> None:
         """Validate and stage a chunk's rows in the owned key ranges; rows staged before are only counted."""
@@ -114,6 +115,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
             bad, kept = errors.nonzero()[0], (errors == 0).nonzero()[0]
             keys = [values[key_id].take(bad) for key_id in table.key_ids]
             counts.reject(LoadCount.STAGED, range_indexes[bad], keys, errors[bad])
+            table.n_changed += len(bad)  # Their strings have been added.
             values = {column_id: value.take(kept) for column_id, value in values.items()}
             range_indexes, positions = range_indexes[kept], positions[kept]
         staged.add_rows(range_indexes, values, positions)

@@ -53,25 +53,35 @@ _COUNT = (Aggregate("count", None, "n"),)
 class JoinStatistics:
     """What a session has learned about the tables that it joins. A race only repeats a read."""
 
-    def __init__(self) -> None:
+    def __init__(self, local_size: Callable[[int], int | None] = lambda _: None) -> None:
         self.copies = Copies()
+        self.local_size = local_size
+        """Returns the row count of a table, if that needs no read."""
         self._sizes: dict[int, tuple[int, float]] = {}
         self._refusal, self._renewing_s = (Lack.NOT_LOCAL, 0.0), 0.0
 
     @staticmethod
     def of(session: Dispatcher) -> JoinStatistics:
         """Return the instance that a session uses."""
-        shared = session.root.shared
-        found: JoinStatistics = shared.get(JoinStatistics) or shared.setdefault(
-            JoinStatistics, JoinStatistics()
-        )
+        root = session.root
+        if JoinStatistics not in root.shared:
+            new = JoinStatistics(root.backend.approximate_rows) if root.has_replica else JoinStatistics()
+            root.shared.setdefault(JoinStatistics, new)
+        found: JoinStatistics = root.shared[JoinStatistics]
         return found
 
     def sizes(self, reader: Reader, schemas: Iterable[TableSchema]) -> Steps[dict[int, int]]:
         """Return the recent row counts of tables, by id."""
         now_s = time.monotonic()
-        known = {table: entry for table, entry in self._sizes.copy().items() if now_s < entry[1] + CHOICE_S}
-        unknown = [each for each in schemas if each.id not in known or now_s >= known[each.id][1]]
+        known = self._recent_sizes(now_s)
+        unknown = []
+        for schema in schemas:
+            if schema.id in known and now_s < known[schema.id][1]:
+                continue
+            if (size := self.local_size(schema.id)) is None:
+                unknown.append(schema)
+            else:
+                known[schema.id] = size, now_s + CHOICE_S
         shapes = [Shape(Kind.READ, each.id, each.version, aggregates=_COUNT) for each in unknown]
         sent = yield from reader.read(
             [Request(x, (), ranges_of_table(y), schema=y) for x, y in zip(shapes, unknown, strict=True)]
@@ -86,6 +96,9 @@ class JoinStatistics:
         """Like `sizes`, but return None instead of reading. One caller at a time renews expired sizes."""
         now_s, known, sizes = time.monotonic(), self._sizes, {}
         for table in tables:
+            is_recent = table in known and now_s < known[table][1]
+            if not is_recent and (size := self.local_size(table)) is not None:
+                known = self._sizes = {**self._recent_sizes(now_s), table: (size, now_s + CHOICE_S)}
             if table not in known:
                 return None
             if now_s >= max(known[table][1], self._renewing_s):
@@ -93,6 +106,9 @@ class JoinStatistics:
                 return None
             sizes[table] = known[table][0]
         return sizes
+
+    def _recent_sizes(self, now_s: float) -> dict[int, tuple[int, float]]:
+        return {table: entry for table, entry in self._sizes.copy().items() if now_s < entry[1] + CHOICE_S}
 
     def note_refusal(self, reason: Lack) -> None:
         """Remember why a storage process has refused a join."""
