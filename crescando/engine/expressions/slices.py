@@ -78,7 +78,10 @@ def numbers_in(kind: DataType, slices: Slices) -> Incomplete:
     value: Value
     if kind is VARDECIMAL:
         scale = int(scales.max(initial=0))
-        value = Unpacked(kind, limbs.multiply([units], [POWERS[scale - scales]]), scale, scales)
+        if (scales == scale).all():
+            value = Unpacked(kind, [units], scale)
+        else:
+            value = Unpacked(kind, limbs.multiply([units], [POWERS[scale - scales]]), scale, scales)
     elif kind.is_float:
         value = Value(kind, units / POWERS[scales])
         is_declined |= np.abs(units) > 1 << 53  # It would be rounded twice.

@@ -19,8 +19,10 @@ from numba import njit, types
 from crescando.engine.kernels.base import I64, U8, U32, Mask
 from crescando.engine.kernels.documents import DECLINED, MARK_BYTES, MISSING
 from crescando.engine.kernels.jit import OPTIONS, compiled, readable
+from crescando.engine.kernels.unaligned import prefetch
 
 _DEPTH_MAX = 64
+_PREFETCH_ROWS = 8
 _NUMBER_BYTES_MAX = 100
 _OFFSET_BYTES = MARK_BYTES - 1
 _OFFSET_END = 1 << 8 * _OFFSET_BYTES
@@ -273,6 +275,9 @@ def members(
             while _IS_SPACE[heap[stop - 1]]:
                 stop -= 1
             found[row], sizes[row] = at, stop - at
+            if row + _PREFETCH_ROWS < len(starts):  # Later documents usually have a similar layout.
+                prefetch(heap, starts[row + _PREFETCH_ROWS] + at - start - len(key))
+                prefetch(heap, starts[row + _PREFETCH_ROWS] + stop - start)
     return found, sizes
 
 

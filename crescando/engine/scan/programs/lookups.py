@@ -43,6 +43,12 @@ Check with ``bench-functions``."""
 _DOCUMENT_TILE_ROWS = 1 << 13
 """A memo of JSON documents is filled for larger tiles instead of ahead, so it parses only selected rows."""
 
+_DOCUMENT_GAP_MAX = 8
+"""If the selected JSON documents are usually further apart, their results do not repay a memo's pages."""
+
+_INTERPRETED_PER_MISS = 64
+"""So many calls of Python cost about as much as a suspension, which is all that filling ahead can save."""
+
 _DENSE_MIN = 1 << 7
 """So many missing entries in a run show that the scan needs most of the following ones too.
 Check with ``bench-shared``."""
@@ -243,7 +249,10 @@ class MemoLookup:
         """
         if not self._documents or 2 * len(missing) <= n_rows:
             return
-        if missing[-1] - missing[0] >= 2 * len(missing):
+        is_sparse = missing[-1] - missing[0] >= 2 * len(missing)
+        if is_sparse and self._parses_documents:  # A large tile can span distant runs of codes.
+            is_sparse = np.median(np.diff(missing)) > _DOCUMENT_GAP_MAX or len(missing) < _DENSE_MIN
+        if is_sparse:
             self._facts.skipped.add(self._documents)
             self._facts.dense.discard(self._term)
             raise OutdatedError
@@ -256,6 +265,8 @@ class MemoLookup:
         is_run = missing[-1] - missing[0] < 4 * len(missing)
         is_dense = is_run and len(missing) >= _DENSE_MIN
         n_ahead_max = _AHEAD_MAX if is_dense else self._ahead_max
+        if n_ahead_max < _AHEAD_MAX:
+            n_ahead_max = min(n_ahead_max, _INTERPRETED_PER_MISS * len(missing))
         n_filled = memo.n_ahead = min(max(4 * memo.n_ahead, 8 * len(missing)), n_ahead_max)
         if self._parses_documents and len(missing) >= _DENSE_MIN:
             memo.n_ahead, n_filled = 0, len(missing)
