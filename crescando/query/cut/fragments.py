@@ -14,6 +14,7 @@ from crescando.errors import StatementError
 from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
 from crescando.query.execute.joins.columns import tables_of
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.joins.rounds import JoinStatistics
 from crescando.query.execute.merging import Select
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.select import TableQuery
@@ -87,11 +88,11 @@ def read_of(
         query = one
     if wanted and may_join and not (query.pipeline.combines_rows or query.pipeline.limit):
         with suppress(UnshareableError, StatementError):  # All rows are correct too.
-            return _joined(JoinQuery(written, typing, wanted), typing)
+            return _joined(context, JoinQuery(written, typing, wanted), typing)
     if reason := obstacle_to_read(query):
         if not may_join:
             raise UnshareableError(reason)
-        return _joined(JoinQuery(query, typing), typing)
+        return _joined(context, JoinQuery(query, typing), typing)
     select = Select(query)
     if not select.has_tables:
         raise UnshareableError
@@ -100,9 +101,14 @@ def read_of(
     return single, select
 
 
-def _joined(query: JoinQuery, typing: Typing) -> tuple[Read, Select]:
+def _joined(context: PlanContext, query: JoinQuery, typing: Typing) -> tuple[Read, Select]:
     template = JoinTemplate(query)
-    bound, _, _ = template.bind(ParamValues(typing.values), dict.fromkeys(template.schemas, ASSUMED_ROWS))
+    # With the real sizes, the first execution finds it bound.
+    sizes = {
+        each: JoinStatistics.of(context.dispatcher).local_size(each) or ASSUMED_ROWS
+        for each in template.schemas
+    }
+    bound, _, _ = template.bind(ParamValues(typing.values), sizes)
     bound.validate()
     return template, template.query
 
