@@ -18,8 +18,8 @@ from __future__ import annotations
 import collections
 from bisect import bisect_left
 from collections.abc import Container, Sequence
-from itertools import count, pairwise
-from operator import attrgetter
+from itertools import compress, count, pairwise
+from operator import attrgetter, is_not
 
 import msgspec
 from msgspec.structs import replace
@@ -387,8 +387,10 @@ def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
 
 def difference(tables: Sequence[TableSchema], others: Sequence[TableSchema]) -> list[TableSchema]:
     """Return the tables that have no equal among `others`."""
-    by_id = {each.id: each for each in others}
-    return [each for each in tables if by_id.get(each.id) != each]
+    # Most changes concern recent tables, and leave the earlier objects in place.
+    start = next(compress(count(), map(is_not, tables, others)), min(len(tables), len(others)))
+    by_id = {each.id: each for each in others[start:]}
+    return [each for each in tables[start:] if by_id.get(each.id) != each]
 
 
 def _copy_name(table: TableSchema) -> str:

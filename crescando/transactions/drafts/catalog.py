@@ -103,6 +103,12 @@ class PrivateCatalog:
                 tables[key] = each
         self.definitions = Definitions(tables)
 
+    def annotate(self, table: TableSchema) -> None:
+        """Like `update`, for a private definition that keeps its name and version. It spares `over`."""
+        committed, tables = self._backend.catalog(), self.current()
+        self.definitions = Definitions({**self.definitions.tables, table.id: table})
+        self._latest = committed, self.definitions, {**tables, table.name: table}
+
     def numbered(self, copy: TableSchema) -> tuple[TableSchema, str]:
         """Return a statement's hidden copy with ids for its new columns, and the name of its original."""
         original = next(x for x in self.current().values() if f"{HIDDEN}{x.id}" == copy.name)

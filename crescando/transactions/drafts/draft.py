@@ -116,7 +116,7 @@ class Draft:
     def record_index(self, table: TableSchema) -> None:
         """Give a table that the transaction has created a further index, without blocking."""
         self._before_change(self.catalog.current()[table.name], table)
-        self.catalog.update(Definitions({table.id: table}))
+        self.catalog.annotate(table)
         self._rows.rebind(table)
 
     def _prepare(self, before: dict[int, TableSchema], changes: Definitions) -> bool:
