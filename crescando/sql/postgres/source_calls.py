@@ -266,8 +266,9 @@ class SourceCalls(ScalarBinder, ABC):
         assert self.source
         is_default = body.tree.key not in QUERIES
         was_resolved, self.source.is_resolved = self.source.is_resolved, called.is_parsed or is_default
-        token = CLOCK.set(clock)
+        outer = CLOCK.get()
         try:
+            CLOCK.set(clock)  # Before the block, a `KeyboardInterrupt` would leave it set.
             yield
         except (OmittedFunctionError, reader_values.UnexposedSettingError):
             raise
@@ -276,7 +277,7 @@ class SourceCalls(ScalarBinder, ABC):
                 raise cannot_run(called, error) from None
             raise
         finally:
-            CLOCK.reset(token)
+            CLOCK.set(outer)
             self.frame, self.body, self.collated, self._operands, self._callers = saved
             self.scope, self.source.is_resolved = caller, was_resolved
         caller.has_draws |= root.has_draws
