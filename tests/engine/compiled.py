@@ -42,6 +42,9 @@ def using(name: kernels.KernelSet) -> Iterator[str]:
     """Put the kernels of ``numpy`` or ``numba`` in use for a while."""
     if name == "numba":
         _load()
+    # A store loads the kernels once per process. If that ended in the block, its exit would undo it for good.
+    if loading := warming.warm_kernels():
+        loading.join()
     before = kernels.active()
     kernels.use(name)
     try:
