@@ -485,6 +485,14 @@ class PluginRefusedError(RefusedError, PluginError):
     sqlstate = PluginError.sqlstate
 
 
+class FunctionUnavailableError(OperationError):
+    """A storage node lacks a function plug-in that a query calls, or has another version of it."""
+
+    # Not a `RefusedError`, after which the client would copy the tables of a join and hide the problem.
+    applied: Applied = "no"
+    sqlstate = "42883"
+
+
 def is_contention(error: BaseException | None) -> bool:
     """Return whether a request was refused only because of a lock or a concurrent schema change."""
     return isinstance(error, RefusedError) and error.reason.startswith((LOCKED, OUTDATED, DROPPED))

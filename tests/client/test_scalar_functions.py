@@ -14,6 +14,7 @@ from crescando.cli.main import main
 from crescando.datatypes.registry import TYPES
 from crescando.engine.functions import FUNCTIONS, plugins
 from crescando.engine.functions.registry import FAMILY_OF
+from crescando.engine.statement import plugin_failures
 from crescando.engine.statement.functions import OPERATORS
 from crescando.engine.validate import terms_of
 from crescando.errors import ConflictError, CrescandoError, PluginError, ReadFailedError, StatementError
@@ -166,16 +167,47 @@ def test_a_faulty_function_is_named(store):
                 with pytest.raises(ReadFailedError, match=f"function plug-in 'faulty' .*{problem}") as caught:
                     session.sql(sql)
                 assert caught.value.sqlstate == "38000"
+                assert "@" not in str(caught.value)
+
+
+def test_explain_shows_the_declared_name(store):
+    plans = [line for sql in QUERIES for (line,) in store.sql(f"EXPLAIN {sql}").rows()]
+    # The SQL for DuckDB is shown as it runs.
+    described = [line for line in plans if not line.lstrip().startswith("query:")]
+    assert any("plus(" in line for line in described)
+    assert not [line for line in described if "@" in line]
+
+
+@quick_cases("postgres")
+def test_other_failures_do_not_replace_a_message(store, monkeypatch):
+    def amid_failures(x):
+        for n in range(300):
+            plugin_failures.record("other", f"raised {n}")
+        return x
+
+    create_function("amid_failures", amid_failures, ["int32"], "int32")
+    for output in (
+        "positive(id) + amid_failures(id)",
+        "CASE WHEN id < 9 THEN positive(id) ELSE amid_failures(id) END",
+        "coalesce(positive(id), amid_failures(id)) + 1 / (id - 50)",
+    ):
+        with pytest.raises(ReadFailedError, match="'positive' raised ValueError: 0 is not"):
+            store.sql(f"SELECT {output} FROM t")
+    guarded = "SELECT count(CASE WHEN id > 1 THEN positive(id) + 1 / (id - 1) END) FROM t"
+    assert store.sql(guarded).rows() == [(N - 2,)]
+    monkeypatch.setattr(plugin_failures, "KEPT_MAX", 100)
+    with pytest.raises(ReadFailedError, match="'positive' failed among too many"):
+        store.sql("SELECT positive(id) + amid_failures(id) FROM t")
 
 
 def test_a_failure_spares_the_other_statements_of_a_scan(store):
     query = store.table("t").prepare_select(["id"], "positive(id + ?) = 100")
-    offsets = range(-3, 40)
+    offsets = range(-200, 40)
     for n, handle in zip(offsets, query.many([[n] for n in offsets]), strict=True):
         if n > 0:
             assert handle.result().rows() == [(100 - n,)]
         else:
-            with pytest.raises(ReadFailedError, match=f"{n} is not positive"):
+            with pytest.raises(ReadFailedError, match=f" {n} is not positive"):
                 handle.result()
 
 
@@ -370,6 +402,12 @@ def test_nodes_run_an_installed_package(package, tmp_path, monkeypatch):
             ("twice", "is not installed"),
             ("changed", "has version 1 on a storage node, but version 2 in the client"),
         ):
-            with pytest.raises(CrescandoError, match=f"function plug-in {name!r} {problem}"):
-                store.sql(f"SELECT sum({name}(id)) FROM t")
+            for sql in (
+                f"SELECT sum({name}(id)) FROM t",
+                f"SELECT sum({name}(t.id + u.id)) FROM t JOIN t u USING (id)",
+                f"SELECT s, rank() OVER (ORDER BY sum({name}(id))) FROM t GROUP BY s",
+            ):
+                with pytest.raises(CrescandoError, match=f"function plug-in {name!r} {problem}") as caught:
+                    store.sql(sql)
+                assert caught.value.sqlstate == ("38000" if name == "inverse" else "42883")
         assert store.sql("DELETE FROM t WHERE id > 0 AND inverse(id) > 0.3").affected == 3

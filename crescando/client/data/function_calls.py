@@ -20,7 +20,8 @@ from crescando.engine import guard
 from crescando.engine.expressions.values import Value, concatenate, from_column, to_column
 from crescando.engine.expressions.work import WORK
 from crescando.engine.functions.vectors import aligned, constant_of, from_results
-from crescando.engine.statement.functions import PLUGIN_FAILURE, Cause, Types
+from crescando.engine.statement import plugin_failures
+from crescando.engine.statement.functions import Cause, Types
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError, counted
 from crescando.expressions.values.columns import column_from_array, column_from_list
@@ -29,8 +30,8 @@ from crescando.schema import ColumnDef, DataType
 _PARTS = 16
 """A failed batch is split into this many. If all rows fail, that takes little more than one call per row."""
 
-_MESSAGES_MAX = 8
-"""The distinct messages of one batch. Each takes one of the codes of `Cause.of_plugin`."""
+_MESSAGES_MAX = 512
+"""The distinct messages of one batch, so that it cannot displace those of the others in `plugin_failures`."""
 
 _MESSAGE_CHARS_MAX = 300
 
@@ -115,7 +116,7 @@ class _Batch:
         self._parts: list[tuple[range, Column]] = []
         self._problems: dict[str, int] = {}
         """The descriptions of failures, with numbers from 1."""
-        self._problem_of_row = np.zeros(self._n_rows, np.uint8)
+        self._problem_of_row = np.zeros(self._n_rows, np.uint16)
 
     def results(self) -> Value:
         """Return a value or an error for each row."""
@@ -130,7 +131,7 @@ class _Batch:
             values.append(from_column(column))
             lengths.append(len(rows))
         found = concatenate(values, lengths).take(np.where(has_result, has_result.cumsum(), 0))
-        codes = np.array([0, *map(self._cause, self._problems)], np.uint8)
+        codes = np.array([0, *map(self._code, self._problems)], np.uint64)
         found.error = codes[self._problem_of_row]
         if found.valid is not None:
             found.valid = found.valid | (found.error > 0)
@@ -166,13 +167,14 @@ class _Batch:
     def _fail(self, rows: range, problem: str) -> None:
         problems = self._problems
         if problem not in problems and len(problems) >= _MESSAGES_MAX:
-            problem = f"failed on many rows, and on one of them {next(iter(problems))}"
+            # The message of another row could belong to another statement.
+            problem = "failed on too many rows to keep each reason; select fewer rows to see it"
         self._problem_of_row[rows.start : rows.stop] = problems.setdefault(problem, len(problems) + 1)
 
-    def _cause(self, problem: str) -> Cause:
+    def _code(self, problem: str) -> int:
         # DuckDB reports only the first line, and the protocols cannot carry NUL or surrogates.
         line = "".join(each if each.isprintable() else " " for each in problem[:_MESSAGE_CHARS_MAX])
-        return Cause.of_plugin(f"{PLUGIN_FAILURE}{self._body.name!r} {line}")
+        return plugin_failures.record(self._body.name, line)
 
 
 def _as_vector(kind: DataType, value: Any) -> Value:

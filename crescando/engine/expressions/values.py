@@ -26,7 +26,8 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 
-Errors = NDArray[np.uint8]
+Errors = NDArray[np.unsignedinteger[Any]]
+"""A code of `Cause` per row. The codes have 8 bits, unless a function plug-in has failed."""
 """A `Cause` per row, 0 for none."""
 
 
@@ -127,6 +128,8 @@ def merge_errors(left: Errors | None, right: Errors | None) -> Errors | None:
         return right
     if right is None:
         return left
+    if left.dtype != right.dtype:
+        left, right = left.astype(np.uint64), right.astype(np.uint64)
     # Unsigned wrap-around makes "no error" the largest number.
     one = np.uint8(1)
     combined: Errors = np.minimum(left - one, right - one) + one

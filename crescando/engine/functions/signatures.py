@@ -55,7 +55,9 @@ def screened(
     if len(rows):
         tested = test([column.broadcast(n_rows).take(rows), constant])
         found[rows], valid[rows] = tested.data, True if tested.valid is None else tested.valid
-        errors[rows] = 0 if tested.error is None else tested.error
+        if tested.error is not None:
+            errors = errors.astype(tested.error.dtype)
+            errors[rows] = tested.error
     return Value(DataType.BOOL, found, None if valid.all() else valid, errors if errors.any() else None)
 
 

@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from itertools import count
 from typing import NamedTuple
 
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.statement.plugin_failures import PLUGIN_CODES as PLUGIN_CODES
+from crescando.engine.statement.plugin_failures import message_of
 from crescando.errors import PluginError, PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -91,22 +92,14 @@ class Cause(IntEnum):
         return BY_MESSAGE.get(error.message) or _BY_SQLSTATE.get(error.sqlstate, Cause.INVALID_DATA)
 
     @classmethod
-    def of_plugin(cls, message: str) -> Cause:
-        """Return a new cause for a failure of a function plug-in. It takes the oldest of `PLUGIN_CODES`."""
-        code = PLUGIN_CODES[next(_plugin_failures) % len(PLUGIN_CODES)]
-        cause = int.__new__(cls, code)
-        cause._name_, cause._value_ = message, code
-        cls._value2member_map_[code] = cause
+    def _missing_(cls, value: object) -> Cause | None:
+        """Return the cause for a code of `plugin_failures`."""
+        if not isinstance(value, int) or value % 256 != PLUGIN_CODES.start:
+            return None
+        cause = int.__new__(cls, value)
+        cause._name_, cause._value_ = message_of(value), value
         return cause
 
-
-PLUGIN_CODES = range(96, 250)
-"""The codes of plug-ins' failures. They are reused, so an evaluator must convert one to its `Cause` soon."""
-
-PLUGIN_FAILURE = "function plug-in "
-"""How the message of such a failure begins."""
-
-_plugin_failures = count()
 
 _CAUSES = {
     Cause.DIVISION_BY_ZERO: ("22012", "division by zero"),

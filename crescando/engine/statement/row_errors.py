@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.engine.statement.functions import BY_MESSAGE, PLUGIN_FAILURE, Cause
+from crescando.engine.statement.functions import BY_MESSAGE, Cause
+from crescando.engine.statement.plugin_failures import PLUGIN_FAILURE
 from crescando.engine.statement.shape import Apply, Shape
 from crescando.errors import (
     PluginError,

@@ -28,6 +28,7 @@ from operator import attrgetter
 from typing import Any
 
 from crescando.engine.base import Failed, Partials, Results, Rows
+from crescando.engine.statement.plugin_failures import PLUGIN_FAILURE
 from crescando.engine.statement.relations import JoinRefusedError, Lack
 from crescando.engine.write_results import Written
 from crescando.errors import (
@@ -35,6 +36,7 @@ from crescando.errors import (
     ConflictError,
     CountUnknownError,
     CrescandoError,
+    FunctionUnavailableError,
     LostError,
     NoQuorumError,
     OperationError,
@@ -105,6 +107,10 @@ _POSITION = attrgetter("position")
 
 def _join_refused(lack: Lack, _message: str) -> Exception:
     return JoinRefusedError(lack)
+
+
+def _storage_refused(message: str) -> Exception:
+    return FunctionUnavailableError(message) if message.startswith(PLUGIN_FAILURE) else refusal_error(message)
 
 
 _ERRORS: dict[str, Callable[[str], Exception]] = {
@@ -586,7 +592,7 @@ class Client:
             return
         operation = self._find(failed.number, failed.position)
         if operation is not None and failed.kind != "read":
-            self._fail(operation, _ERRORS.get(failed.kind, refusal_error)(failed.text))
+            self._fail(operation, _ERRORS.get(failed.kind, _storage_refused)(failed.text))
         elif operation is not None and operation.cover(failed.scope, failed.position):
             operation.failures = *operation.failures, failed
             self._finish_if_done(operation)

@@ -17,6 +17,7 @@ from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.predicates import is_fused
+from crescando.engine.functions import plugins
 from crescando.engine.plan import ColumnPath, ComputedPath, ShapePlan, n_nodes
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.group import ShapeGroup
@@ -140,9 +141,10 @@ def render(term: Term, names: dict[int, str]) -> str:
         return "?"
     assert isinstance(term, Apply)
     args = [render(each, names) for each in term.args[:4]]
-    is_word = term.op.isidentifier() and term.op not in ("and", "or", "in", "like")
+    op = plugins.name_of(term.op) if plugins.is_plugin(term.op) else term.op
+    is_word = op.isidentifier() and op not in ("and", "or", "in", "like")
     if len(term.args) == 2 and not is_word:
-        text = f"({args[0]} {term.op} {args[1]})"
+        text = f"({args[0]} {op} {args[1]})"
     else:
-        text = f"{term.op}({', '.join(args)}{', …' if len(term.args) > 4 else ''})"
+        text = f"{op}({', '.join(args)}{', …' if len(term.args) > 4 else ''})"
     return text if len(text) <= 200 else f"{text[:200]}…"

@@ -45,8 +45,8 @@ from crescando.engine.scan.read.paging import (
 )
 from crescando.engine.scan.read.rowset import AllRows, ConstantRows, TopRows
 from crescando.engine.scan.read.totals import Totals
-from crescando.engine.statement.functions import PLUGIN_CODES
 from crescando.engine.statement.operations import OperationArrays
+from crescando.engine.statement.plugin_failures import PLUGIN_CODES
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
 from crescando.engine.validate import parameters_in

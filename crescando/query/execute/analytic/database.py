@@ -19,6 +19,7 @@ from crescando.cgroups import usable_cores
 from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import fork_safe_lock
 from crescando.engine.expressions.aggregate import column_bytes
+from crescando.engine.functions.plugins import is_plugin
 from crescando.engine.guard import claim_whole
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
@@ -340,7 +341,8 @@ class Database:
             if call.failure and f"routine {id(call)} failed" in line:
                 return call.failure
         if found := _CALLBACK_ERROR.match(line):
-            return read_failed(found[1], f" in {found[2]}")
+            # The message of a plug-in's failure names the function already.
+            return read_failed(found[1], "" if is_plugin(found[2]) else f" in {found[2]}")
         sqlstate, message = next(
             (code, found.expand(new)) for old, code, new in _MESSAGES if (found := re.match(old, line))
         )
