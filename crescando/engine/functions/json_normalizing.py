@@ -5,6 +5,7 @@ The documents are split into tokens, the fields of each object are sorted, and t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -52,6 +53,15 @@ class _Tokens(NamedTuple):
     def are(self, first: bytes, second: bytes) -> Mask:
         found: Mask = (self.firsts == ord(first)) | (self.firsts == ord(second))
         return found
+
+
+def are_normalized(strings: Sequence[str]) -> Mask:
+    """Return which documents are known to have the text form of ``jsonb``."""
+    documents = part_of(StringArray.of(strings))
+    found = are_valid(documents)
+    if len(valid := found.nonzero()[0]):
+        found[valid] = kernels.compiled("documents").are_normal(*documents.take(valid))
+    return found
 
 
 def normalized(value: Value) -> Incomplete | None:

@@ -4,10 +4,14 @@ from random import Random
 
 import psycopg
 import pytest
+from crescando_postgres.types.rows import data_rows_of
 from test_postgres_follow_meaning import LOCALES, differences, follow  # noqa: F401
 
 import crescando
+from crescando.datatypes import json
 from crescando.engine.functions import cache, collations, json_outlines
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.fields import ResultField
 from tests.engine.compiled import using
 from tests.scale import full_only, scaled
 
@@ -159,6 +163,20 @@ def test_a_scan_parses_the_selected_documents_once_for_all_fields(monkeypatch):
             FROM t WHERE id BETWEEN 5000 AND 5999"""
         assert store.sql(query).rows() == [(sum(range(5000, 6000)), -5999, 1000)]
     assert sum(sizes) == 1000
+
+
+@pytest.mark.parametrize("formats", [[], [1]], ids=["text", "binary"])
+def test_only_documents_that_need_it_are_normalized_for_the_client(formats, monkeypatch):
+    long, fields = str(list(range(500))), [ResultField("d", oids.JSONB)]
+    others = ['{"bb": 1, "a": 2}', long.replace(" ", "")]
+    results = [[(each,) for each in (long, None, '{"é": 1.0}', *others)], [(long,)]]
+    with using("numpy"):
+        expected = [data_rows_of(rows, fields, formats) for rows in results]
+    normalized, calls = json.normalized, []
+    monkeypatch.setattr(json, "normalized", lambda x: calls.append(x) or normalized(x))
+    with using("numba"):
+        assert [data_rows_of(rows, fields, formats) for rows in results] == expected
+    assert calls == others
 
 
 def test_lists_and_builders_take_parameters_and_can_be_stored(source_server, fresh_server):

@@ -16,6 +16,7 @@ from typing import Any
 from crescando import DataType
 from crescando.datatypes import floats, json, uuids
 from crescando.datatypes.array_literals import join_array, lower_bound, mapped, split_array
+from crescando.engine.functions.json_normalizing import are_normalized
 from crescando.sql.constant import to_stored
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import DESCRIBED, VECTORS, parser
@@ -27,6 +28,9 @@ from crescando_postgres.types.described import binary_form
 from crescando_postgres.types.stored import stays_stored
 
 Encoder = Callable[[Any], bytes]
+
+JSONB_TESTED_LENGTH_MIN = 1_024
+"""From this many characters, it pays to have a kernel test whether documents need normalizing."""
 
 
 @lru_cache(maxsize=1_024)
@@ -151,6 +155,8 @@ def _uuid(value: Any) -> str:
 
 def _jsonb(value: Any) -> bytes:
     """Normalize a document, which other interfaces store as it was written. One that is too deep stays so."""
+    if type(value) is str and len(value) >= JSONB_TESTED_LENGTH_MIN and are_normalized([value])[0]:
+        return value.encode()
     try:
         return json.normalized(_string(value)).encode()
     except PgError as error:

@@ -10,9 +10,10 @@ from operator import attrgetter
 from types import NoneType
 from typing import Any
 
+from crescando.engine.functions.json_normalizing import are_normalized
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
-from crescando_postgres.types.encoding import encoder
+from crescando_postgres.types.encoding import JSONB_TESTED_LENGTH_MIN, encoder
 
 
 def encode_list(values: Sequence[Any], field: ResultField, is_binary: bool, zone: str) -> list[Any]:
@@ -22,6 +23,8 @@ def encode_list(values: Sequence[Any], field: ResultField, is_binary: bool, zone
         present = iter(encode_list([each for each in values if each is not None], field, is_binary, zone))
         return [None if each is None else next(present) for each in values]
     strings: Iterable[str] | None = None
+    if kinds == {str} and field.oid == oids.JSONB and sum(map(len, values)) >= JSONB_TESTED_LENGTH_MIN:
+        return _documents(values, is_binary)
     if kinds == {str}:
         strings = _padded(values, field)
     elif len(kinds) == 1 and not is_binary:
@@ -29,6 +32,12 @@ def encode_list(values: Sequence[Any], field: ResultField, is_binary: bool, zone
     if strings is None:
         return list(map(encoder(field.oid, field.typmod, is_binary, zone), values))
     return list(map(str.encode, strings))
+
+
+def _documents(values: Sequence[str], is_binary: bool) -> list[bytes]:
+    version, encode = b"\1" if is_binary else b"", encoder(oids.JSONB, -1, is_binary)
+    pairs = zip(values, are_normalized(values).tolist(), strict=True)
+    return [version + each.encode() if is_normalized else encode(each) for each, is_normalized in pairs]
 
 
 def _padded(values: Sequence[str], field: ResultField) -> Iterable[str] | None:
