@@ -22,6 +22,7 @@ from crescando.query.logical.features import (
     SELECTION,
     has_only,
 )
+from crescando.query.logical.obstacles import obstacle_to_storage
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh
 from crescando.query.logical.volatility import draws_only_for_results, is_volatile
@@ -203,7 +204,7 @@ class Cutter:
 
     def _split(self, query: plan.Query, rules: Sequence[type[splits.Split]] = SPLITS) -> bool:
         """Apply the first split whose lower query becomes fragments; return whether there is one."""
-        candidates = list(divisions(query, self._settled))
+        candidates = list(filter(_may_be_stored, divisions(query, self._settled)))
         for rule in rules:
             for division in candidates:
                 with suppress(*_DECLINED):
@@ -227,6 +228,14 @@ class Cutter:
         self._replace(query, split.upper)
         self._add(added)
         self._settled.add(split.input)
+
+
+def _may_be_stored(division: Division) -> bool:
+    """Return whether the lower part's subqueries have no obstacle, which would rule out all its splits."""
+    inputs = [each.query for each in walk.leaves(division.source) if isinstance(each, plan.SubqueryScan)]
+    inputs = [each for each in inputs if not isinstance(each.root, plan.SetOperation)]  # See `below_union`.
+    inputs += (x.query for x in plan.operands(division.lower_conditions) if isinstance(x, plan.Subquery))
+    return not any(map(obstacle_to_storage, inputs))
 
 
 def _is_constant_series(leaf: plan.Leaf) -> bool:
