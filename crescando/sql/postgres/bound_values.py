@@ -40,6 +40,8 @@ class Inputs:
     derived: list[Derivation] = field(default_factory=list)
     pinned: set[int] = field(default_factory=set)
     """The offsets of the literals on whose values the tree depends."""
+    positions: set[int] = field(default_factory=set)
+    """The offsets of the numbers that stand for outputs, as in ``GROUP BY 1``."""
     checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
     """Functions that validate or convert the parameter values in place."""
     is_stored: bool = False

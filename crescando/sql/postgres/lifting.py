@@ -59,7 +59,7 @@ class Places:
     """
 
     def __init__(self, tree: Node, rendered: Mapping[Node, Node], inputs: Inputs, is_locking: bool) -> None:
-        self._rendered, self._compared = rendered, inputs.compared
+        self._rendered, self._compared, self._positions = rendered, inputs.compared, inputs.positions
         self._parents: dict[Node, set[Node]] = {}
         self._fixed, self._in_outputs = {-1, *inputs.pinned}, set(inputs.compared)
         self._keeps_outputs = is_locking
@@ -134,7 +134,7 @@ class Places:
         # The translation may have replaced a literal by an equal one that cannot be lifted.
         if not self._compared <= spellings.keys():
             candidates -= self._in_outputs
-        kept = {spellings[each] for each in spellings.keys() - candidates - self.always}
+        kept = {spellings[each] for each in spellings.keys() - candidates - self.always - self._positions}
         wanted = {spellings[each] for each in candidates & {*changed, *self._settings}} - kept
         return {each for each in candidates if spellings[each] in wanted}
 

@@ -425,6 +425,7 @@ class SelectBinder(Sources):
             if not 1 <= (found := int(constant.value) * (-1 if is_negative else 1)) <= len(outputs):
                 message = f"{clause} position {found} is not in select list"
                 raise PostgresError("42P10", message, position=position_of(node))
+            self.inputs.positions.add(constant.start)
         elif constant.key in ("number", "string"):
             raise PostgresError("42601", f"non-integer constant in {clause}", position=position_of(node))
         elif node.key == "column" and not node.table:

@@ -97,6 +97,16 @@ def filled(template, n):
     )
 
 
+def test_a_position_does_not_keep_an_equal_literal_from_varying(both, calls):
+    query = "WITH given AS (SELECT {} AS step) SELECT id % step, count(*) FROM hits, given GROUP BY 1 ORDER BY {}, 1"
+    assert not _differences(*both, [(query.format(2, 2),)])
+    calls.clear()
+    ours_rows, expected = (each.execute(query.format(7, 2)).fetchall() for each in both)
+    assert _is_equal(ours_rows, expected)
+    assert not +calls
+    assert not _differences(*both, [(query.format(7, 1),), (query.format(1, 1),)])
+
+
 @pytest.mark.parametrize("template", SHARED)
 def test_other_constants_need_no_translation_or_plan(both, calls, template):
     assert not _differences(*both, [(filled(template, n),) for n in (11, 12, 13)])
