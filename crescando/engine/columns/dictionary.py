@@ -420,6 +420,12 @@ class Dictionary:
         starts, lengths = strings.starts, strings.lengths
         return self._find(strings.heap, starts, lengths, hash_strings(strings.heap, starts, lengths))
 
+    def find_from(self, source: Dictionary, codes: NDArray[Any]) -> I64:
+        """Like `find_array` for some strings of `source`, without copying them."""
+        self._check_kind(source)
+        heap, starts, lengths = source.slices(codes)
+        return self._find(heap, starts, lengths, hash_strings(heap, starts, lengths))
+
     def decode(self, codes: NDArray[Any]) -> list[Any]:
         """Return the strings with the given codes as Python objects."""
         if self.n_strings <= DECODED_MAX and self.n_strings * self.longest <= _DECODED_BYTES_MAX:

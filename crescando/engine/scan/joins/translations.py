@@ -73,9 +73,9 @@ def _extended(known: _Known, source: Dictionary, target: Dictionary) -> I32:
     if len(codes) < len(source):
         codes = np.concatenate((codes, np.full(9 * len(source) // 8 - len(codes), -1, np.int32)))
     if len(new := np.arange(known.n_from, len(source))):
-        found = target.find_array(source.take(new))
+        found = target.find_from(source, new)
         codes[new[found >= 0]] = found[found >= 0]
     if len(new := np.arange(known.n_to, len(target))):
-        found = source.find_array(target.take(new))
+        found = source.find_from(target, new)
         codes[found[found >= 0]] = new[found >= 0]
     return codes

@@ -33,7 +33,7 @@ def test_both_directions_are_right_for_any_snapshots():
 def test_only_the_smaller_dictionary_is_looked_up():
     large, small = Dictionary(map(str, range(100))), Dictionary(["7", "x"])
     known = translations.Translations()
-    with patch.object(Dictionary, "find_array", autospec=True, side_effect=Dictionary.find_array) as lookups:
+    with patch.object(Dictionary, "find_from", autospec=True, side_effect=Dictionary.find_from) as lookups:
         assert known.codes(large, small)[6:9].tolist() == [-1, 0, -1]
         assert known.codes(small, large).tolist() == [7, -1]
-    assert [len(each.args[1]) for each in lookups.call_args_list] == [2]
+    assert [len(each.args[2]) for each in lookups.call_args_list] == [2]
