@@ -89,6 +89,9 @@ INVOKER = "security_invoker", "true"
 READ_AS_OWNER = "read as owner"
 """Among the `options` of an `INVOKER` view, with a JSON list of the relations that are exempt from that."""
 
+CALLED_PLUGINS = "called plug-ins"
+"""Among the `options` of a view that calls function plug-ins, with a JSON object of their signatures."""
+
 RESTORED = "restored"
 """Among the `options` of a table that was followed when its backup was taken, with the mirror's name."""
 

@@ -13,7 +13,7 @@ from typing import Any
 from crescando.catalog import sequences
 from crescando.engine.functions import NAMES, plugins
 from crescando.engine.statement.functions import OPERATORS
-from crescando.errors import PredicateError
+from crescando.errors import PredicateError, nearest_name
 from crescando.expressions import functions as f
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.exact import fold
@@ -104,6 +104,17 @@ def _builder(name: str) -> tuple[int, int, Callable[..., Expr]] | None:
     if function := plugins.named(name):
         return *OPERATORS[function.operator].arity, partial(call, plugins.PREFIX + name)
     return None
+
+
+def _unknown_function(name: str) -> str:
+    documented = (each for each, function in NAMES.items() if function.parameters)
+    built_in = (each for each in (*_FUNCTIONS, *documented) if not each.endswith("_from"))
+    nearest = nearest_name(name, (*built_in, *plugins.CURRENT))
+    hint = f" (the most similar is {nearest})" if nearest else ""
+    return (
+        f"there is no function {name}(); correct the name{hint}, "
+        "or add a function plug-in with crescando.create_function() or a package"
+    )
 
 
 def is_built_in(name: str) -> bool:
@@ -256,11 +267,7 @@ class Translator:
             places = "queries, VALUES, the SET of UPDATE and, for nextval('name'), defaults"
             raise self.parsed.unsupported(node, f"{name}() is supported only in {places}")
         if (builder := _builder(name)) is None:
-            documented = (each for each, function in NAMES.items() if function.parameters)
-            known = ", ".join(
-                sorted(each for each in (*_FUNCTIONS, *documented) if not each.endswith("_from"))
-            )
-            raise self._error(node, f"there is no function {name}(); the functions are {known}", "42883")
+            raise self._error(node, _unknown_function(name), "42883")
         min_args, max_args, build = builder
         if not min_args <= len(args) <= max_args:
             wanted = str(min_args) if min_args == max_args else f"{min_args} to {max_args}"

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from crescando.catalog.access import EVERYONE, OWN, OWNER, acl_of, with_acl
 from crescando.catalog.constraints import Constraint
 from crescando.catalog.names import (
+    CALLED_PLUGINS,
     FORMER_SOURCES,
     INVOKER,
     READ_AS_OWNER,
@@ -107,8 +108,7 @@ class ArrivingView(NamedTuple):
     def entry(self, mirror: str) -> TableSchema:
         """Return its catalog entry in a mirror."""
         view, options = self.definition.with_ids(0), {SOURCE_VIEW: mirror, SOURCE_VERSION: self.version}
-        if caveats := dict(view.options).get(SOURCE_CAVEATS):
-            options[SOURCE_CAVEATS] = caveats
+        options |= {name: value for name, value in view.options if name in (SOURCE_CAVEATS, CALLED_PLUGINS)}
         if self.read_as_owner:
             options[READ_AS_OWNER] = json.dumps(list(self.read_as_owner))
         if self.description:

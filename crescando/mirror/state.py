@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.catalog.names import (
+    CALLED_PLUGINS,
     FOLLOWED,
     INVOKER,
     MIRROR_ENTRY,
@@ -209,7 +210,12 @@ def end_mirror(store: Session, name: str) -> None:
                 x for x in tables if is_generated_view(x) and not dependent_views(catalog.values(), x.name)
             ]
             kept = [
-                replace(x, options=(INVOKER,) * (INVOKER in x.options)) for x in tables if x not in dropped
+                replace(
+                    x,
+                    options=tuple(each for each in x.options if each == INVOKER or each[0] == CALLED_PLUGINS),
+                )
+                for x in tables
+                if x not in dropped
             ]
             with link.locking([state, *tables]) as owner:
                 link.publish(owner, kept, sorted(each.id for each in (state, *dropped)), [])

@@ -21,6 +21,7 @@ from crescando.errors import RefusedError, StatementError
 from crescando.query.bind.binder import QueryBinder, bind
 from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
 from crescando.query.bind.translate import output_name
+from crescando.query.bind.view_functions import ViewFunctionError
 from crescando.query.execute.analytic.compiler import CompiledQuery, QueryCompiler
 from crescando.query.logical.plan import Field
 from crescando.query.typer import TypedColumn, Typing
@@ -59,14 +60,16 @@ def with_source_renamed(
     try:
         expected = _meaning(view, before)
         rewriter = _Rewriter(view, before, old, new)
+    except ViewFunctionError as error:
+        raise _refusal(old, str(error)) from None
     except StatementError as error:
-        raise _refusal(view, old, f"is invalid ({error})") from None
+        raise _refusal(old, f"view {view.name!r} is invalid ({error}); drop that view first") from None
     for candidate in rewriter.candidates():
         with suppress(StatementError):
             if _meaning(candidate, after) == expected:
                 names = dict(zip(old.column_names, new.column_names, strict=True))
                 return replace(candidate, originals=after_rename(view.originals, old.name, new.name, names))
-    raise _refusal(view, old, "would change its meaning")
+    raise _refusal(old, f"view {view.name!r} would change its meaning; drop that view first")
 
 
 def _meaning(view: TableSchema, catalog: Catalog) -> object:
@@ -74,11 +77,9 @@ def _meaning(view: TableSchema, catalog: Catalog) -> object:
     return program.sql, [each.schema.id for each in program.extracts]
 
 
-def _refusal(view: TableSchema, source: TableSchema, problem: str) -> RefusedError:
+def _refusal(source: TableSchema, reason: str) -> RefusedError:
     return RefusedError(
-        f"{source.name!r} and its columns cannot be renamed, because view {view.name!r} {problem}; "
-        "drop that view first",
-        sqlstate="2BP01",
+        f"{source.name!r} and its columns cannot be renamed, because {reason}", sqlstate="2BP01"
     )
 
 

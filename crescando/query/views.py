@@ -11,7 +11,15 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.catalog.access import with_initial_access
-from crescando.catalog.names import FORMER_SOURCES, GAP, SOURCE_KEY, SOURCE_VERSION, SOURCE_VIEW, SUSPENDED
+from crescando.catalog.names import (
+    CALLED_PLUGINS,
+    FORMER_SOURCES,
+    GAP,
+    SOURCE_KEY,
+    SOURCE_VERSION,
+    SOURCE_VIEW,
+    SUSPENDED,
+)
 from crescando.catalog.namespaces import located
 from crescando.catalog.originals import Original
 from crescando.catalog.user_types import EnumType
@@ -23,6 +31,7 @@ from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTabl
 from crescando.expressions.expression import ColumnName, resolve
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened
+from crescando.query.bind.view_functions import with_signatures
 from crescando.query.cut import plan_select
 from crescando.query.describe import describe
 from crescando.query.execute.analytic.compiler import QueryCompiler
@@ -184,7 +193,7 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], que
         program = QueryCompiler({}).program(bind(inner, visible))
     if _needs_duckdb(context):
         check_program(program)
-    return view
+    return with_signatures(view, inner.tree)
 
 
 def _needs_duckdb(context: PlanContext) -> bool:
@@ -242,10 +251,10 @@ def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> Tab
         columns = view.columns  # Another type needs a new id, and ids must ascend.
     # A view that has arrived from a source becomes a local one, which its follower leaves alone.
     of_source = SOURCE_VIEW, SOURCE_VERSION, SOURCE_KEY, SUSPENDED, GAP, FORMER_SOURCES
-    options = tuple(each for each in old.options if each[0] not in of_source)
+    options = tuple(each for each in old.options if each[0] not in (*of_source, CALLED_PLUGINS))
     return replace(
         old,
-        options=options,
+        options=(*options, *view.options),
         columns=columns,
         view=view.view,
         view_sources=view.view_sources,

@@ -12,6 +12,7 @@ from functools import lru_cache
 
 from crescando.catalog.sources import READERS_ZONE
 from crescando.client.execution.dispatcher import Catalog
+from crescando.query.bind.view_functions import require_signatures
 from crescando.query.logical.errors import NESTING_MAX, ViewError, naming_errors
 from crescando.schema import TableSchema
 from crescando.sql.bytea_output import with_session_output
@@ -87,5 +88,6 @@ def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalo
     """
     inner = ViewCatalog(view, catalog)
     with naming_errors(view):
+        require_signatures(view)
         query = with_session_output(_in_session_zone(view.view))
         yield _parse(with_reader_values(query, inner.root)), inner
