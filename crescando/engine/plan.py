@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions.plugins import has_call
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of as columns_of
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
@@ -280,6 +281,8 @@ def _computed_paths(conjuncts: tuple[Term, ...]) -> tuple[ComputedPath, ...]:
         and not term.type.is_textual
         and columns_of(term)
         and not any(parameter.many for parameter in parameters_in((term,)))
+        # A path is computed on all rows, but the other conjuncts may guard a function plug-in.
+        and (len(indexes) == len(conjuncts) or not has_call([term]))
     ]
     return tuple(
         ComputedPath(term, comparisons, _without(conjuncts, indexes), conjuncts)

@@ -410,4 +410,6 @@ def test_nodes_run_an_installed_package(package, tmp_path, monkeypatch):
                 with pytest.raises(CrescandoError, match=f"function plug-in {name!r} {problem}") as caught:
                     store.sql(sql)
                 assert caught.value.sqlstate == ("38000" if name == "inverse" else "42883")
+        with pytest.raises(ReadFailedError, match=r"by zero \(key \(\d+,\)\)"):
+            store.sql("SELECT sum(inverse(id - id)) FROM t")
         assert store.sql("DELETE FROM t WHERE id > 0 AND inverse(id) > 0.3").affected == 3

@@ -27,8 +27,8 @@ from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, w
 from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.aggregate import column_bytes
+from crescando.engine.read_failures import failed_at
 from crescando.engine.statement.ranges import intersect
-from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column, Shape, decode_parameters, encode_parameters
 from crescando.errors import (
     ClosedError,
@@ -529,7 +529,7 @@ class _PartReader:
         if not isinstance(answer, PinFault):
             raise InvariantError(f"{owner} returned {answer!r} instead of rows")
         if answer.kind == "read":
-            raise read_failed(answer.text, f" (smallest key {answer.key!r})")
+            raise failed_at(self._shape, answer.text, answer.key)
         if answer.kind == "invalid":
             raise StatementError(f"{owner}: {answer.text}")
         self._is_busy = answer.kind == "busy"

@@ -8,6 +8,7 @@ A failure such as division by zero is a per-row value, so results do not depend 
 
 - AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, and OR the maximum in FALSE < ERROR < UNKNOWN < TRUE.
 - Any other operator yields ERROR if an argument does; CASE considers only the arguments that the row reaches.
+- COALESCE ignores an argument that calls a function plug-in in the rows that do not reach it (`selective`).
 - A strict operator yields NULL for a NULL argument, and can fail only on rows whose arguments are all known.
 
 `engine/scalar/` implements the same rules for single rows.
@@ -46,6 +47,7 @@ from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.intervals import Spans, canonical_intervals, compared_intervals
 from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.selective import on_rows
 from crescando.engine.expressions.slices import read_numbers
 from crescando.engine.expressions.strings import format_value, parse_string
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
@@ -60,6 +62,7 @@ from crescando.engine.expressions.values import (
     recode,
 )
 from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions.plugins import calls_last, has_call
 from crescando.engine.functions.vectors import cached, completed, map_distinct, on_columns
 from crescando.engine.guard import IS_DIVISIBLE
 from crescando.engine.statement.functions import LOOKUP, Cause
@@ -241,8 +244,8 @@ def _junction(terms: tuple[Term, ...], frame: RowFrame, *, dominant: bool) -> Va
     unknown: Any = np.zeros(1, np.bool_)
     error: Errors | None = None
 
-    for term in terms:
-        value = evaluate(term, frame)
+    for term in calls_last(terms):
+        value = on_rows(evaluate, term, frame, ~decided) if has_call([term]) else evaluate(term, frame)
         hit = value.data if dominant else ~value.data
         null = None if value.valid is None else ~value.valid
         if value.error is not None:
@@ -265,6 +268,11 @@ def _junction(terms: tuple[Term, ...], frame: RowFrame, *, dominant: bool) -> Va
         if not error.any():
             error = None
     return Value(BOOL, decided if dominant else ~decided, valid, error)
+
+
+def _operand(term: Term, frame: RowFrame, is_needed: Mask) -> Value:
+    """Evaluate an operand whose value matters only in some rows."""
+    return on_rows(evaluate, term, frame, is_needed) if has_call([term]) else evaluate(term, frame)
 
 
 def _binary(term: Apply, values: list[Value]) -> Value:
@@ -394,7 +402,7 @@ def _coalesce(term: Apply, frame: RowFrame) -> Value:
     error: Errors | None = None
     merger = _BranchMerger(term.type)
     for argument in term.args:
-        value = evaluate(argument, frame)
+        value = _operand(argument, frame, undecided)
         error = merge_errors(error, value.error)
         merger.select(undecided if value.valid is None else undecided & value.valid, value)
         undecided = np.zeros(1, np.bool_) if value.valid is None else undecided & ~value.valid
@@ -452,14 +460,15 @@ def _case(term: Apply, frame: RowFrame) -> Value:
     failed: Errors = np.zeros(frame.n_rows, np.uint8)
     merger = _BranchMerger(term.type)
     for condition, branch in zip(term.args[:-1:2], term.args[1:-1:2], strict=True):
-        value = evaluate(condition, frame).broadcast(frame.n_rows)
+        value = _operand(condition, frame, undecided).broadcast(frame.n_rows)
         if value.error is not None:
             failed = np.where(undecided, value.error, failed)
             undecided = undecided & (value.error == 0)
         is_true = value.data if value.valid is None else value.data & value.valid
-        merger.select(undecided & is_true, evaluate(branch, frame))
+        is_chosen = undecided & is_true
+        merger.select(is_chosen, _operand(branch, frame, is_chosen))
         undecided = undecided & ~is_true
-    merger.select(undecided, evaluate(term.args[-1], frame))
+    merger.select(undecided, _operand(term.args[-1], frame, undecided))
     found = merger.value()
     found.error = merge_errors(found.error, failed if failed.any() else None)
     return found

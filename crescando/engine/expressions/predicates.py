@@ -21,6 +21,7 @@ from crescando.engine.columns.dictionary import unify_equality, unify_order
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value, broadcast_array
+from crescando.engine.functions.plugins import has_call
 from crescando.engine.statement.shape import Apply, Term
 
 ROWS_MIN = 256
@@ -51,6 +52,8 @@ _FLOAT = {
 def is_fused(terms: Sequence[Term], n_rows: int) -> bool:
     """Return whether numexpr evaluates a conjunction on a given number of rows."""
     if n_rows < ROWS_MIN or (n_rows > ROWS_MAX and kernels.active() != "numpy"):
+        return False
+    if has_call(terms):  # numexpr needs each operand on all rows.
         return False
     leaves = list(_leaves(terms))
     return len(leaves) > 1 and any(isinstance(leaf, Apply) and _is_comparison(leaf) for leaf in leaves)

@@ -41,7 +41,14 @@ def name_of(op: str) -> str:
 
 def has_call(terms: Iterable[Term | None]) -> bool:
     """Return whether some expressions call a function plug-in."""
+    if not CURRENT:  # The evaluators check each conditional operand, and most processes have no plug-in.
+        return False
     return any(isinstance(each, Apply) and (is_plugin(each.op) or has_call(each.args)) for each in terms)
+
+
+def calls_last(terms: Iterable[Term]) -> Iterable[Term]:
+    """Order the operands of AND or OR so that the others can spare a function plug-in some rows."""
+    return sorted(terms, key=lambda each: has_call([each])) if CURRENT else terms
 
 
 def add(function: Function) -> None:

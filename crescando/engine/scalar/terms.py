@@ -16,6 +16,7 @@ from operator import itemgetter
 from typing import Any
 
 from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions.plugins import calls_last, has_call
 from crescando.engine.scalar.operators import (
     Operator,
     canonical,
@@ -69,11 +70,14 @@ def prepare_term(term: Term, column_index: Mapping[int, int]) -> Prepared:
         assert isinstance(keys, Parameter)
         assert isinstance(values, Parameter)
         return _lookup(prepare_term(key, column_index), keys.index, values.index)
-    arguments = [prepare_term(argument, column_index) for argument in term.args]
     if term.op in ("and", "or"):
-        return _junction(arguments, dominant=term.op == "or")
+        operands = [prepare_term(each, column_index) for each in calls_last(term.args)]
+        return _junction(operands, dominant=term.op == "or")
+    arguments = [prepare_term(argument, column_index) for argument in term.args]
     if term.op == "case":
         return _case(arguments, [argument.type for argument in term.args], term.type)
+    if term.op == "coalesce" and has_call(term.args):
+        return _coalesce(term, arguments)
     return _strict(term, arguments)
 
 
@@ -145,6 +149,20 @@ def _junction(arguments: list[Prepared], *, dominant: bool) -> Prepared:
             elif type(value) is Cause:
                 result = smallest_cause((result, value))
         return result
+
+    return run
+
+
+def _coalesce(term: Apply, arguments: list[Prepared]) -> Prepared:
+    """Skip the arguments that call a function plug-in once an earlier one is not NULL."""
+    function, are_lazy = operator_for(term), [has_call([each]) for each in term.args]
+
+    def run(row: Sequence[Any], parameters: Sequence[Any]) -> Any:
+        values: list[Any] = []
+        for argument, is_lazy in zip(arguments, are_lazy, strict=True):
+            is_skipped = is_lazy and any(each is not None for each in values)
+            values.append(None if is_skipped else argument(row, parameters))
+        return smallest_cause(values) or function(*values)
 
     return run
 

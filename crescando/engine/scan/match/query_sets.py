@@ -18,6 +18,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import RowFrame, RowSource
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.functions.plugins import has_call
 from crescando.engine.kernels.comparing import OR_BEGIN, Encoded, select
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match import operands, programs
@@ -92,10 +93,11 @@ class QuerySets:
         """Put each conjunct into the program, unless checking it on the surviving pairs is cheaper."""
         compiler, n = ProgramCompiler(self._registry, group.constants), group.constants.n
         conjuncts = group.plan.conjuncts
+        # A program calls a function plug-in on all rows, which pays only if operations share the results.
         strategies = {
             i: x
             for i, term in enumerate(conjuncts)
-            if programs.is_small(term) and (x := compiler.strategy(term))
+            if programs.is_small(term) and (n > 1 or not has_call([term])) and (x := compiler.strategy(term))
         }
         total = sum([each.cost for each in strategies.values()])
         if len(strategies) == len(conjuncts) and total * self._table.n_stored <= SAMPLING_NS * len(conjuncts):

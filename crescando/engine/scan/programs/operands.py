@@ -15,6 +15,7 @@ from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value
+from crescando.engine.functions.plugins import calls_last, has_call
 from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
 from crescando.engine.kernels import program_format as ops
@@ -166,7 +167,7 @@ class OperandEmitter:
     def keep(self, conjuncts: Iterable[Term]) -> None:
         """Drop the rows on which a conjunct is not true. Those that need the evaluator come last."""
         left, own = list[Term](), list[Term]()
-        for term in flattened(conjuncts, "and"):
+        for term in calls_last(flattened(conjuncts, "and")):
             if self.differs(term):
                 own.append(term)
             elif n_nodes(term) <= NODES_MAX and (truth := self._truth(term)):
@@ -310,7 +311,11 @@ class OperandEmitter:
             return term
         arguments: list[Term] = []
         for each in term.args:
-            if isinstance(each, Apply) and (test := self._boolean(self._truth(each))):
+            if (
+                isinstance(each, Apply)
+                and not has_call([each])
+                and (test := self._boolean(self._truth(each)))
+            ):
                 arguments.append(ColumnRef(number := _FIRST_TEST - len(columns), DataType.BOOL))
                 columns[number] = test
             else:
@@ -411,6 +416,8 @@ class OperandEmitter:
     def _choice(self, term: Apply, *, allows_scales: bool = False) -> Operand | None:
         """Translate CASE or COALESCE. Only the branches of a summand may have different scales."""
         args, assembler = term.args, self.assembler
+        if has_call(args[1:]):  # A program computes every branch on all rows.
+            return None
         results = [*args[1::2], args[-1]] if term.op == "case" else args
         operands = self._numbers(results) or []
         if term.type.is_numeric:
@@ -477,6 +484,8 @@ class OperandEmitter:
         return Operand(truth.true.times(-1), self.assembler.either(*truth), DataType.BOOL, 0, 1)
 
     def _junction(self, term: Apply) -> Truth | None:
+        if term.op != "not" and has_call(term.args):  # The evaluator skips the rows that are decided.
+            return self._truth_of(memo) if (memo := self._memo(term)) else None
         found = []
         for each in term.args:
             if (truth := self._truth(each)) is None:

@@ -28,6 +28,7 @@ from crescando.engine.expressions.grouping import TOO_MANY_GROUPS, Grouping
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Errors, Value, empty, merge_errors, to_column
 from crescando.engine.fallible import fallible_parts
+from crescando.engine.functions.plugins import has_call
 from crescando.engine.parallel import SERIAL, Workers, workers_for
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.computed import variants
@@ -179,6 +180,8 @@ class Collector:
         has_distinct = any(each.function == "count_distinct" for each in shape.aggregates)
         if not (shape.group_by or has_distinct or self._top):  # Plain totals cost much less.
             n_matches_min /= 4
+        if has_call(self._terms):  # Sharing must not pass a function plug-in more rows than the pairs would.
+            n_matches_min = max(n_matches_min, block.n_rows)
         return bool(found.counts.sum() >= max(n_matches_min, 1)) and self._has_shared_outputs
 
     def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value
+from crescando.engine.functions.plugins import has_call
 from crescando.expressions.expression import Expr, Ordering
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.members import Members
@@ -79,10 +81,10 @@ class Arguments:
         self, evaluate: Callable[[TypedExpression, VectorRows], Value], typed: TypedExpression
     ) -> Value:
         """Evaluate an expression, which may fail in the rows that FILTER rejects. That is rare."""
-        try:
+        if self.is_kept is None:
             return evaluate(typed, self._rows)
-        except DeclinedError:
-            if self.is_kept is None:
-                raise
+        if not has_call([typed.term]):  # A function plug-in may be expensive on the rejected rows.
+            with suppress(DeclinedError):
+                return evaluate(typed, self._rows)
         kept = evaluate(typed, self._rows.take(self.is_kept.nonzero()[0]))
         return padded(kept, np.where(self.is_kept, self.is_kept.cumsum() - 1, -1))

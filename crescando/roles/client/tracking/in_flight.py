@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from crescando.engine.base import Failed
-from crescando.engine.statement.row_errors import read_failed
+from crescando.engine.read_failures import failed_at
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError
@@ -138,7 +138,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
             positions = ()
         if self.failures:
             first = min(self.failures, key=lambda failed: (_key_order(failed.key), failed.text))
-            raise read_failed(first.text, f" (smallest key {first.key!r})")
+            raise failed_at(self.request.shape, first.text, first.key)
         if self.is_read:
             return MultiPartRead(lowest, tuple(self.pages), tuple(self.groups), positions)
         return WriteOutcome(lowest, tuple(self.counts))

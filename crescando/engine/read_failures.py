@@ -1,0 +1,16 @@
+"""The error of a read that has failed on a stored row."""
+
+from __future__ import annotations
+
+from crescando.engine.functions.plugins import has_call
+from crescando.engine.statement.row_errors import read_failed
+from crescando.engine.statement.shape import Shape
+from crescando.engine.validate import terms_of
+from crescando.errors import ReadFailedError
+
+
+def failed_at(shape: Shape, cause: str, key: tuple[object, ...]) -> ReadFailedError:
+    """Return the error for the smallest failing key that the scans have reached."""
+    # A plug-in's failure ends a scan early, so a row with a smaller key may fail too, for any cause.
+    label = "key" if has_call(terms_of(shape)) else "smallest key"
+    return read_failed(cause, f" ({label} {key!r})")
