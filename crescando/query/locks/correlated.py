@@ -113,9 +113,7 @@ def _uses(
     """Yield each use of a locking query below this one, with its outer rows."""
     source = query.pipeline.source
     rows = rows.filtered(query.pipeline.row_filter)
-    terms = [
-        term for each in plan.operators(query.root) if isinstance(each, plan.Unary) for term in each.terms()
-    ]
+    terms = [term for each in query.operators if isinstance(each, plan.Unary) for term in each.terms()]
     children = [*_source_children(source, rows), *((x, rows.joined(source)) for x in _subqueries(terms))]
     for child, enclosing in children:
         if child not in seen and locking_queries(child):

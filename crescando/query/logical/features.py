@@ -119,7 +119,7 @@ _COLUMNS = plan.Field, plan.Output, plan.Aggregation
 
 def features(query: plan.Query) -> set[Feature]:
     """Return those of a query itself, without those of the queries that it reads."""
-    found = set(map(feature_of, plan.operators(query.root)))
+    found = set(map(feature_of, query.operators))
     found.update([_of_operand(each) for each in query.operands if type(each) not in _COLUMNS])
     return found
 

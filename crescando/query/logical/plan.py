@@ -557,6 +557,7 @@ class Query(Struct, eq=False):
     column_names: frozenset[str] = frozenset()
     """For the outermost query, the names that would refer to a column of exactly that name."""
     _pipeline: Pipeline | None = None
+    _operators: Sequence[Operator] | None = None
     _operands: Sequence[Operand] | None = None
 
     def __repr__(self) -> str:
@@ -565,15 +566,16 @@ class Query(Struct, eq=False):
     def rewrite(self, root: Operator) -> None:
         """Replace the operators for all uses of the query."""
         if root is not self.root:
-            self.root, self._pipeline, self._operands = root, None, None
+            self.root, self._pipeline, self._operators, self._operands = root, None, None, None
 
     def forget_operands(self) -> None:
         """Derive the `operands` again, because a subquery now uses other outer columns."""
-        self._operands = None
+        if self._operands and Subquery in map(type, self._operands):
+            self._operands = None
 
     def with_root(self, root: Operator) -> Query:
         """Return a copy with other operators."""
-        return replace(self, root=root, _pipeline=None, _operands=None)
+        return replace(self, root=root, _pipeline=None, _operators=None, _operands=None)
 
     @property
     def names(self) -> list[str]:
@@ -587,10 +589,17 @@ class Query(Struct, eq=False):
             self._pipeline = Pipeline(self.root)
         return self._pipeline
 
+    @property
+    def operators(self) -> Sequence[Operator]:
+        """Its own operators, each after its inputs."""
+        if self._operators is None:
+            self._operators = operators(self.root)
+        return self._operators
+
     def terms(self) -> list[Expr]:
         """Return the expressions of its own operators."""
         found: list[Expr] = []
-        for each in reversed(operators(self.root)):
+        for each in reversed(self.operators):
             found += each.terms()
         return found
 

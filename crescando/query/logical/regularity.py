@@ -65,7 +65,7 @@ def has_regular_calls(query: plan.Query) -> bool:
 def is_grouped_properly(query: plan.Query, groups: plan.GroupBy) -> bool:
     """Return whether each expression above the groups has one value per group."""
     keys = {identity_of(walk.without_aliases(each)) for each in groups.terms()}
-    operators, outer = plan.operators(query.root), walk.fields(query.outer)
+    operators, outer = query.operators, walk.fields(query.outer)
     above = (term for each in operators[operators.index(groups) + 1 :] for term in each.terms())
     return not groups.infers_keys and all(_depends_on(x, keys, outer, has_groups=True) for x in above)
 

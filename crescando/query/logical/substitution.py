@@ -15,8 +15,9 @@ _WITH_FURTHER_USES = {plan.SubqueryScan, plan.SetOperation, plan.With, plan.Join
 
 def used_fields(query: plan.Query) -> list[plan.Field]:
     """Return the columns that a query uses, in its own expressions or in the queries that it encloses."""
-    terms = query.terms()
-    for operator in plan.operators(query.root):
+    query.forget_operands()
+    terms: list[Expr] = []
+    for operator in query.operators:
         if type(operator) not in _WITH_FURTHER_USES:
             continue
         match operator:
@@ -31,7 +32,7 @@ def used_fields(query: plan.Query) -> list[plan.Field]:
                 terms += (plan.Reference(each, query.location) for each in sides)
     if not query.pipeline.project:
         terms += (plan.Reference(each, query.location) for each in query.root.columns())
-    return [each for each in plan.operands(terms) if isinstance(each, plan.Field)]
+    return [x for x in dict.fromkeys([*query.operands, *plan.operands(terms)]) if type(x) is plan.Field]
 
 
 def refresh(query: plan.Query) -> plan.Query:
@@ -45,7 +46,6 @@ def refresh(query: plan.Query) -> plan.Query:
 
     if any(marked(each) is not each for each in walk.leaves(query.root)):
         query.rewrite(walk.transformed(query.root, marked))
-    query.forget_operands()
     own = set(query.pipeline.source.columns())
     query.outer = [plan.Reference(each, query.location) for each in used_fields(query) if each not in own]
     return query

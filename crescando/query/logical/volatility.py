@@ -70,7 +70,7 @@ def is_repeatable(query: plan.Query) -> bool:
 
     Random values that are only returned do not count, since those of a discarded result are never seen.
     """
-    clauses = [each for each in plan.operators(query.root) if not isinstance(each, plan.Project)]
+    clauses = [each for each in query.operators if not isinstance(each, plan.Project)]
     if are_volatile([term for each in clauses for term in each.terms()]):
         return False
     return not has_effect(query) and not any(map(is_volatile, walk.children(query)))

@@ -38,7 +38,7 @@ def leaves(root: plan.Operator) -> list[plan.Leaf]:
 
 def scans(root: plan.Query) -> list[plan.Scan]:
     """Return the scans of tables at any depth."""
-    return [leaf for each in queries(root) for leaf in leaves(each.root) if isinstance(leaf, plan.Scan)]
+    return [leaf for each in queries(root) for leaf in each.operators if type(leaf) is plan.Scan]
 
 
 def transformed(root: plan.Operator, convert: Callable[[plan.Operator], plan.Operator]) -> plan.Operator:
@@ -136,7 +136,7 @@ def fields(expressions: Iterable[Expr]) -> set[plan.Field]:
 def children(query: plan.Query) -> list[plan.Query]:
     """Return the queries whose rows a query reads directly."""
     found: list[plan.Query] = []
-    for leaf in leaves(query.pipeline.source):
+    for leaf in query.operators:
         if type(leaf) is plan.SetOperation:
             found += leaf.operands
         elif type(leaf) is plan.SubqueryScan:

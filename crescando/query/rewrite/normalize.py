@@ -218,7 +218,9 @@ def drop_null_matches(join: plan.Join) -> plan.Join:
         return join
     not_null = {each.name for each in table.schema.columns if not each.nullable}
     required = {field for field, name in zip(table.fields, table.names, strict=True) if name in not_null}
-    return replace(join, on=walk.conjunction([_without_nulls(x, required) for x in walk.tests_of(join)]))
+    tests = walk.tests_of(join)
+    kept = [_without_nulls(each, required) for each in tests]
+    return join if all(map(is_, tests, kept)) else replace(join, on=walk.conjunction(kept))
 
 
 def _without_nulls(condition: Expr, required: set[plan.Field]) -> Expr:

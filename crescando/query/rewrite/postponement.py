@@ -388,7 +388,7 @@ class _Builder:
         found: list[plan.Subquery] = []
         for level in levels:
             may_be_empty = not isinstance(level.pipeline.source, plan.OneRow)
-            for operator in plan.operators(level.root):
+            for operator in level.operators:
                 is_conditional = may_be_empty and isinstance(operator, plan.Project)
                 for term in operator.terms():
                     found += _conditional_subqueries(term, is_conditional=is_conditional)
@@ -466,7 +466,7 @@ class _Builder:
         pipeline = query.pipeline
         movable = [pipeline.project, pipeline.row_filter if filters_late else None]
         terms, fixed = list[Expr](), list[Expr]()
-        for operator in plan.operators(query.root):
+        for operator in query.operators:
             (terms if operator in movable else fixed).extend(operator.terms())
         operands = [each for term in terms for each in _operands(term) if not is_effect(each)]
         early = [*fixed, *(term for each in operands for term in plan.arguments(each))]

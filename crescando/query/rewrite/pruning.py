@@ -134,9 +134,7 @@ def _needed(query: plan.Query, used: Collection[int], typing: Typing) -> list[in
     wanted.update(each for each in outputs if _affects_rows(each))
     if pipeline.aggregate and not pipeline.aggregate.keys and not any(map(_has_aggregate, wanted)):
         wanted.update([each for each in outputs if _has_aggregate(each)][:1])  # It makes the query one group.
-    clauses = [
-        term for each in plan.operators(query.root) if each is not pipeline.project for term in each.terms()
-    ]
+    clauses = [term for each in query.operators if each is not pipeline.project for term in each.terms()]
     aliases = set(plan.operands([*clauses, *(each.term for each in wanted)]))
     return [at for at, each in enumerate(outputs) if each in wanted or each in aliases]
 

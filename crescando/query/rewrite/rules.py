@@ -149,16 +149,14 @@ def _run(when: Pass, root: plan.Query, queries: Sequence[plan.Query], typing: Ty
     for query in queries:
         if when is Pass.OUTWARDS:
             refresh(query)  # Its subqueries have changed.
-        is_select, operators = False, plan.operators(query.root)
+        is_select = False
         for rule in rules:
             if rule.needs_select and not (is_select := is_select or _is_ordinary_select(query)):
                 continue
-            if query.root is not operators[-1]:
-                operators = plan.operators(query.root)
             if observer is None:
-                _apply(rule, query, operators, typing)
+                _apply(rule, query, typing)
             else:
-                observer(rule, root, typing, partial(_apply, rule, query, operators, typing))
+                observer(rule, root, typing, partial(_apply, rule, query, typing))
 
 
 def _is_ordinary_select(query: plan.Query) -> bool:
@@ -168,16 +166,16 @@ def _is_ordinary_select(query: plan.Query) -> bool:
 _OPERANDS = get_args(plan.Operand)
 
 
-def _apply(rule: Rule, query: plan.Query, operators: Sequence[plan.Operator], typing: Typing | None) -> None:
+def _apply(rule: Rule, query: plan.Query, typing: Typing | None) -> None:
     """Apply a rule to all its subjects in one query, and derive again what depends on them."""
-    function, subject = rule.function, rule.subject
+    function, subject, before = rule.function, rule.subject, query.root
     if subject is plan.Query:
         function(query, typing)
     elif subject in _OPERANDS:
         for operand in query.operands:
             if type(operand) is subject:
                 function(operand)
-    elif any(isinstance(each, subject) for each in operators):
+    elif any(function(each) is not each for each in query.operators if isinstance(each, subject)):
         query.rewrite(walk.transformed(query.root, lambda x: function(x) if isinstance(x, subject) else x))
-    if typing is not None and query.root is not operators[-1]:
+    if typing is not None and query.root is not before:
         refresh(query)

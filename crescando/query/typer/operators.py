@@ -92,7 +92,7 @@ class Typing:
             columns = self.columns(pipeline.source.query)  # Parentheses leave constants adaptable.
         else:
             columns = list(map(self.of, pipeline.source.columns()))
-        for operator in plan.operators(query.root):
+        for operator in query.operators:
             match operator:
                 case plan.Filter():
                     self.conditions(operator.condition)
