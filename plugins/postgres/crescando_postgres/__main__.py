@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+
 from crescando_postgres import hangup
 
 # isort: split
@@ -37,6 +39,10 @@ _STORE_DESCRIPTORS = 128
 _SIGNALS = signal.SIGINT, signal.SIGTERM
 
 _log = logging.getLogger("crescando_postgres")
+
+_COLLECTOR_THRESHOLDS = 10_000, 200, 50
+"""Most new objects here belong to cached plans and survive. Traversing ten times as many at once, as
+`tune_interpreter` does, pauses a statement for about 60 ms."""
 
 
 def _count(text: str) -> int:
@@ -186,6 +192,7 @@ def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
         server.on_store_stopped = end
         async with server:
             crescando.tune_interpreter()
+            gc.set_threshold(*_COLLECTOR_THRESHOLDS)
             service.announce(announcement)
             await stopped
 
