@@ -30,7 +30,6 @@ from crescando.engine.columns.sort_keys import Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
 from crescando.engine.expressions import (
     decimals,
-    json_casts,
     predicates,
     printed,
     repeats,
@@ -47,7 +46,6 @@ from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.intervals import Spans, canonical_intervals, compared_intervals
 from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.selective import on_rows
 from crescando.engine.expressions.slices import read_numbers
 from crescando.engine.expressions.strings import format_value, parse_string
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
@@ -61,8 +59,9 @@ from crescando.engine.expressions.values import (
     new_dictionary,
     recode,
 )
-from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions import FUNCTIONS, json_casts
 from crescando.engine.functions.plugins import calls_last, has_call
+from crescando.engine.functions.selective import on_rows
 from crescando.engine.functions.vectors import cached, completed, map_distinct, on_columns
 from crescando.engine.guard import IS_DIVISIBLE
 from crescando.engine.statement.functions import LOOKUP, Cause
