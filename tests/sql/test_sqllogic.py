@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.query.execute.analytic import pushdown, terms
+from crescando.query.execute.analytic import terms
+from crescando.query.rewrite import pushdown
 from tests.scale import FULL, quick_cases
 from tests.sql.sqllogic import AFTER_REFUSAL, DIFFERENCES, corpus, run, sampled
 from tests.sql.sqllogic_format import Query, Statement, hashed, is_right, read_file
@@ -73,7 +74,9 @@ def test_planted_bugs_are_not_mistaken_for_differences(monkeypatch):
 
     arithmetic = terms.TermWriter._arithmetic
     monkeypatch.setattr(terms.TermWriter, "_arithmetic", lambda *args: arithmetic(*args).replace("//", "/"))
-    monkeypatch.setattr(pushdown, "_rejects_null", lambda term: True)
+    monkeypatch.setattr(
+        pushdown, "_filters_of", lambda query, _: list(filter(None, [query.pipeline.row_filter]))
+    )
     tally = run(records)
 
     assert (wrong_lines(tally), tally.not_run) == ([5, 6], {})
