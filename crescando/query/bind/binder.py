@@ -161,7 +161,9 @@ class QueryBinder:
             query = self._enclosed(node, self._query(node.this, scope), scope)
         else:
             query = self._values(node, scope) if node.key == "values" else self._set_operation(node, scope)
-            query = self._enclosed(node, query, scope) if any(map(node.args.get, _AROUND)) else query
+            if any(map(node.args.get, _AROUND)):
+                self._note_outer_uses(query, n_items, n_uses)
+                query = self._enclosed(node, query, scope)
         if clause:
             query.rewrite(With(query.root, common, bool(clause.args.get("recursive"))))
         if n_items:

@@ -286,3 +286,14 @@ def test_explain_analyze_runs_only_queries(store, dialect):
             assert session.sql(f"EXPLAIN ANALYZE {query}").rows()[-1][0].startswith("Total: 5 rows in ")
         with pytest.raises(CrescandoError, match="not supported for writes"):
             session.sql("EXPLAIN ANALYZE DELETE FROM shops")
+
+
+def test_a_sorted_set_operation_keeps_its_outer_columns_in_an_unused_with_query(store):
+    query = """
+        WITH unused AS (
+            SELECT (VALUES (t.shop) EXCEPT SELECT id FROM shops WHERE id = t.id ORDER BY 1 LIMIT 1) AS other,
+                (SELECT region FROM shops GROUP BY id LIMIT 1) AS region
+            FROM sales t WHERE price > 3)
+        SELECT count(*) FROM sales WHERE id BETWEEN 3 AND 9"""
+
+    assert store.sql(query).rows() == [(7,)]
