@@ -114,7 +114,7 @@ class Draft:
         self._update(Definitions(tables, changes.originals))
 
     def record_index(self, table: TableSchema) -> None:
-        """Give a table that the transaction has created a further index, without blocking."""
+        """Add an index to a table that the transaction has created, without blocking."""
         self._before_change(self.catalog.current()[table.name], table)
         self.catalog.annotate(table)
         self._rows.rebind(table)
