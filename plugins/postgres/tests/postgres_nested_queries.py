@@ -336,6 +336,8 @@ class Generator:
                 case _:
                     value = self._scalar_subquery(seen, "int", depth - 1)
                     value = f"coalesce({value}, {constant(rng, 'int')})" if self._chance(0.3) else value
+                    if self._chance(0.25):
+                        value += f" {rng.choice('+-')} {self._scalar_subquery(seen, 'int', 0)}"
                     test = f"{number} {rng.choice('=<>')} {value}"
             return f"({test} OR {self._test(own, outer, 0)})" if self._chance(0.25) else test
         if self._chance(0.12):
@@ -449,7 +451,10 @@ class Generator:
             grouping, grouped = self._grouping(key, own, outer)
             outputs = [self._of_group(grouped, own, kind, 0.2 if n else 0.9) for n, kind in enumerate(kinds)]
             if depth > 0 and kinds[1:] and self._chance(0.3):
-                outputs[-1] = self._scalar_subquery([key], kinds[-1], depth - 1)
+                seen = [key]
+                if self._chance(0.4):  # In the subquery, it is still an aggregate of this query.
+                    seen.append(Column(f"{rng.choice(['min', 'max'])}({self._column(own, 'int')})", "int"))
+                outputs[-1] = self._scalar_subquery(seen, kinds[-1], depth - 1)
             groups = f" GROUP BY {grouping}" + rng.choice(["", "", " HAVING count(*) > 1"])
         elif form == "total":
             outputs = [self._aggregate(own, kind) for kind in kinds]
