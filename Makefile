@@ -19,6 +19,10 @@ SQL_TESTS := tests/query tests/sql $(call SERVER_TESTS,binder correlated_keys cu
 	follow_functions follow_queries groups locked_rows long_lists mixed_types query_forms remainders reporting_forms \
 	resolution row_order spellings ties write_inputs writes)
 
+# A benchmark is a module or package of benchmarks/ that runs as a program.
+BENCHMARKS = $(sort $(patsubst benchmarks/%/__main__.py,%,$(wildcard benchmarks/*/__main__.py)) \
+	$(patsubst benchmarks/%.py,%,$(shell grep -l '^if __name__' benchmarks/*.py)))
+
 # The tests start hundreds of processes, which would each compile every module without cached bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
@@ -28,7 +32,9 @@ export PYTHONDONTWRITEBYTECODE :=
 ##@ Getting started
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  %-20s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z%-]+:.*## / {printf "  %-20s %s\n", $$1, $$2}' Makefile
+	@printf '\nSoaks\n'; $(PYTHON) -m tests.soaks
+	@printf '\nBenchmarks, described in docs/benchmarks.md\n'; echo ' ' $(BENCHMARKS:%=bench-%) | fmt -w 100
 
 demo: $(VENV)/.demo ## Compare ad hoc queries on real flights with SQLite, then run a failure drill
 	$(BIN)/python -m crescando demo
@@ -121,55 +127,8 @@ torture-hosts: $(READY) ## Cut, throttle, kill and replace hosts in network name
 torture-disk: $(READY) ## Kill durable stores and clusters, back up during DDL, and mount volumes late
 	$(BIN)/python -m tests.durability.torture
 
-DISK_SEEDS ?= 1000
-soak-disk: $(READY) ## Simulate power failures and failing disks (DISK_SEEDS=1000)
-	CRESCANDO_TEST_FULL=1 CRESCANDO_DISK_SEEDS=$(DISK_SEEDS) $(PYTEST) tests/durability/test_simulation.py
-
-OUTAGE_SEEDS ?= 2000
-soak-outages: $(READY) ## Simulate outages, slow links, clock steps and outdated cluster files (OUTAGE_SEEDS=2000)
-	$(BIN)/python -m crescando.testing soak --world outages --seeds $(OUTAGE_SEEDS)
-	$(BIN)/python -m tests.nodes.simulation.rosters 0 $(OUTAGE_SEEDS)
-
-SEEDS ?= 20000
-soak-order: $(READY) ## Simulate the ordering layer under faults (SEEDS=20000)
-	$(BIN)/python -m crescando.testing soak --world ecast --seeds $(SEEDS)
-
-TRANSACTION_SEEDS ?= 1000
-soak-transactions: $(READY) ## Simulate transactions and feeds under faults (TRANSACTION_SEEDS=1000)
-	$(BIN)/python -m crescando.testing soak --world transactions --seeds $(TRANSACTION_SEEDS)
-
-CONSTRAINT_SEEDS ?= 1000
-soak-constraints: $(READY) ## Simulate racing writes and loads on constrained tables (CONSTRAINT_SEEDS=1000)
-	$(BIN)/python -m crescando.testing soak --world constraints --seeds $(CONSTRAINT_SEEDS)
-
-LOCK_SEEDS ?= 1000
-soak-locks: $(READY) ## Simulate the row locks of two clients under faults (LOCK_SEEDS=1000)
-	$(BIN)/python -m crescando.testing soak --world locks --seeds $(LOCK_SEEDS)
-
-MIGRATION_SEEDS ?= 200
-soak-migrations: $(READY) ## Simulate transactions with DDL under faults (MIGRATION_SEEDS=200)
-	$(BIN)/python -m crescando.testing soak --world migrations --seeds $(MIGRATION_SEEDS)
-
-ROUNDS ?= 200
-soak-elastic: $(READY) ## Simulate a crash at each stage of each ring change (ROUNDS=200)
-	$(BIN)/python -m crescando.testing soak-elastic --rounds $(ROUNDS)
-
-ELASTIC_SEEDS ?= 2000
-soak-elastic-seeds: $(READY) ## Simulate clusters that grow, shrink and heal (ELASTIC_SEEDS=2000)
-	CRESCANDO_TEST_FULL=1 CRESCANDO_ELASTIC_SEEDS=$(ELASTIC_SEEDS) $(PYTEST) --timeout 0 tests/testing/simulation -k elastic
-
-soak-differential: $(READY) ## Compare random batches on every engine layout with SQLite
-	$(BIN)/python -m tests.engine.soak
-
-STATEMENTS ?= 20000
-soak-rewrites: kernels ## Compare nested statements with PostgreSQL, and count the rules (STATEMENTS=20000)
-	PYTHONPATH=plugins/postgres/tests $(BIN)/python -m tests.thresholds postgres_nested_queries --count $(STATEMENTS)
-
-soak-engine: $(READY) ## Check that memory stays flat during ten minutes of churn
-	$(BIN)/python -m tests.engine.churn
-
-soak-certificates: $(READY) ## Renew short-lived certificates under load for five minutes
-	$(BIN)/python -m tests.nodes.rotation
+soak-%: kernels ## Run one of the soaks listed below; SEEDS sets its size
+	$(BIN)/python -m tests.soaks $* $(SEEDS)
 
 exhaustive-scopes: $(READY) ## Explore every interleaving of small clusters (about 1.5 GB)
 	$(BIN)/python -m tests.testing.modelcheck.deeper_scopes
@@ -180,88 +139,14 @@ fuzz: $(READY) ## Send malformed frames to a local node
 slow-reader: $(READY) ## Check that a stalled client does not delay others
 	$(BIN)/python -m tests.nodes.slow_reader
 
-##@ Benchmarks (BENCH=--quick shortens a run)
+##@ Benchmarks
 
-bench: kernels ## Ordinary calls on the flights against DuckDB, SQLite, PostgreSQL and the last release
-	$(INSTALL) -e '.[bench-engine]'
-	$(BIN)/python -m benchmarks.application $(BENCH)
+bench: bench-application ## Compare ordinary calls with DuckDB, SQLite, PostgreSQL and an earlier release
 
-bench-dashboards: kernels ## A shuffled mix of dashboard statements on a live follower, against DuckDB and the source
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
-	$(BIN)/python -m benchmarks.dashboards $(BENCH)
-
-bench-refresh: kernels ## Viewers refresh one dashboard on a live follower at two sizes, against DuckDB and the source
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres matplotlib
-	$(BIN)/python -m benchmarks.refresh $(BENCH)
-
-bench-clusters: kernels ## CPU time per statement while a cluster grows to four nodes (BENCH=dashboards or tenants)
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
-	$(BIN)/python -m benchmarks.dashboards.clusters $(or $(BENCH),dashboards)
-
-bench-tenants: kernels ## The usage pages of a product with many tenants on a live follower, against DuckDB and the source
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
-	$(BIN)/python -m benchmarks.tenants $(BENCH)
-
-bench-apps: kernels ## The kinds of SQL that applications write on a live follower, against the indexed source
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
-	$(BIN)/python -m benchmarks.apps $(BENCH)
-
-bench-history: kernels ## Reads of one day, one parent key and the latest rows, with ten times the history
-	$(BIN)/python -m benchmarks.history $(BENCH)
-
-bench-shared: kernels ## Unplanned statements of many kinds, embedded and served, against DuckDB and PostgreSQL
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
-	$(BIN)/python -m benchmarks.shared $(BENCH)
-
-bench-joins: kernels ## The star schema and TPC-H queries against DuckDB
-	$(INSTALL) -e '.[bench-engine]'
-	$(BIN)/python -m benchmarks.joins $(BENCH)
-
-bench-functions: kernels ## Every function, operator and aggregate, and former cliffs, against DuckDB
-	$(INSTALL) -e '.[bench-engine]'
-	$(BIN)/python -m benchmarks.functions $(BENCH)
-
-bench-sql: kernels ## SQL against the table API, and CSV loading against DuckDB
-	$(BIN)/python -m benchmarks.sql $(BENCH)
-
-bench-engine: $(READY) ## Batches of reads and updates against Polars, SQLite and PostgreSQL
-	$(INSTALL) -e '.[bench-engine]'
-	$(BIN)/python -m benchmarks.engine $(BENCH)
-
-bench-order: $(READY) ## The ordering layer against other replicated logs
-	$(INSTALL) -e '.[bench]'
-	$(BIN)/python -m benchmarks.order $(BENCH)
-
-bench-paper: kernels ## The paper's experiments with plots, and its use case against PostgreSQL with two standbys
-	$(INSTALL) -e '.[bench-engine]'
-	$(BIN)/python -m benchmarks.paper $(BENCH)
-
-bench-durable: $(READY) ## Durable writes against SQLite and PostgreSQL, and reopening
-	$(INSTALL) -e '.[bench-engine]'
-	$(BIN)/python -m benchmarks.durable $(BENCH)
-
-bench-transactions: kernels ## Serializable transfers against PostgreSQL, and the cost of change feeds
-	$(INSTALL) -e '.[bench-engine]'
-	$(BIN)/python -m benchmarks.transactions $(BENCH)
-
-bench-oltp: kernels ## pgbench and sysbench through the PostgreSQL server, against PostgreSQL
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
-	$(BIN)/python -m benchmarks.oltp $(BENCH)
-
-bench-follow: kernels ## A follower's first copy, lag, backlog and statements, against its source PostgreSQL
-	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
-	$(BIN)/python -m benchmarks.follow $(BENCH)
-
-bench-constraints: kernels ## Batches of inserts with UNIQUE and FOREIGN KEY against the same without them
-	$(BIN)/python -m benchmarks.constraints $(BENCH)
-
-bench-spark: $(READY) ## Spark loads, extracts and queries against Parquet and PostgreSQL (requires Java 17)
-	$(INSTALL) -e '.[bench-spark]'
-	$(BIN)/python -m benchmarks.spark $(BENCH)
-
-bench-groups: $(READY) ## The group and site protocols against their papers' figures, in virtual time
-	$(INSTALL) matplotlib
-	$(BIN)/python -m benchmarks.groups $(BENCH)
+bench-%: kernels ## Run one of the benchmarks listed below; BENCH passes options, such as --help
+	$(if $(filter $*,$(BENCHMARKS)),,$(error there is no $@; the benchmarks are: $(BENCHMARKS)))
+	$(INSTALL) -e '.[bench,bench-engine,bench-spark]'
+	$(BIN)/python -m benchmarks.$* $(BENCH)
 
 cold-start: $(READY) ## Latency of a new process before its kernels are compiled
 	$(BIN)/python -m compileall -q crescando

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from benchmarks.cluster import TIMEOUT_S, Cluster
+from benchmarks.launched import TIMEOUT_S, Cluster
 from benchmarks.paper.plan import Plan
 from benchmarks.paper.workloads import LEVELS, WRITE, Tickets, Workload
 from benchmarks.report import progress

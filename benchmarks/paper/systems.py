@@ -23,7 +23,7 @@ import asyncpg
 import pyarrow as pa
 import pyarrow.csv
 
-from benchmarks.cluster import Cluster
+from benchmarks.launched import Cluster
 from benchmarks.oltp import ON_DISK
 from benchmarks.paper.statements import INDEXED, Statement
 from benchmarks.paper.workloads import PIECE_ROWS, create_tickets

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from benchmarks.cluster import ROUTERS, TIMEOUT_S, Cluster
+from benchmarks.launched import ROUTERS, TIMEOUT_S, Cluster
 from benchmarks.paper.plan import Plan
 from benchmarks.paper.scalability import USUAL_REPLICAS
 from benchmarks.paper.workloads import WRITE, Tickets, Workload

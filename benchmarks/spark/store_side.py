@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from benchmarks.cluster import TIMEOUT_S, Cluster
+from benchmarks.launched import TIMEOUT_S, Cluster
 from benchmarks.spark.side import KEY, Side
 
 if TYPE_CHECKING:

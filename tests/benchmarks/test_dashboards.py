@@ -3,7 +3,8 @@ from decimal import Decimal
 
 import pytest
 
-from benchmarks.dashboards import clusters, endurance, measure, overload, report
+from benchmarks import clusters
+from benchmarks.dashboards import endurance, measure, overload, report
 from benchmarks.dashboards.answers import are_same
 from benchmarks.dashboards.load import AD_HOC, DECK, decks, workload
 from benchmarks.dashboards.shop import Shop

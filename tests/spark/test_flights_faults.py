@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.cluster import Cluster
+from benchmarks.launched import Cluster
 from examples.spark_flights import ROOT
 from tests.nodes.clusters import until
 from tests.scale import full_only

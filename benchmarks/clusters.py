@@ -20,7 +20,6 @@ from typing import Any
 
 import duckdb
 
-from benchmarks.cluster import wait_until_quiet
 from benchmarks.dashboards import answers, load
 from benchmarks.dashboards.clients import Run, run, server_client
 from benchmarks.dashboards.measure import Figures
@@ -30,6 +29,7 @@ from benchmarks.dashboards.workload import Workload, for_peers
 from benchmarks.dashboards.writes import writing
 from benchmarks.follow.systems import TIMEOUT_S, Served, Source, running_source, server_in
 from benchmarks.kernels import wait_for_kernels
+from benchmarks.launched import wait_until_quiet
 from benchmarks.mixes import whole_decks
 from benchmarks.oltp import ON_DISK
 from benchmarks.peers.processes import HOST, Group, free_ports
@@ -184,8 +184,8 @@ def table(stages: dict[str, Figures]) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> dict[str, Figures]:
     """Run the benchmark, and print and return its results."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.dashboards.clusters", description=__doc__)
-    parser.add_argument("workload", choices=WORKLOADS)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.clusters", description=__doc__)
+    parser.add_argument("workload", nargs="?", choices=WORKLOADS, default="dashboards")
     parser.add_argument("--scale", type=float, default=1.0, help="the size of the tables")
     parser.add_argument("--seconds", type=float, default=15.0, help="how long a run begins new decks")
     parser.add_argument("--clients", type=int, default=64)
