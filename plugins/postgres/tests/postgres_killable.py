@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from crescando_postgres import __main__ as command
 from crescando_postgres import service
-from crescando_postgres.follow import pgoutput, stream
+from crescando_postgres.follow.connection import pgoutput, stream
 
 from crescando.durability import catalog, recovery
 from crescando.durability.journal import DiskJournal

@@ -7,9 +7,10 @@ from dataclasses import replace
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import Follower, FollowError, replication, snapshot, unfollow
-from crescando_postgres.follow.source import position_of
-from crescando_postgres.follow.values import convert
+from crescando_postgres.follow import Follower, FollowError, replication, unfollow
+from crescando_postgres.follow.changes.values import convert
+from crescando_postgres.follow.connection.source import position_of
+from crescando_postgres.follow.copying import snapshot
 from postgres_pair import TABLES, WAIT_S, rows
 
 import crescando

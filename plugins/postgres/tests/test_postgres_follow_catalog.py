@@ -5,8 +5,8 @@ import threading
 
 import psycopg
 import pytest
-from crescando_postgres.follow.driver import Address, Link
-from crescando_postgres.follow.publication import read_definitions
+from crescando_postgres.follow.connection.driver import Address, Link
+from crescando_postgres.follow.definitions.publication import read_definitions
 
 from tests.scale import scaled
 

@@ -7,11 +7,12 @@ from contextlib import suppress
 
 import psycopg
 import pytest
-from crescando_postgres.follow import acknowledgments, polling, stream
-from crescando_postgres.follow.contents import read_contents
-from crescando_postgres.follow.driver import Address, Link
-from crescando_postgres.follow.procedures import Procedures
-from crescando_postgres.follow.relations import read_relations
+from crescando_postgres.follow.connection import acknowledgments, stream
+from crescando_postgres.follow.connection.driver import Address, Link
+from crescando_postgres.follow.definitions import polling
+from crescando_postgres.follow.definitions.contents import read_contents
+from crescando_postgres.follow.definitions.procedures import Procedures
+from crescando_postgres.follow.definitions.relations import read_relations
 from postgres_pair import PARTED, TABLES
 
 from tests.scale import full_only, quick_cases

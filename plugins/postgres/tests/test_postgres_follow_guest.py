@@ -9,7 +9,9 @@ from itertools import cycle
 
 import psycopg
 import pytest
-from crescando_postgres.follow import Follower, acknowledgments, snapshot
+from crescando_postgres.follow import Follower
+from crescando_postgres.follow.connection import acknowledgments
+from crescando_postgres.follow.copying import snapshot
 from postgres_failover import Site
 from postgres_pair import TABLES, WAIT_S, served
 

@@ -7,7 +7,8 @@ import urllib.request
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import Follower, freshness
+from crescando_postgres.follow import Follower
+from crescando_postgres.follow.progress import freshness
 from postgres_pair import TABLES, WAIT_S, Pair, rows, served, warnings_of
 
 import crescando

@@ -6,7 +6,10 @@ import time
 from contextlib import closing, contextmanager
 
 import pytest
-from crescando_postgres.follow import Follower, invalidations, replication, snapshot, tracker
+from crescando_postgres.follow import Follower, replication
+from crescando_postgres.follow.copying import snapshot
+from crescando_postgres.follow.definitions import invalidations
+from crescando_postgres.follow.progress import tracker
 from postgres_pair import WAIT_S, Pair
 from postgres_source import SourceServer
 

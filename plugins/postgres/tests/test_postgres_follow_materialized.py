@@ -5,7 +5,8 @@ from contextlib import suppress
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import FollowError, memory_claims, verify
+from crescando_postgres.follow import FollowError, verify
+from crescando_postgres.follow.progress import memory_claims
 from postgres_pair import PARTED, TABLES, WAIT_S, Pair, rows, served, warnings_of
 
 import crescando

@@ -7,7 +7,8 @@ from random import Random
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import Follower, collations, source_settings, unfollow, verify
+from crescando_postgres.follow import Follower, unfollow, verify
+from crescando_postgres.follow.schema import collations, source_settings
 from postgres_pair import PARTED, WAIT_S, Pair, rows, warnings_of
 from postgres_source_strings import Queries, dashboard_statements, schema, shop
 

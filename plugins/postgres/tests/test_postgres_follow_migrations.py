@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 from crescando_postgres.follow import Follower, FollowError, verify
-from crescando_postgres.follow.contents import describe
-from crescando_postgres.follow.driver import Address, Link
-from crescando_postgres.follow.values import convert
+from crescando_postgres.follow.changes.values import convert
+from crescando_postgres.follow.connection.driver import Address, Link
+from crescando_postgres.follow.definitions.contents import describe
 from postgres_killable import serving
 from postgres_pair import PARTED, TABLES, WAIT_S, rows, served, warnings_of
 

@@ -5,8 +5,10 @@ from contextlib import closing
 
 import psycopg
 import pytest
-from crescando_postgres.follow import Follower, FollowError, driver, polling, replication
-from crescando_postgres.follow.timelines import UNKNOWN, has_forked
+from crescando_postgres.follow import Follower, FollowError, replication
+from crescando_postgres.follow.connection import driver
+from crescando_postgres.follow.connection.timelines import UNKNOWN, has_forked
+from crescando_postgres.follow.definitions import polling
 from postgres_failover import Site
 from postgres_pair import TABLES, UNMERGED, WAIT_S, rows, served, warnings_of
 

@@ -8,15 +8,9 @@ from random import Random
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import (
-    Follower,
-    FollowError,
-    acknowledgments,
-    driver,
-    follower,
-    verify,
-    versions,
-)
+from crescando_postgres.follow import Follower, FollowError, follower, verify
+from crescando_postgres.follow.connection import acknowledgments, driver
+from crescando_postgres.follow.definitions import versions
 from postgres_failover import SYNC_VERSION, Site
 from postgres_pair import WAIT_S, warnings_of
 

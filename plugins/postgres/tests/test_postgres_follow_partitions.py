@@ -6,7 +6,8 @@ import time
 
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import contents, verify
+from crescando_postgres.follow import verify
+from crescando_postgres.follow.definitions import contents
 from postgres_pair import PARTED, UNMERGED, Pair, rows, served
 
 import crescando

@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import FollowError, follower, placement, replication, verify
+from crescando_postgres.follow import FollowError, follower, replication, verify
+from crescando_postgres.follow.schema import placement
 from postgres_nested_queries import followed_differences
 from postgres_pair import Pair, rows, warnings_of
 

@@ -2,7 +2,7 @@
 
 import psycopg
 import pytest
-from crescando_postgres.follow import collations, mapping
+from crescando_postgres.follow.schema import collations, mapping
 from postgres_pair import rows, served, warnings_of
 
 from tests.scale import quick_cases

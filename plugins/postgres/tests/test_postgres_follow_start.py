@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from crescando_postgres.__main__ import main
 from crescando_postgres.follow import Follower, FollowError
-from crescando_postgres.follow.driver import Address
+from crescando_postgres.follow.connection.driver import Address
 from postgres_source import SourceServer
 from psycopg.conninfo import conninfo_to_dict
 

@@ -14,8 +14,8 @@ import crescando
 from crescando.cluster.service_monitor import Family, Figure, Service, ServiceMonitor
 from crescando_postgres.activity.backends import ACTIVE, STATES, Backends
 from crescando_postgres.activity.views import wait_event
-from crescando_postgres.follow.freshness import all_statuses
-from crescando_postgres.follow.gate import is_copying
+from crescando_postgres.follow.progress.freshness import all_statuses
+from crescando_postgres.follow.progress.gate import is_copying
 from crescando_postgres.follow.status import State
 
 STALL_S = 10.0

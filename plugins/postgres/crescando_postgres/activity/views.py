@@ -15,7 +15,7 @@ from crescando_postgres.auth import USER, without_password
 from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.freshness import all_statuses
+from crescando_postgres.follow.progress.freshness import all_statuses
 from crescando_postgres.follow.status import statuses
 from crescando_postgres.session.state import SessionState
 from crescando_postgres.types import table_oid

@@ -14,7 +14,7 @@ from crescando.schema import TableSchema
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.entries import Entry, Part
 from crescando_postgres.catalog.relations import RELATIONS, Relation, Row
-from crescando_postgres.follow.description import as_described
+from crescando_postgres.follow.schema.description import as_described
 from crescando_postgres.types import table_oid
 
 _SNAPSHOTS_MAX = 8

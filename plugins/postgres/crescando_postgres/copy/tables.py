@@ -11,7 +11,7 @@ from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.search_path import Name, SearchPath
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.gate import awaiting_copy
+from crescando_postgres.follow.progress.gate import awaiting_copy
 
 LEASE_S = 600.0
 """The lease of a load or a pin, and so the longest pause that a client may make in a large COPY."""

@@ -1,4 +1,19 @@
-"""Keeps tables of a store equal to those of a PostgreSQL publication."""
+"""Keeps tables of a store equal to those of a PostgreSQL publication.
+
+Read `follower` first, for the life cycle, and `replication`, for the main loop. Then read the subpackages in
+this order, in which each imports only earlier ones:
+
+1. `connection`: connections to the source, the slot and the replication protocol.
+2. `definitions`: reading and polling the source's catalog.
+3. `progress`: the lag and the problems of the followed tables.
+4. `schema`: the store's tables and types for those of the source.
+5. `changes`: applying the source's log.
+6. `derived`: views, functions and generated columns.
+7. `copying`: copying tables from a snapshot.
+
+`problems` and `status` define the errors and reports that all of them use. `preflight` implements `check`,
+`verification` implements `verify`, and `command` has the command-line options.
+"""
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any

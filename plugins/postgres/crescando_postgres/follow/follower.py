@@ -17,13 +17,18 @@ import crescando
 from crescando.catalog.names import RESTORED, SOURCE_VIEW
 from crescando.errors import MemoryFullError
 from crescando.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
-from crescando_postgres.follow import source
-from crescando_postgres.follow.acknowledgments import lacks_standby
-from crescando_postgres.follow.contents import describe
-from crescando_postgres.follow.driver import Address, Link, Secret
-from crescando_postgres.follow.mapping import Mapper
-from crescando_postgres.follow.placement import Advice
-from crescando_postgres.follow.polling import Poller
+from crescando_postgres.follow.changes.tables import COPY_WAIT_S, OutdatedError, TableError
+from crescando_postgres.follow.changes.turns import Turns
+from crescando_postgres.follow.changes.values import convert_changed
+from crescando_postgres.follow.connection import source
+from crescando_postgres.follow.connection.acknowledgments import lacks_standby
+from crescando_postgres.follow.connection.driver import Address, Link, Secret
+from crescando_postgres.follow.connection.source import Options, Slot
+from crescando_postgres.follow.connection.stream import Stream
+from crescando_postgres.follow.connection.timelines import has_forked, read_timelines
+from crescando_postgres.follow.definitions.contents import describe
+from crescando_postgres.follow.definitions.polling import Poller
+from crescando_postgres.follow.definitions.publication import Table
 from crescando_postgres.follow.problems import (
     FollowError,
     StaleLinkError,
@@ -33,19 +38,14 @@ from crescando_postgres.follow.problems import (
     is_transient,
     retry_delay_s,
 )
-from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.records import Note
+from crescando_postgres.follow.progress.tracker import Tracker
 from crescando_postgres.follow.replication import Replication
-from crescando_postgres.follow.source import Options, Slot
-from crescando_postgres.follow.source_settings import read_settings
+from crescando_postgres.follow.schema.mapping import Mapper
+from crescando_postgres.follow.schema.placement import Advice
+from crescando_postgres.follow.schema.records import Note
+from crescando_postgres.follow.schema.source_settings import read_settings
+from crescando_postgres.follow.schema.upgrades import is_upgrade_of
 from crescando_postgres.follow.status import Status, running
-from crescando_postgres.follow.stream import Stream
-from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError
-from crescando_postgres.follow.timelines import has_forked, read_timelines
-from crescando_postgres.follow.tracker import Tracker
-from crescando_postgres.follow.turns import Turns
-from crescando_postgres.follow.upgrades import is_upgrade_of
-from crescando_postgres.follow.values import convert_changed
 
 _log = logging.getLogger(__name__)
 

@@ -22,21 +22,30 @@ from crescando.catalog.names import SUSPENDED
 from crescando.cluster.embedded import Cluster
 from crescando.errors import CrescandoError, MemoryFullError, StatementError
 from crescando.mirror import Mirror
-from crescando_postgres.follow import pgoutput
-from crescando_postgres.follow.acknowledgments import NAMES, role_of
-from crescando_postgres.follow.additions import Addition
-from crescando_postgres.follow.giving_way import GAVE_WAY
-from crescando_postgres.follow.labels import enums_of, has_reused_name
-from crescando_postgres.follow.log_end import LogEnd
-from crescando_postgres.follow.mapping import Mapper
-from crescando_postgres.follow.materialized import name_conflicts
-from crescando_postgres.follow.memory_claims import DISPLACED, largest
-from crescando_postgres.follow.objects import Objects
-from crescando_postgres.follow.partition_keys import read_keys
-from crescando_postgres.follow.partition_views import partitions_as_views
-from crescando_postgres.follow.partitions import empty_beginnings
-from crescando_postgres.follow.placement import read_sizes, small_families
-from crescando_postgres.follow.polling import Poller
+from crescando_postgres.follow.changes.labels import enums_of, has_reused_name
+from crescando_postgres.follow.changes.partitions import empty_beginnings
+from crescando_postgres.follow.changes.tables import COPY_WAIT_S, OutdatedError, TableError, Tables
+from crescando_postgres.follow.changes.turns import Turns
+from crescando_postgres.follow.changes.values import UnfitValueError
+from crescando_postgres.follow.connection import pgoutput
+from crescando_postgres.follow.connection.acknowledgments import NAMES, role_of
+from crescando_postgres.follow.connection.log_end import LogEnd
+from crescando_postgres.follow.connection.source import Options, Slot, probe, writers
+from crescando_postgres.follow.connection.stream import Stream
+from crescando_postgres.follow.copying.additions import Addition
+from crescando_postgres.follow.copying.giving_way import GAVE_WAY
+from crescando_postgres.follow.copying.remainders import Remainder, remainder_of
+from crescando_postgres.follow.copying.replacement import Replacement, Succession
+from crescando_postgres.follow.copying.snapshot import Copied, copy_tables
+from crescando_postgres.follow.definitions.materialized import name_conflicts
+from crescando_postgres.follow.definitions.polling import Poller
+from crescando_postgres.follow.definitions.publication import Table
+from crescando_postgres.follow.definitions.relations import KINDS, Relation
+from crescando_postgres.follow.definitions.unpublished import suspended_parents
+from crescando_postgres.follow.definitions.visibility import hidden_migrations
+from crescando_postgres.follow.derived.objects import Objects
+from crescando_postgres.follow.derived.partition_views import partitions_as_views
+from crescando_postgres.follow.derived.views import Followed, awaited_version, oid_of
 from crescando_postgres.follow.problems import (
     FollowError,
     LockedError,
@@ -45,22 +54,13 @@ from crescando_postgres.follow.problems import (
     is_transient,
     retry_delay_s,
 )
-from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.relations import KINDS, Relation
-from crescando_postgres.follow.remainders import Remainder, remainder_of
-from crescando_postgres.follow.replacement import Replacement, Succession
-from crescando_postgres.follow.snapshot import Copied, copy_tables
-from crescando_postgres.follow.source import Options, Slot, probe, writers
-from crescando_postgres.follow.source_settings import read_settings, zone_doubts
+from crescando_postgres.follow.progress.memory_claims import DISPLACED, largest
+from crescando_postgres.follow.progress.tracker import COPY_WAITS, FULL, REWRITTEN, Tracker, explained
+from crescando_postgres.follow.schema.mapping import Mapper
+from crescando_postgres.follow.schema.partition_keys import read_keys
+from crescando_postgres.follow.schema.placement import read_sizes, small_families
+from crescando_postgres.follow.schema.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
-from crescando_postgres.follow.stream import Stream
-from crescando_postgres.follow.tables import COPY_WAIT_S, OutdatedError, TableError, Tables
-from crescando_postgres.follow.tracker import COPY_WAITS, FULL, REWRITTEN, Tracker, explained
-from crescando_postgres.follow.turns import Turns
-from crescando_postgres.follow.unpublished import suspended_parents
-from crescando_postgres.follow.values import UnfitValueError
-from crescando_postgres.follow.views import Followed, awaited_version, oid_of
-from crescando_postgres.follow.visibility import hidden_migrations
 
 _log = logging.getLogger(__name__)
 

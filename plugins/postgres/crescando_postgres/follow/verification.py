@@ -16,25 +16,25 @@ from time import monotonic
 
 import crescando
 from crescando.mirror import Mirror, PinnedMirror, mirrors
-from crescando_postgres.follow import pgoutput, source
-from crescando_postgres.follow.contents import describe
-from crescando_postgres.follow.driver import Address, Link, Secret
+from crescando_postgres.follow.changes.tables import OutdatedError, TableError, Tables
+from crescando_postgres.follow.changes.turns import Turns
+from crescando_postgres.follow.changes.values import UnfitValueError, convert_changed
+from crescando_postgres.follow.connection import pgoutput, source
+from crescando_postgres.follow.connection.driver import Address, Link, Secret
+from crescando_postgres.follow.connection.source import Options
+from crescando_postgres.follow.connection.stream import Progress, streaming
+from crescando_postgres.follow.copying.replacement import Replacement
+from crescando_postgres.follow.copying.snapshot import copy_tables
+from crescando_postgres.follow.definitions.contents import describe
+from crescando_postgres.follow.definitions.materialized import name_conflicts
+from crescando_postgres.follow.definitions.publication import Table
+from crescando_postgres.follow.definitions.relations import read_relations
+from crescando_postgres.follow.definitions.unpublished import suspended_parents
 from crescando_postgres.follow.follower import OTHER_SOURCE, followed_note
-from crescando_postgres.follow.mapping import Mapper
-from crescando_postgres.follow.materialized import name_conflicts
 from crescando_postgres.follow.problems import FollowError, TransientError
-from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.records import Note
-from crescando_postgres.follow.relations import read_relations
-from crescando_postgres.follow.replacement import Replacement
-from crescando_postgres.follow.snapshot import copy_tables
-from crescando_postgres.follow.source import Options
-from crescando_postgres.follow.stream import Progress, streaming
-from crescando_postgres.follow.tables import OutdatedError, TableError, Tables
-from crescando_postgres.follow.tracker import Tracker
-from crescando_postgres.follow.turns import Turns
-from crescando_postgres.follow.unpublished import suspended_parents
-from crescando_postgres.follow.values import UnfitValueError, convert_changed
+from crescando_postgres.follow.progress.tracker import Tracker
+from crescando_postgres.follow.schema.mapping import Mapper
+from crescando_postgres.follow.schema.records import Note
 
 BATCH_ROWS = 1 << 22
 """Tables share a snapshot and the scratch store up to this many rows. A larger one is compared alone."""

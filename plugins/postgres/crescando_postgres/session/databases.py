@@ -24,7 +24,7 @@ from crescando_postgres.access.owners import new_owner, owned_by
 from crescando_postgres.access.privileges import Rights, denied, of_database
 from crescando_postgres.advisory import key_in
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.gate import session_defaults
+from crescando_postgres.follow.progress.gate import session_defaults
 from crescando_postgres.session.database_commands import EMPTY_TEMPLATES, DatabaseCommand
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.settings import CUSTOM_SETTINGS_MAX, Settings

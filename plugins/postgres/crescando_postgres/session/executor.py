@@ -31,7 +31,7 @@ from crescando_postgres.access.roles import Catalog, roles_of
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.copy.tables import find_table
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
-from crescando_postgres.follow.gate import Sources, sources_read
+from crescando_postgres.follow.progress.gate import Sources, sources_read
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.database_commands import DatabaseCommand

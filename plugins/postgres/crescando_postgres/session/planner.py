@@ -25,8 +25,8 @@ from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
-from crescando_postgres.follow.freshness import Freshness
-from crescando_postgres.follow.gate import awaiting_copy, naming_omissions
+from crescando_postgres.follow.progress.freshness import Freshness
+from crescando_postgres.follow.progress.gate import awaiting_copy, naming_omissions
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.databases import Databases
 from crescando_postgres.session.interrupts import Interrupts

@@ -15,8 +15,8 @@ from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, SearchPath, split_names
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.freshness import MAX_LAG
-from crescando_postgres.follow.gate import IGNORED
+from crescando_postgres.follow.progress.freshness import MAX_LAG
+from crescando_postgres.follow.progress.gate import IGNORED
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 

@@ -12,7 +12,7 @@ import crescando
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres.statements import Translated
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.gate import sources_read
+from crescando_postgres.follow.progress.gate import sources_read
 from crescando_postgres.messages import Bind
 from crescando_postgres.session.commands import Command, Fetch
 from crescando_postgres.types import ResultField

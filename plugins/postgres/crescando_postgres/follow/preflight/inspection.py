@@ -7,10 +7,13 @@ from collections.abc import Collection, Iterable, Iterator, Set
 from itertools import chain, count
 
 from crescando.sql.printer import quoted as literal
-from crescando_postgres.follow import source
-from crescando_postgres.follow.acknowledgments import lacks_standby
-from crescando_postgres.follow.contents import contents_of
-from crescando_postgres.follow.driver import Address, Link, Secret
+from crescando_postgres.follow.connection import source
+from crescando_postgres.follow.connection.acknowledgments import lacks_standby
+from crescando_postgres.follow.connection.driver import Address, Link, Secret
+from crescando_postgres.follow.definitions.contents import contents_of
+from crescando_postgres.follow.definitions.publication import Table, publication_problem, read_assumed
+from crescando_postgres.follow.definitions.relations import read_relations
+from crescando_postgres.follow.definitions.unpublished import unpublished_partitions
 from crescando_postgres.follow.follower import check_as_text, check_name
 from crescando_postgres.follow.preflight.privileges import as_granted, grants, needing_grants
 from crescando_postgres.follow.preflight.proposal import (
@@ -25,10 +28,7 @@ from crescando_postgres.follow.preflight.rehearsal import Rehearsal, rehearse
 from crescando_postgres.follow.preflight.report import Report
 from crescando_postgres.follow.preflight.sizing import estimate_bytes
 from crescando_postgres.follow.problems import FollowError
-from crescando_postgres.follow.publication import Table, publication_problem, read_assumed
-from crescando_postgres.follow.relations import read_relations
 from crescando_postgres.follow.status import Omission
-from crescando_postgres.follow.unpublished import unpublished_partitions
 
 _DEFAULT_NAME = "live"
 

@@ -7,8 +7,8 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import quoted
-from crescando_postgres.follow.contents import contents_of
-from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.definitions.contents import contents_of
+from crescando_postgres.follow.definitions.publication import Table
 
 
 def needing_grants(definitions: Collection[Table], *, is_proposed: bool) -> dict[int, Table]:

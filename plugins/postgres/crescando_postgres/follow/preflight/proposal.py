@@ -16,9 +16,9 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import quoted
-from crescando_postgres.follow.driver import Link
-from crescando_postgres.follow.identities import Identity
-from crescando_postgres.follow.publication import Table
+from crescando_postgres.follow.connection.driver import Link
+from crescando_postgres.follow.definitions.identities import Identity
+from crescando_postgres.follow.definitions.publication import Table
 
 _GENERATED = "(publish_generated_columns = stored)"
 

@@ -8,19 +8,19 @@ from typing import NamedTuple
 
 import crescando
 from crescando.mirror import Mirror
-from crescando_postgres.follow.contents import Contents
-from crescando_postgres.follow.driver import Link
-from crescando_postgres.follow.mapping import Mapper
-from crescando_postgres.follow.objects import Objects
-from crescando_postgres.follow.partition_views import partitions_as_views
-from crescando_postgres.follow.publication import Table
-from crescando_postgres.follow.records import Note
-from crescando_postgres.follow.relations import read_relations
-from crescando_postgres.follow.replacement import Replacement
-from crescando_postgres.follow.source_settings import read_settings, zone_doubts
+from crescando_postgres.follow.changes.values import convert_changed
+from crescando_postgres.follow.connection.driver import Link
+from crescando_postgres.follow.copying.replacement import Replacement
+from crescando_postgres.follow.definitions.contents import Contents
+from crescando_postgres.follow.definitions.publication import Table
+from crescando_postgres.follow.definitions.relations import read_relations
+from crescando_postgres.follow.derived.objects import Objects
+from crescando_postgres.follow.derived.partition_views import partitions_as_views
+from crescando_postgres.follow.derived.views import Followed
+from crescando_postgres.follow.schema.mapping import Mapper
+from crescando_postgres.follow.schema.records import Note
+from crescando_postgres.follow.schema.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
-from crescando_postgres.follow.values import convert_changed
-from crescando_postgres.follow.views import Followed
 
 _NAME = "check"
 

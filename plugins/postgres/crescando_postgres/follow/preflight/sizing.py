@@ -7,11 +7,11 @@ lengths of long values.
 from __future__ import annotations
 
 from crescando.catalog.constraints import quoted
-from crescando_postgres.follow.driver import Link
-from crescando_postgres.follow.mapping import built_in
+from crescando_postgres.follow.connection.driver import Link
+from crescando_postgres.follow.copying.snapshot import rows_query
+from crescando_postgres.follow.definitions.publication import Column, Table
 from crescando_postgres.follow.problems import LockedError, SourceError
-from crescando_postgres.follow.publication import Column, Table
-from crescando_postgres.follow.snapshot import rows_query
+from crescando_postgres.follow.schema.mapping import built_in
 
 SAMPLE_BYTES = 2 << 20
 """The sample has about this much of a table's pages, and a few times as much of its long values."""

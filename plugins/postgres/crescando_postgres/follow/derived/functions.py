@@ -1,0 +1,168 @@
+"""Record the source's functions in the catalog, and find what the views that call them depend on.
+
+A view stores the bodies of its functions, so it is replaced when one of them changes. PostgreSQL records no
+dependencies for a body that is a string; they are found by its names.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from crescando import Session, TableSchema
+from crescando.catalog.source_functions import SourceFunction
+from crescando.catalog.source_objects import SourceObjects
+from crescando.errors import PostgresError
+from crescando.mirror import Mirror
+from crescando.sql.clock import Clock
+from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
+from crescando.sql.postgres.writes import StatementBinder
+from crescando.sql.reader_values import UnexposedSettingError
+from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
+from crescando.sql.tree import Node
+from crescando_postgres.catalog import CATALOG
+from crescando_postgres.follow.connection.driver import Link
+from crescando_postgres.follow.definitions.procedures import Procedures
+from crescando_postgres.follow.definitions.relations import Relation
+from crescando_postgres.follow.schema.records import digest
+from crescando_postgres.follow.status import Omission
+
+_log = logging.getLogger(__name__)
+
+
+class _Names(NamedTuple):
+    """What a function mentions: relations, and functions as they are written."""
+
+    relations: tuple[Name, ...]
+    functions: tuple[str, ...]
+
+
+class _Trial(NamedTuple):
+    """Why a function cannot be called, if it cannot, as long as the `used` entries stay as they are."""
+
+    problem: str
+    used: Mapping[str, TableSchema | None]
+
+
+class Functions:
+    """The functions of one mirror.
+
+    Attributes
+    ----------
+    reads : dict
+        For each view that calls functions, the relations that those read. All are given by OID.
+    """
+
+    def __init__(self, store: Session, mirror: Mirror, link: Link) -> None:
+        self._store, self._mirror, self._procedures = store, mirror, Procedures(link)
+        self._functions: list[SourceFunction] = []
+        self.objects = SourceObjects()
+        self._by_name: dict[str, list[SourceFunction]] = {}
+        self._trials: dict[tuple[SourceFunction, str], _Trial] = {}
+        """By function and search path."""
+        self.reads: dict[int, set[int]] = {}
+
+    @property
+    def search_path(self) -> str:
+        """The path for the bodies that views call. On the source, that of each reader applies."""
+        return self._mirror.settings.get("search_path", DEFAULT_SETTING)
+
+    def update(
+        self, relations: Mapping[int, Relation], objects: SourceObjects, warnings: Mapping[int, Sequence[str]]
+    ) -> dict[int, Relation]:
+        """Store the definitions. Return the relations, with the functions of each view as a part of it."""
+        procedures = self._procedures.read(warnings)
+        if (current := [each.function for each in procedures]) != self._functions or objects != self.objects:
+            self._functions, self.objects, self._trials = current, objects, {}
+        self._mirror.entries.set_definitions(self._functions, objects)
+        context = digest(self.search_path, replace(objects, schemas=()).encode())
+        self._by_name = {}
+        called: dict[int, list[str]] = {}
+        for function, views in procedures:
+            qualified = f"{function.schema}.{function.name}"
+            self._by_name.setdefault(function.name, []).append(function)
+            self._by_name.setdefault(qualified, []).append(function)
+            for oid in views:
+                called.setdefault(oid, []).append(qualified)
+        result, self.reads = dict(relations), {}
+        oids = {(each.schema, each.name): oid for oid, each in relations.items()}
+        for oid, names in called.items():
+            if (view := relations.get(oid)) and view.kind == "v":
+                functions, self.reads[oid] = self._dependencies(names, oids)
+                version = f"{view.version} {digest(functions, context)}"
+                needs = tuple(sorted({*view.needs, *self.reads[oid]}))
+                result[oid] = replace(view, version=version, needs=needs)
+        return result
+
+    def _dependencies(
+        self, names: Iterable[str], oids: Mapping[tuple[str, str], int]
+    ) -> tuple[list[SourceFunction], set[int]]:
+        """Return all overloads that some calls can reach, and the relations that they read."""
+        pending = [(each, self.search_path) for name in names for each in self._by_name[name]]
+        seen, reads = dict.fromkeys(pending), set[int]()
+        while pending:
+            function, path = pending.pop()
+            path = path if function.search_path is None else function.search_path
+            own = SearchPath().with_setting(path)
+            schemas, mentioned = [each.schema for each in own.listed() + own.fallback], _names_in(function)
+            for name in mentioned.relations:
+                keys = [(each, name.local) for each in ([name.schema] if name.schema else schemas)]
+                reads.update([oids[each] for each in keys if each in oids][:1])
+            callees = [(each, path) for name in mentioned.functions for each in self._by_name.get(name, ())]
+            pending += [each for each in callees if each not in seen]
+            seen |= dict.fromkeys(callees)
+        return [function for function, _ in seen], reads
+
+    def are_called_by(self, query: str) -> bool:
+        """Return whether a query, whose names are qualified, calls one of the functions."""
+        names = _names_in(SourceFunction("", "", query=query)).functions
+        return any("." in each and each in self._by_name for each in names)
+
+    def omissions(self) -> list[Omission]:
+        """Return the functions that cannot be called, given the tables and views that have arrived."""
+        catalog, path, found = self._store.schemas(), self.search_path, []
+        clock = Clock(path=SearchPath().with_setting(path))
+        for function in (each for each in self._functions if not each.is_built_in):
+            trial = self._trials.get((function, path))
+            if trial is None or any(catalog.get(name) != entry for name, entry in trial.used.items()):
+                trial = self._trials[function, path] = clock.run(_tried, function, catalog)
+            if trial.problem:
+                found.append(Omission("function", str(function), trial.problem))
+        return found
+
+
+def _tried(function: SourceFunction, catalog: Mapping[str, TableSchema]) -> _Trial:
+    binder, problem = StatementBinder("", catalog, (), 0, CATALOG), ""
+    binder.collation = next(filter(None, (each.collation for each in catalog.values())), "")
+    try:
+        binder.check_function(function)
+    except UnexposedSettingError:
+        pass  # It reads a view that needs the caller's settings.
+    except OmittedFunctionError as error:
+        problem = error.reason if error.function == function else f"it needs {error.function}: {error.reason}"
+    except PostgresError as error:
+        problem = f"the store cannot run its query: {error}"
+    except RecursionError:
+        problem = "its query is nested too deeply"
+    except Exception as error:  # noqa: BLE001  No function may stop the follower.
+        _log.exception("cannot check the function %s", function)
+        problem = f"internal error: {type(error).__name__}; see the log"
+    return _Trial(problem, binder.used)
+
+
+@lru_cache(maxsize=4096)
+def _names_in(function: SourceFunction) -> _Names:
+    trees: list[Node] = []
+    with suppress(PostgresError, RecursionError):  # A call reports it.
+        trees.append(parse_body(function).tree)
+        trees += [parse_default(each.default).tree for each in function.parameters if each.default]
+    nodes: Sequence[Node] = [each for tree in trees for each in tree.walk()]
+    return _Names(
+        tuple(Name.of(each) for each in nodes if each.key == "table" and each.this.key == "identifier"),
+        tuple(dict.fromkeys(each.this for each in nodes if each.key == "function")),
+    )
