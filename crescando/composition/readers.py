@@ -3,6 +3,8 @@
 A scan runs in slices. Those that have used the least work go first, so a cheap query waits for at most one
 slice of the long ones, and no estimate is needed. Work is counted in the engine's units of about a
 nanosecond.
+
+Benchmark for the thresholds: ``bench-dashboards``.
 """
 
 from __future__ import annotations
@@ -38,28 +40,23 @@ from crescando.runtime.scan_threads import lower_priority, run_within
 from crescando.types import FULL_RING, Position
 
 INLINE_WORK = 1_000_000
-"""What a scan may use in the caller's thread, which can be a server's event loop.
-Check with ``bench-dashboards``."""
+"""What a scan may use in the caller's thread, which can be a server's event loop."""
 
 INLINE_SCANS, INLINE_LONG_SCANS = 64, 8
 """Of the scans that a cycle has held up, so many have their first slice in the store's loop, unless so many
 have needed more. Threads would mostly contend for the interpreter lock. Set by ``bench-refresh``."""
 
 FIRST_WORK, SLICE_WORK, BATCH_WORK = 1_000_000, 4_000_000, 8_000_000
-"""The least and the most that a slice gives one scan, and the most that it gives all.
-Check with ``bench-dashboards``."""
+"""The least and the most that a slice gives one scan, and the most that it gives all."""
 
 LONG_WORK = 16_000_000
-"""The scans that have used this much run oldest first, so that few of them hold memory at once.
-Check with ``bench-dashboards``."""
+"""The scans that have used this much run oldest first, so that few of them hold memory at once."""
 
 YOUNG_WORK = 4_000_000
-"""A spare thread runs the scans that have used less, since one step of a long scan can take a while.
-Check with ``bench-dashboards``."""
+"""A spare thread runs the scans that have used less, since one step of a long scan can take a while."""
 
 FAIR_TURN = 4
-"""One in this many slices goes to the scans that have waited longest, so that none starves.
-Check with ``bench-dashboards``."""
+"""One in this many slices goes to the scans that have waited longest, so that none starves."""
 
 _SCOPE = (FULL_RING,)
 _RANK, _TURN, _IS_PREPARED = attrgetter("rank"), attrgetter("turn"), attrgetter("is_prepared")

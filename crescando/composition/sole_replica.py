@@ -7,6 +7,8 @@ The replica is closed before the engine changes and before the process confirms 
 after the turn in which the process becomes idle. A scan takes its snapshot while the replica is open, and
 then runs in `readers`. If it arrives during a cycle, it waits until the replica opens, or until the end of a
 later cycle that has left nothing queued. Any other read that finds the replica closed takes the log.
+
+Benchmarks for the thresholds: ``bench-oltp``, ``bench-dashboards`` and ``bench-tenants``.
 """
 
 from __future__ import annotations
@@ -28,15 +30,13 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.types import FULL_RING, Position, ProcessId
 
 INLINE_S = 0.02
-"""After a cycle that took longer, as on a slow disk, the next one runs in the scan thread.
-Check with ``bench-oltp``."""
+"""After a cycle that took longer, as on a slow disk, the next one runs in the scan thread."""
 
 CYCLES_MAX = 3
-"""Scans take the log if more cycles in a row leave operations queued. Check with ``bench-dashboards``."""
+"""Scans take the log if more cycles in a row leave operations queued."""
 
 SKIPPED_SEARCHES, _SHAPES_MAX = 16, 1_024
-"""A search by key that finds too many rows is wasted, so the next reads of its shape skip it.
-Check with ``bench-tenants``."""
+"""A search by key that finds too many rows is wasted, so the next reads of its shape skip it."""
 
 
 class SoleReplica:

@@ -6,6 +6,8 @@ into *row images* (working copies), replays reads and writes on these in log ord
 stores the final versions.
 
 No stored row changes until the scan and the replay are complete.
+
+Benchmark for the threshold: ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from crescando.types import KeyRange
 
 TASK_COST_MIN = 1 << 18
 """The least work, in index probes of about a nanosecond, that is worth a separate scan task. Handing a task
-to a thread takes about 0.25 ms of CPU time (measured). Check with ``bench-engine``.
+to a thread takes about 0.25 ms of CPU time (measured).
 """
 
 _UNFILTERED_READS_MAX = 8

@@ -4,6 +4,8 @@ A batch has the same effect as executing its operations one at a time in log ord
 and scans that are not in a crowd, as `program_reads`. It defers the other long reads (`generations`), tries
 the `fast_paths`, and runs one `Cycle` per table for the rest. Operations are validated first, and an invalid
 one fails alone, or with its transaction.
+
+Benchmarks for the thresholds: ``bench-application``, ``bench-shared`` and ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -98,22 +100,19 @@ _BUFFERS_SHARE = 8
 """The unused buffers of programs can have that memory divided by this."""
 
 BATCH_READS_MAX = 256
-"""A batch of programs that waits accepts further reads until it has this many.
-Check with ``bench-shared``."""
+"""A batch of programs that waits accepts further reads until it has this many."""
 
 _UNMEASURED_STATES = 16
 """With more outdated states in use, a join is admitted only if their memory allows it."""
 
 _INLINE_JOINS = 4
-"""Planning more joins than this is left to the scan thread; see `ScanEngine.defers_all`.
-Check with ``bench-joins``."""
+"""Planning more joins than this is left to the scan thread; see `ScanEngine.defers_all`."""
 
 _BRIEF_BYTES = 8 << 20
-"""The estimated size of the values that a brief batch may read or write; see `ScanEngine.is_brief`.
-Check with ``bench-application``."""
+"""The estimated size of the values that a brief batch may read or write; see `ScanEngine.is_brief`."""
 
 _BRIEF_TABLE_ROWS = 1 << 20
-"""The largest table that a brief batch may scan. Check with ``bench-application``."""
+"""The largest table that a brief batch may scan."""
 
 _SENDER, _SHAPE, _FIRST = attrgetter("sender"), attrgetter("shape"), itemgetter(0)
 

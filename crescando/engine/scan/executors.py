@@ -11,6 +11,9 @@ after a loss its shapes run apart for a while. Refreshes form no crowd, since th
 A *long* read from the log is deferred, so that writes and key reads need not wait for it. The exception is a
 selective read among writes that scan its table anyway. It *joins* their cycle, as in the papers: a program
 would divide that cycle at its position, and a deferred cycle would repeat the writes.
+
+Benchmarks for the thresholds: ``bench-shared``, ``bench-functions``, ``bench-dashboards``, ``bench-apps`` and
+``bench-joins``.
 """
 
 from __future__ import annotations
@@ -32,46 +35,37 @@ from crescando.engine.statement.shape import JoinShape, Kind, Operation, Shape
 from crescando.engine.storage.table import ScanTable
 
 PROGRAM_ROWS_MIN = 1 << 15
-"""On a smaller table, only joins and long reads from the log run as programs.
-Check with ``bench-dashboards``."""
+"""On a smaller table, only joins and long reads from the log run as programs."""
 
 ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
-"""A program tests about this many keys while the log routes and finds one, or carries one further read.
-Check with ``bench-apps``."""
+"""A program tests about this many keys while the log routes and finds one, or carries one further read."""
 
 SCANS_PER_INDEX = 16
 """Building a table's key index costs about this many scans, so a list of keys first scans as often."""
 
 LONG_ROWS = 1 << 19
-"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile.
-Check with ``bench-shared``."""
+"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
 
 SLOW_DICTIONARY_BYTES = 2 << 20
-"""A function of a string column is slow if the dictionary is this large, or the strings can be long.
-Check with ``bench-functions``."""
+"""A function of a string column is slow if the dictionary is this large, or the strings can be long."""
 
 SLOW_CALLS = 1 << 15
-"""Functions of any type are slow too if they may run Python code for this many values.
-Check with ``bench-functions``."""
+"""Functions of any type are slow too if they may run Python code for this many values."""
 
 CROWD_OF_SHAPE, CROWD_OF_TABLE = 16, 96
-"""A crowd has more reads of one shape in a batch, or of one table in progress.
-Check with ``bench-shared``."""
+"""A crowd has more reads of one shape in a batch, or of one table in progress."""
 
 SCANNING_WRITES_MIN, JOINING_SHARE_MAX = 2, 1 / 64
 """Reads join the cycle of so many writes, if an equality of theirs leaves at most this share of the rows."""
 
 WORTH_THE_LOG = 64
-"""Reads that could skip the log take it only if more of their shape are waiting.
-Check with ``bench-shared``."""
+"""Reads that could skip the log take it only if more of their shape are waiting."""
 
 TEAM, TEAM_WORK, TEAM_BYTES_MAX = 4, 3_000_000, 16 << 20
-"""So do this many joins of this much work, to form a team, unless their own groups need more memory.
-Check with ``bench-joins``."""
+"""So do this many joins of this much work, to form a team, unless their own groups need more memory."""
 
 _REPAYMENT = 16
-"""After a loss, programs do this many times the lost work before a cycle is tried again.
-Check with ``bench-shared``."""
+"""After a loss, programs do this many times the lost work before a cycle is tried again."""
 
 SHORT = "it is short and takes the log"
 """The reason for a cycle that does not apply to a read which skips the log."""

@@ -12,6 +12,8 @@ Invariants:
   the visible rows, the schema or the key ranges closes it.
 - A started generation shares nothing mutable with the live table, so another thread may run it.
 - Each has its own snapshot, since a cycle may extend its dictionary views.
+
+Benchmark for the threshold: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -36,8 +38,7 @@ READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
 
 WRITTEN_ROWS_MAX = 16_384
-"""A generation closes when its writes exceed this many rows, since replay then costs more than it saves.
-Check with ``bench-shared``."""
+"""A generation closes when its writes exceed this many rows, since replay then costs more than it saves."""
 
 ReadIds = Collection[tuple[ProcessId, int]]
 

@@ -2,6 +2,8 @@
 
 A function can take microseconds per row, or nanoseconds once its results are cached. The first block is
 therefore small, and each further one is sized by the work that the previous one caused.
+
+Benchmark for the threshold: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of
 
 BLOCK_CALLS = 1 << 14
-"""The intended work per block. Check with ``bench-shared``."""
+"""The intended work per block."""
 
 ROWS_MAX = 1 << 17
 """Limits the block in which a scan passes from cached results to missing ones."""

@@ -4,6 +4,8 @@ Each read begins at its log position on states of its own, so the reads of a *ba
 writes, and nothing is replayed. A join that *floats* begins only when its batch starts: it retains nothing
 while it waits, and writes do not separate it from its team.
 A read of one table that is declined runs in a cycle on its state.
+
+Benchmark for the thresholds: ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -35,12 +37,10 @@ from crescando.engine.statement.shape import Operation
 from crescando.types import ProcessId
 
 ROUND_WORK, READ_WORK_MIN, READ_WORK_MAX = 6_000_000, 300_000, 3_000_000
-"""The work of each thread between two chances to pause, and the least and the most for one read.
-Check with ``bench-joins``."""
+"""The work of each thread between two chances to pause, and the least and the most for one read."""
 
 LONG_WORK = 4_000_000
-"""Joins of a shape that last took this much work wait in a batch of their own, where they can form a team.
-Check with ``bench-joins``."""
+"""Joins of a shape that last took this much work wait in a batch of their own, where they can form a team."""
 
 
 @dataclass(slots=True, eq=False)

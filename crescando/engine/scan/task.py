@@ -8,6 +8,8 @@ Invariants:
 
 - The tasks of a cycle may run concurrently. They share a `ScanContext` and write only their own output.
 - Merging the tasks in order gives the same output as a single task.
+
+Benchmark for the threshold: ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -36,8 +38,7 @@ from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
 _JOINED_PAIRS_MAX = 4_096
-"""Copying up to this many pairs into one chunk costs less than the calls for several chunks.
-Check with ``bench-engine``."""
+"""Copying up to this many pairs into one chunk costs less than the calls for several chunks."""
 
 
 class ScanContext(NamedTuple):

@@ -3,6 +3,8 @@
 A pinned read first matches the table one block per call and keeps only the row numbers. It then returns the
 rows in pages, ordered by sub-range: the *strips* of equal width into which its key range is divided. The scan
 thread can run cycles between any two calls.
+
+Benchmark for the threshold: ``bench-spark``.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange
 
 SCAN_ROWS = 1 << 16
-"""The rows scanned per call. Check with ``bench-spark``."""
+"""The rows scanned per call."""
 
 _PARTS = 8
 """Work that exceeds its budget is divided by this."""

@@ -8,6 +8,8 @@ few rows.
 The only failure reported here is a duplicate key, which ``ON CONFLICT`` makes common. At the first run that
 has another row error or many rows, the rest of the batch is left to a cycle. An invalid write refuses its
 whole write batch, so all parameters are validated before any operation is executed.
+
+Benchmark for the thresholds: ``bench-application``.
 """
 
 from __future__ import annotations
@@ -24,11 +26,10 @@ from crescando.engine.statement.shape import Operation
 from crescando.engine.storage.table import ScanTable
 
 RUNS_MAX, COMPILED_RUNS_MAX = 8, 64
-"""More runs per table are cheaper in one cycle. Check with ``bench-application``."""
+"""More runs per table are cheaper in one cycle."""
 
 RUN_OPERATIONS = 5
-"""With the compiled kernels, this many further operations of a run cost as much as a run.
-Check with ``bench-application``."""
+"""With the compiled kernels, this many further operations of a run cost as much as a run."""
 
 Statement = KeyStatement | RowInsert
 

@@ -1,4 +1,7 @@
-"""Reads, updates and deletes whose predicate lists keys (`key_lists`), as `by_key` executes them."""
+"""Reads, updates and deletes whose predicate lists keys (`key_lists`), as `by_key` executes them.
+
+Benchmarks for the thresholds: ``bench-oltp`` and ``bench-application``.
+"""
 
 from __future__ import annotations
 
@@ -38,11 +41,10 @@ from crescando.engine.validate import columns_of, fits, scalar_checker
 from crescando.schema import DataType
 
 SEARCH_NS = 400_000
-"""The time that a transaction's lookup, or one by a constrained column, may spend on searching a table.
-Check with ``bench-oltp``."""
+"""The time that a transaction's lookup, or one by a constrained column, may spend on searching a table."""
 
 BRIEF_SEARCH_NS = 30_000
-"""That of other reads, which share a scan if they arrive together. Check with ``bench-application``."""
+"""That of other reads, which share a scan if they arrive together."""
 
 COMPUTED_BYTES_MAX = 1 << 14
 """A statement that computes with strings is left to a cycle if it reads more bytes of them."""

@@ -1,4 +1,7 @@
-"""Inserts and upserts of a few rows, as `by_key` executes them."""
+"""Inserts and upserts of a few rows, as `by_key` executes them.
+
+Benchmark for the threshold: ``bench-follow``.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +30,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX
 
 ROWS_MAX, VALUES_MAX = 512, 4_096
-"""An operation with more rows, or with several rows and more values, is cheaper in a cycle.
-Check with ``bench-follow``."""
+"""An operation with more rows, or with several rows and more values, is cheaper in a cycle."""
 
 _UPDATERS_MAX = 64
 

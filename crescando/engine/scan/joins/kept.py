@@ -10,6 +10,8 @@ Invariants:
 - Any other entry leads to a row that is absent or deleted in the snapshot. Unless the index `is_exact`, it
   may also lead to a row with another key, so a lookup compares the keys.
 - Other threads may be reading an index. Entries are therefore added in place, but replaced only in a copy.
+
+Benchmark for the threshold: ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -31,8 +33,7 @@ from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
 
 SPAN_PER_ROW, SPAN_MIN = 8, 1 << 17
-"""A key addresses its entry directly if its range is at most the first per row, plus the second.
-Check with ``bench-joins``."""
+"""A key addresses its entry directly if its range is at most the first per row, plus the second."""
 
 UNDECLARED_HASHED_ROWS_MAX = 1 << 20
 """A larger hash table is allocated only for the primary key, since other keys are rarely unique."""

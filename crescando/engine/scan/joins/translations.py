@@ -2,6 +2,8 @@
 
 Dictionaries only grow, so a code that has been found is right for every snapshot. Threads may therefore
 extend one array at the same time.
+
+Benchmark for the threshold: ``bench-tenants``.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from crescando.engine.columns.dictionary import Dictionary, Lineage
 from crescando.engine.kernels.base import I32
 
 STRINGS_MIN = 1 << 10
-"""A smaller dictionary is translated by every join. Check with ``bench-tenants``."""
+"""A smaller dictionary is translated by every join."""
 
 
 class _Known(NamedTuple):

@@ -4,6 +4,8 @@ Primary keys are located without a scan, and plain comparisons of all shapes sha
 own `Matcher` only if it needs another kind of index, or has enough operations to pay for one. On large
 tables, predicates that no index serves well become query sets: kernel programs that yield a bitmap per
 operation (`query_sets`).
+
+Benchmark for the thresholds: ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -34,15 +36,13 @@ from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 
 LARGE_GROUP = 512
-"""From this many operations, a shape's own index is cheaper than entries in the comparison table.
-Check with ``bench-engine``."""
+"""From this many operations, a shape's own index is cheaper than entries in the comparison table."""
 
 COMPOSITE_GROUP = 128
-"""The same, for a shape whose columns are selective only in combination; half as many with NumPy.
-Check with ``bench-engine``."""
+"""The same, for a shape whose columns are selective only in combination; half as many with NumPy."""
 
 PATH_COST_MIN = 1.0
-"""No index of constants costs less per row. Check with ``bench-engine``."""
+"""No index of constants costs less per row."""
 
 BITMAP_BITS = 1 << 25
 """A limit on memory: blocks are sized so that their bitmaps have about this many bits."""

@@ -4,6 +4,8 @@
 selective comparison. A column that leads many selective operations gets an index of their constants; all
 other operations are compared with every row by one kernel. Constants are converted column by column, so the
 NumPy calls do not grow with the shapes.
+
+Benchmarks for the thresholds: ``bench-application`` and ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -37,22 +39,19 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 SWEEPS_PER_PROBE = 48
-"""Probing an index with a row costs about as much as comparing the row for this many operations.
-Check with ``bench-application``."""
+"""Probing an index with a row costs about as much as comparing the row for this many operations."""
 
 INDEX_SHARE_MAX = 1 / 512
-"""A comparison that selects a larger share of the rows yields too many candidates to be indexed.
-Check with ``bench-application``."""
+"""A comparison that selects a larger share of the rows yields too many candidates to be indexed."""
 
 INDEX_TESTS_MIN = 1 << 20
-"""An index must save this many row comparisons in a block to pay for its calls.
-Check with ``bench-application``."""
+"""An index must save this many row comparisons in a block to pay for its calls."""
 
 BITMAP_ROWS_MIN = 2_048
-"""Fewer matches of an operation are cheaper to process as pairs. Check with ``bench-shared``."""
+"""Fewer matches of an operation are cheaper to process as pairs."""
 
 _FEW_STRINGS, _FEW_CONSTANTS = 2, 32
-"""Up to this many strings or constants are converted one by one. Check with ``bench-application``."""
+"""Up to this many strings or constants are converted one by one."""
 
 _BASE_MAX = 1 << 62
 """Offsets from a larger base may wrap around, which breaks their order."""

@@ -6,6 +6,8 @@ a hash, and the candidates are verified.
 
 The range column contributes only the bucket of its key. An operation is entered under each bucket that its
 range overlaps, and the exact range is checked on the candidates.
+
+Benchmark for the threshold: ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from crescando.engine.kernels.probing import append_digit, mix_column, within
 from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex
 
 _BUCKETS_PER_OPERATION = 4
-"""Buckets are widened until a range overlaps at most this many, on average. Check with ``bench-engine``."""
+"""Buckets are widened until a range overlaps at most this many, on average."""
 
 _NARROW_MAX = (1 << 31) - 1
 """Combined keys up to this value are stored as int32."""

@@ -5,6 +5,8 @@ as in ``fare + tax * ?``, it is evaluated once per *variant*: a distinct combina
 
 A row on which the expression is an ERROR is a candidate for every operation of the variant, and is checked
 against the whole predicate, since another conjunct may still exclude it.
+
+Benchmark for the threshold: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -26,8 +28,7 @@ from crescando.engine.statement.shape import Parameter, Term
 from crescando.engine.validate import parameters_in
 
 VARIANTS_MAX = 16
-"""The most variants for which this access path is used; above it, `Matcher` takes another path or none.
-Check with ``bench-shared``."""
+"""The most variants for which this access path is used; above it, `Matcher` takes another path or none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,8 @@
 
 A test is evaluated once per value of the domain instead of once per row. A domain is valid for the rows
 that are stored when it is made, so it serves one scan and no row images.
+
+Benchmark for the threshold: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ VALUES_MAX = 1 << 17
 """The largest domain, since a test on it cannot be cancelled. Other columns are tested row by row."""
 
 ROWS_PER_VALUE = 4
-"""With fewer rows per value, listing the values saves too little. Check with ``bench-shared``."""
+"""With fewer rows per value, listing the values saves too little."""
 
 
 class Domain:

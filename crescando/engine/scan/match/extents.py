@@ -2,6 +2,8 @@
 
 The zones of all segments are numbered consecutively, and a set of them is a mask. Comparisons of a column or
 of a `monotonic` expression exclude zones, if the sample shows that the rows are roughly in its order.
+
+Benchmark for the thresholds: ``bench-history``.
 """
 
 from __future__ import annotations
@@ -29,12 +31,10 @@ from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 
 GAP_ROWS = 1 << 19
-"""Passing over this many unwanted rows, or half a block if that is less, beats starting another block.
-Check with ``bench-history``."""
+"""Passing over this many unwanted rows, or half a block if that is less, beats starting another block."""
 
 STRADDLING_MAX = 48
-"""If more zones than this straddle each interval on average, stray rows are presumably the cause.
-Check with ``bench-history``."""
+"""If more zones than this straddle each interval on average, stray rows are presumably the cause."""
 
 TESTS_MAX = 1 << 22
 """The most pairs of a zone and a constant that are compared for one column."""

@@ -4,6 +4,8 @@ An index is built once per batch and probed with the integer keys of each block'
 operation) pairs in chunks of bounded size, whatever the selectivity. A bitmap that fits the L2 cache guards
 the constants, so most rows that match nothing cost one bit test. `join` converts column values to keys, and
 `engine.kernels.probing` has the inner loops.
+
+Benchmarks for the thresholds: ``bench-engine`` and ``bench-application``.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ CHUNK_PAIRS = 1 << 18
 """The pairs per chunk, which limits temporary arrays to a few MB."""
 
 _BITS_PER_CONSTANT = 64
-"""Few false positives matter more than a small bitmap (measured). Check with ``bench-engine``."""
+"""Few false positives matter more than a small bitmap (measured)."""
 
 _BITS_SMALL = 1 << 17
 """Up to this size, half the L1 cache, a hash bitmap gets four times the bits per constant, since false
@@ -65,8 +67,7 @@ Pairs = tuple[I64, I64]
 """Parallel arrays of rows (indices into the probed keys) and operations."""
 
 _FEW_INTERVALS = {"numpy": 4, "numba": 1}
-"""Per kernel set, the most intervals that are faster to test one by one than to look up (measured).
-Check with ``bench-application``."""
+"""Per kernel set, the most intervals that are faster to test one by one than to look up (measured)."""
 
 
 class Index(Protocol):

@@ -3,6 +3,8 @@
 Constants are converted once, and exactly, to intervals of integer *keys*, and rows are mapped to the same
 keys. Numbers use order-preserving keys (`engine.columns.sort_keys`). Strings use dictionary codes or, for a
 range that contains many strings, their ranks in sort order. Several columns share one `composite` index.
+
+Benchmarks for the thresholds: ``bench-engine`` and ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -38,12 +40,10 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 _ROWS_PER_KEY = 256
-"""With this many rows per constant, sequential codes are searched instead of scanned (measured).
-Check with ``bench-engine``."""
+"""With this many rows per constant, sequential codes are searched instead of scanned (measured)."""
 
 _ROWS_PER_STRING = 4
-"""With this many rows per string in the ranges, the strings' codes are indexed instead of ranks (a guess).
-Check with ``bench-shared``."""
+"""With this many rows per string in the ranges, the strings' codes are indexed instead of ranks (a guess)."""
 
 
 class Bounds:

@@ -1,6 +1,8 @@
 """Find rows by primary key through each segment's hash index (its *locator*), without a scan.
 
 `BatchMatcher` and `write.inserts` use it unless a scan is cheaper for that many keys (`is_worth_locating`).
+
+Benchmark for the thresholds: ``bench-application``.
 """
 
 from __future__ import annotations
@@ -25,12 +27,10 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 _LISTED_KEYS_MAX = 1 << 12
-"""More keys are not worth converting to Python objects for a `RowReader`.
-Check with ``bench-application``."""
+"""More keys are not worth converting to Python objects for a `RowReader`."""
 
 ROWS_PER_KEY = 256
-"""Looking up one key in one segment costs about as much as scanning this many rows.
-Check with ``bench-application``."""
+"""Looking up one key in one segment costs about as much as scanning this many rows."""
 
 _NONE: I64 = np.zeros(0, np.int64)
 

@@ -5,6 +5,8 @@ use one directly. The output is every (row, operation) pair whose predicate is T
 
 The access path is chosen on a sample of the rows, and affects only speed. Without one, the predicate is
 evaluated on the whole block per operation or, for few rows, on the cross product.
+
+Benchmarks for the thresholds: ``bench-engine``, ``bench-shared`` and ``bench-application``.
 """
 
 from __future__ import annotations
@@ -34,42 +36,36 @@ from crescando.engine.statement.shape import Term
 from crescando.engine.storage.table import ScanTable
 
 BLOCK_ROWS = 1 << 16
-"""The default block size, at which a few columns stay in the L2 cache (measured).
-Check with ``bench-shared``."""
+"""The default block size, at which a few columns stay in the L2 cache (measured)."""
 
 WIDE_BLOCK_ROWS = 1 << 18
 """The block size if an index discards most rows. Little then needs to stay in the cache, and each shape costs
-about 40 µs per block (measured). Check with ``bench-engine``.
+about 40 µs per block (measured).
 """
 
 POINT_BLOCK_ROWS = 1 << 20
-"""The block size for equalities, which also match few rows. It bounds the delay of a cancellation.
-Check with ``bench-engine``."""
+"""The block size for equalities, which also match few rows. It bounds the delay of a cancellation."""
 
 _CROSS_ROWS_MAX = 512
-"""Up to this many rows, one evaluation over the cross product is faster than one per operation.
-Check with ``bench-application``."""
+"""Up to this many rows, one evaluation over the cross product is faster than one per operation."""
 
 _RUN_PAIRS_MIN = 1_024
-"""Runs of this many pairs of one operation are evaluated separately, which avoids gathering constants.
-Check with ``bench-shared``."""
+"""Runs of this many pairs of one operation are evaluated separately, which avoids gathering constants."""
 
 _SAMPLE_OPERATIONS = 64
-"""About this many operations are sampled to estimate a path. Check with ``bench-engine``."""
+"""About this many operations are sampled to estimate a path."""
 
 _POINT_COST, _INTERVAL_COST, _PAIR_COST = 1.0, 3.0, 30.0
 """The costs of probing a point index and an interval index per row, and of checking a candidate pair. The
 unit is a point probe, about a nanosecond (measured); the other two are guesses.
-Check with ``bench-engine``.
 """
 
 _NODE_COST = 5.0
-"""The cost per row of one expression node: a guess between an addition and a checked multiplication.
-Check with ``bench-shared``."""
+"""The cost per row of one expression node: a guess between an addition and a checked multiplication."""
 
 _MARGIN = 1.25
 """A path is not estimated if the best so far costs at most this multiple of its probes alone, since it could
-save at most a fifth. Check with ``bench-engine``.
+save at most a fifth.
 """
 
 Path = ColumnPath | CompositePath | ComputedPath

@@ -1,6 +1,8 @@
 """The inputs that query-set programs test: stored columns, and arrays derived from them once per block.
 
 `programs` chooses the operands, and `query_sets` loads them in the kernel's column format.
+
+Benchmark for the threshold: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -37,8 +39,7 @@ ADDENDS_MAX, INTEGER_MAX, WHOLE_FLOAT_MAX = 16, 1 << 58, 1 << 48
 SETS_PER_TABLE = 32
 
 _STRINGS_PER_ROW = 4
-"""A dictionary with up to this many strings per row of a block is translated whole, once per scan.
-Check with ``bench-shared``."""
+"""A dictionary with up to this many strings per row of a block is translated whole, once per scan."""
 
 LoadedOperand = tuple[Encoded, Mask | None]
 """An operand's values, and the *doubtful* rows, on which it may be an ERROR and so decides nothing."""

@@ -1,4 +1,7 @@
-"""Recognizes tests by LIKE or a regular expression that one pass of automata decides for all operations."""
+"""Recognizes tests by LIKE or a regular expression that one pass of automata decides for all operations.
+
+Benchmark for the threshold: ``bench-shared``.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +29,7 @@ _SIZE_MAX = 1_000
 """No string that is short enough for automata exceeds the `bytes_max` of such a pattern."""
 
 _CHECKS_PER_CALL = 32
-"""Arrow checks about this many strings in the time of one call of a Python function.
-Check with ``bench-shared``."""
+"""Arrow checks about this many strings in the time of one call of a Python function."""
 
 
 class PatternTest(NamedTuple):

@@ -7,6 +7,8 @@ is TRUE, except on rows that an operand reports as *doubtful* (possibly an ERROR
 Each test takes its cheapest strategy: a direct comparison, a lookup table over the column's possible values
 (`domains`), or evaluation on every row. Costs are estimates in nanoseconds per stored row, for all operations
 together.
+
+Benchmark for the thresholds: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -56,8 +58,7 @@ DOMAIN_CALLS_MAX = 1 << 17
 """The same holds for a predicate that may need more calls of Python functions on its domain."""
 
 LIST_MAX = 32
-"""The longest IN list that may become a union of equalities; longer ones need another strategy.
-Check with ``bench-shared``."""
+"""The longest IN list that may become a union of equalities; longer ones need another strategy."""
 
 NODES_MAX = 512
 """The size limit of a conjunct; larger ones are left to the evaluator."""
@@ -66,19 +67,16 @@ TABLE_BYTES_MAX = 32 << 20
 """The limit on the lookup tables of one scan; further tests use another strategy."""
 
 TEST_COST, LOOKUP_COST, NODE_COST, STRING_COST = 0.03, 0.7, 1.0, 100.0
-"""Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string.
-Check with ``bench-shared``."""
+"""Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string."""
 
 CACHED_COST = 10.0
-"""Replaces `STRING_COST` for a function whose results later scans reuse (a guess).
-Check with ``bench-shared``."""
+"""Replaces `STRING_COST` for a function whose results later scans reuse (a guess)."""
 
 PATTERN_COST = 25.0
-"""Per row: running the automata for up to a few dozen patterns over one string.
-Check with ``bench-shared``."""
+"""Per row: running the automata for up to a few dozen patterns over one string."""
 
 _CALL_COST = 40_000.0
-"""The fixed cost of one call of the evaluator, in nanoseconds. Check with ``bench-shared``."""
+"""The fixed cost of one call of the evaluator, in nanoseconds."""
 
 _LINEAR = frozenset({"=", "<>", "<", "<=", ">", ">="})
 

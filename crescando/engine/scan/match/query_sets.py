@@ -3,6 +3,8 @@
 `BatchMatcher` uses this on large tables where it is cheaper than an index. Whatever the operations have in
 common is computed once per block, as an operand. Each operation then has a short program of vectorized tests
 of these operands, whose result is a bitmap of its rows.
+
+Benchmark for the thresholds: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -30,16 +32,13 @@ from crescando.engine.statement.shape import Term
 from crescando.engine.storage.table import ScanTable
 
 ROWS_MIN = 1 << 15
-"""On a smaller table, compiling the programs costs more than evaluating the predicates.
-Check with ``bench-shared``."""
+"""On a smaller table, compiling the programs costs more than evaluating the predicates."""
 
 PAIR_COST = 15.0
-"""The nanoseconds to list a pair and gather its values; see `programs` for the other costs.
-Check with ``bench-shared``."""
+"""The nanoseconds to list a pair and gather its values; see `programs` for the other costs."""
 
 SAMPLING_NS = 200_000
-"""A program that takes less time than this per conjunct is not worth ordering by the sample.
-Check with ``bench-shared``."""
+"""A program that takes less time than this per conjunct is not worth ordering by the sample."""
 
 CONJUNCTS_MAX = 64
 

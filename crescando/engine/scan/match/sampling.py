@@ -2,6 +2,8 @@
 
 The sorted values of each column are kept across cycles until a sizable share of the table has changed.
 They affect only speed.
+
+Benchmarks for the thresholds: ``bench-application``, ``bench-history`` and ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -25,21 +27,19 @@ from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 
 SAMPLE_ROWS = 1_024
-"""The size of a table's sample. Check with ``bench-application``."""
+"""The size of a table's sample."""
 
 ZONED_ROWS_MIN = 1 << 16
-"""Scanning a smaller table costs less than selecting its zones. Check with ``bench-history``."""
+"""Scanning a smaller table costs less than selecting its zones."""
 
 CLUSTERING_MIN = 3
-"""A column is clustered if the ranks of random rows are this many times further apart than of neighbours.
-Check with ``bench-history``."""
+"""A column is clustered if the ranks of random rows are this many times further apart than of neighbours."""
 
 SNAPSHOTS_MAX = 256
-"""The consecutive snapshots of a table that share their statistics. Check with ``bench-shared``."""
+"""The consecutive snapshots of a table that share their statistics."""
 
 STALE_SHARE = 1 / 16
-"""The share of rows that may be added, changed or removed before the statistics are collected again.
-Check with ``bench-application``."""
+"""The share of rows that may be added, changed or removed before the statistics are collected again."""
 
 
 @dataclass(slots=True)

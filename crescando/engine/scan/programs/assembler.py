@@ -3,6 +3,8 @@
 Every instruction is a node that is assigned once. Equal nodes are shared, constants and factors are folded,
 and unused nodes are dropped. `keep` and `expand` begin a new *level* of rows; a node of an earlier level is
 carried over only when it is used.
+
+Benchmark for the threshold: ``bench-dashboards``.
 """
 
 from __future__ import annotations
@@ -22,8 +24,7 @@ from crescando.engine.scan.programs.instructions import DEFAULT_IMMEDIATES
 from crescando.engine.scan.programs.scans import Code, Handler, ScanOutput, Subject
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 14
-"""The registers of the first fit the cache. The second amortizes a call of Python or of NumPy.
-Check with ``bench-dashboards``."""
+"""The registers of the first fit the cache. The second amortizes a call of Python or of NumPy."""
 
 NODES_MAX = 50_000
 

@@ -1,4 +1,7 @@
-"""Advance a batch of executions. Their scans of one table visit each zone together, in one kernel call."""
+"""Advance a batch of executions. Their scans of one table visit each zone together, in one kernel call.
+
+Benchmark for the threshold: ``bench-joins``.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ _ROUNDS_MAX = 8
 """The most turns of Python and the kernel in one `advance`."""
 
 _TRIAL_WORK = 100_000
-"""A scan does this much before it is known whether more threads would help. Check with ``bench-joins``."""
+"""A scan does this much before it is known whether more threads would help."""
 
 
 def advance(executions: Sequence[Execution], budget: int, workers: Workers = SERIAL) -> None:

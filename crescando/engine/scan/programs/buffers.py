@@ -1,4 +1,7 @@
-"""Reuse the memory of large regions, since touching a new page costs more than most work on its contents."""
+"""Reuse the memory of large regions, since touching a new page costs more than most work on its contents.
+
+Benchmark for the threshold: ``bench-functions``.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ BYTES_MAX = 192 << 20
 """The most unused memory that an engine keeps."""
 
 WORDS_MIN = 1 << 15
-"""The C library reuses smaller arrays well enough. Check with ``bench-functions``."""
+"""The C library reuses smaller arrays well enough."""
 
 
 class _Loan(ref[Any]):

@@ -1,4 +1,7 @@
-"""Compile a read into a `Program`: the scans of its joined relations and subqueries, and the last scan."""
+"""Compile a read into a `Program`: the scans of its joined relations and subqueries, and the last scan.
+
+Benchmarks for the thresholds: ``bench-joins`` and ``bench-dashboards``.
+"""
 
 from __future__ import annotations
 
@@ -49,11 +52,10 @@ from crescando.schema import DataType
 from crescando.types import REFERENCE_RANGE
 
 _DROPPED_SHARE = 0.4
-"""Rejected rows are dropped after a join that keeps a smaller share. Check with ``bench-joins``."""
+"""Rejected rows are dropped after a join that keeps a smaller share."""
 
 _MAP_SIZE = 1 << 14
-"""Up to this many groups are addressed by their keys, however few rows there are.
-Check with ``bench-dashboards``."""
+"""Up to this many groups are addressed by their keys, however few rows there are."""
 
 
 class Outline(NamedTuple):

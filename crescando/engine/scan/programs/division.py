@@ -2,6 +2,8 @@
 
 Each part takes consecutive zones, and the parts are merged in that order. Rows and groups thus have the order
 of an undivided scan.
+
+Benchmark for the thresholds: ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -19,11 +21,10 @@ from crescando.engine.scan.programs.parts import array_slots
 from crescando.engine.scan.programs.scans import Code, ProgramScan, ScanOutput, Steps
 
 PART_WORK_MIN = 600_000
-"""The least work that is worth another thread. Check with ``bench-joins``."""
+"""The least work that is worth another thread."""
 
 _WORK_PER_GROUP_MIN = 64
-"""With less, merging the groups would take most of the time that more threads save.
-Check with ``bench-joins``."""
+"""With less, merging the groups would take most of the time that more threads save."""
 
 _MAP_WORDS = ops.N_GROUPS, ops.MAP_SIZE, ops.IS_HASHED, *range(ops.KEYS, ops.STACK)
 """The words of a frame that describe its groups."""

@@ -2,6 +2,8 @@
 
 These are sums of long decimals or extreme floats, and ``sum(DISTINCT ...)``. Distinct sums usually undo the
 duplicates of a one-to-many join, and come in pairs that share an expensive hash.
+
+Benchmark for the threshold: ``bench-functions``.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ _CONDITIONAL = "case", "coalesce", "and", "or"
 """Their arguments may fail on rows that do not need them."""
 
 _TILE_ROWS = 1 << 15
-"""A tile of this size amortizes the calls of the evaluator. Check with ``bench-functions``."""
+"""A tile of this size amortizes the calls of the evaluator."""
 
 
 class EvaluatedSums:

@@ -1,4 +1,7 @@
-"""One read or a team, from the choice of its program to its result. It can proceed in any thread."""
+"""One read or a team, from the choice of its program to its result. It can proceed in any thread.
+
+Benchmark for the threshold: ``bench-dashboards``.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ _ATTEMPTS_MAX = 256
 """A read that outdates so many programs is declined. The next one continues with what it has learned."""
 
 _STEP_WORK = 20_000
-"""The work that is counted for each step in Python. Check with ``bench-dashboards``."""
+"""The work that is counted for each step in Python."""
 
 
 class Execution:

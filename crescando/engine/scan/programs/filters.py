@@ -1,4 +1,7 @@
-"""The *tests* of a table: the intervals that the kernel checks on zones and on stored numbers."""
+"""The *tests* of a table: the intervals that the kernel checks on zones and on stored numbers.
+
+Benchmarks for the thresholds: ``bench-joins`` and ``bench-dashboards``.
+"""
 
 from __future__ import annotations
 
@@ -32,21 +35,18 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 IMPLIED_ROWS_MIN = 1 << 18
-"""Deriving an interval from a function of a column costs about as much as scanning this many rows.
-Check with ``bench-dashboards``."""
+"""Deriving an interval from a function of a column costs about as much as scanning this many rows."""
 
 KEY_TESTED_ROWS_MIN = 1 << 14
-"""If fewer rows pass the comparisons, only the instructions look up their keys.
-Check with ``bench-joins``."""
+"""If fewer rows pass the comparisons, only the instructions look up their keys."""
 
 _DENSITY_MAX, _SPAN_PER_ROW, _SPAN_MIN, _SPAN_MAX = 0.75, 64, 1 << 20, 1 << 29
-"""Keys get a bitmap unless they fill most of their range, or that is far larger than the scan.
-Check with ``bench-joins``."""
+"""Keys get a bitmap unless they fill most of their range, or that is far larger than the scan."""
 
 _ALTERNATIVES_MAX = 16
 
 _SAMPLED_ROWS_MIN, _GUESSED_SHARE = 1 << 12, 0.3
-"""The conjuncts of a smaller table are not evaluated on its sample. Check with ``bench-joins``."""
+"""The conjuncts of a smaller table are not evaluated on its sample."""
 
 
 def all_keys(binding: Binding) -> tuple[int, int]:

@@ -2,6 +2,8 @@
 
 A table with a unique key can be joined *in place*, through an index that the engine keeps. Any relation can
 be scanned first, and then looked up among the groups of that scan.
+
+Benchmarks for the thresholds: ``bench-tenants`` and ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -33,11 +35,10 @@ KEPT_SHARE = 4
 """Kept indexes can have the memory of an execution divided by this."""
 
 _LOOKED_UP_MAX = 1 << 10
-"""More string keys are translated through their whole dictionary, which is kept.
-Check with ``bench-tenants``."""
+"""More string keys are translated through their whole dictionary, which is kept."""
 
 _ADDRESSED_SPAN_MAX = 1 << 18
-"""Keys that span no more values address the sets of a team's members. Check with ``bench-joins``."""
+"""Keys that span no more values address the sets of a team's members."""
 
 _NO_WORDS: I64 = np.zeros(0, np.int64)
 

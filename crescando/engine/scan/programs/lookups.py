@@ -2,6 +2,8 @@
 
 The inputs are *digits*: codes of strings, numbers at their `grains`, and tests. The results are kept in
 `memos`, which are filled when a scan misses an entry.
+
+Benchmarks for the thresholds: ``bench-shared``, ``bench-functions`` and ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -37,8 +39,7 @@ ENTRIES_MAX, STRING_ENTRIES_MAX = 1 << 18, 1 << 22
 """The size limit of a memo, and of one whose only digit is a string."""
 
 _AHEAD_MAX, _INTERPRETED_AHEAD_MAX = 1 << 16, 1 << 10
-"""Each miss also fills entries in advance, four times as many as the one before, up to these numbers.
-Check with ``bench-functions``."""
+"""Each miss also fills entries in advance, four times as many as the one before, up to these numbers."""
 
 _DOCUMENT_TILE_ROWS = 1 << 13
 """A memo of JSON documents is filled for larger tiles instead of ahead, so it parses only selected rows."""
@@ -50,17 +51,14 @@ _INTERPRETED_PER_MISS = 64
 """So many calls of Python cost about as much as a suspension, which is all that filling ahead can save."""
 
 _DENSE_MIN = 1 << 7
-"""So many missing entries in a run show that the scan needs most of the following ones too.
-Check with ``bench-shared``."""
+"""So many missing entries in a run show that the scan needs most of the following ones too."""
 
 _TESTED_STRINGS_MAX = 1 << 13
-"""A predicate is evaluated on a whole dictionary of up to this size, to select rows by their codes.
-Check with ``bench-joins``."""
+"""A predicate is evaluated on a whole dictionary of up to this size, to select rows by their codes."""
 
 _LARGE_ENTRIES, _LARGE_MEMOS_MAX = 1 << 16, 2
 """If more memos of one expression have had so many entries in such runs, its constants keep changing. A cycle
-is then faster, since it matches a column with automata or its cached function results.
-Check with ``bench-shared``."""
+is then faster, since it matches a column with automata or its cached function results."""
 
 
 class Digit(NamedTuple):

@@ -1,6 +1,8 @@
 """The results of expressions by their inputs; see `lookups`.
 
 A memo depends on no row, so all shapes and states share it, and a write leaves it valid.
+
+Benchmark for the threshold: ``bench-functions``.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ BYTES_MAX, MEMOS_MAX = 64 << 20, 1_024
 _NUMBER_BYTES = 100
 
 _AHEAD_MIN = 1 << 6
-"""The initial read-ahead of a memo, which each miss multiplies. Check with ``bench-functions``."""
+"""The initial read-ahead of a memo, which each miss multiplies."""
 
 
 class Memo:

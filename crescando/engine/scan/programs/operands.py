@@ -1,6 +1,8 @@
 """Translate expressions: exact arithmetic and logic into instructions, the rest into `lookups` or `calls`.
 
 Instructions are used only where they cannot fail on any row within the guarded bounds.
+
+Benchmark for the threshold: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ _GUESSED_BOUNDS = 0, (1 << 16) - 1
 _GRAINED_MAX = 1 << 61
 
 _DOCUMENTS_MIN = 1 << 13
-"""A memo of fewer strings is filled in a few milliseconds. Check with ``bench-shared``."""
+"""A memo of fewer strings is filled in a few milliseconds."""
 
 _FIRST_TEST = -(1 << 20)
 

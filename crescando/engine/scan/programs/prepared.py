@@ -1,4 +1,7 @@
-"""A read's shape with everything that its executions share: filters, facts and programs."""
+"""A read's shape with everything that its executions share: filters, facts and programs.
+
+Benchmarks for the thresholds: ``bench-shared``, ``bench-dashboards`` and ``bench-refresh``.
+"""
 
 from __future__ import annotations
 
@@ -29,17 +32,16 @@ PROGRAMS_MAX = 8
 """The most programs that are kept for one shape."""
 
 _PINNED_MAX = 2
-"""If so many programs fail to match, the parameters in which they differ count as varying.
-Check with ``bench-dashboards``."""
+"""If so many programs fail to match, the parameters in which they differ count as varying."""
 
 FIXED_WORK = 300_000
-"""What an execution costs in Python, beyond the work that it counts. Check with ``bench-shared``."""
+"""What an execution costs in Python, beyond the work that it counts."""
 
 AVERAGED = 16
-"""The figures of a shape are moving averages of about this many executions. Check with ``bench-shared``."""
+"""The figures of a shape are moving averages of about this many executions."""
 
 REUSING_SHARE_MIN, _SAMPLED_READS, _TRIAL_INTERVAL_MAX = 0.1, 32, 64
-"""See `PreparedShape.is_refreshed_by`. Check with ``bench-refresh``."""
+"""See `PreparedShape.is_refreshed_by`."""
 
 _NO_JOINS = Route()
 

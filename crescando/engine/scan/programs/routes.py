@@ -1,4 +1,7 @@
-"""Choose how a join runs: the order of its tables, and the method for each. The choice affects only speed."""
+"""Choose how a join runs: the order of its tables, and the method for each. The choice affects only speed.
+
+Benchmarks for the thresholds: ``bench-joins`` and ``bench-refresh``.
+"""
 
 from __future__ import annotations
 
@@ -12,23 +15,19 @@ from crescando.engine.statement.relations import Grouped, Relation, RelationJoin
 from crescando.engine.statement.shape import ColumnRef
 
 RESTRICTED_ROWS_MIN = 1 << 15
-"""A scan that keeps fewer rows is not restricted to the keys that will be looked up.
-Check with ``bench-joins``."""
+"""A scan that keeps fewer rows is not restricted to the keys that will be looked up."""
 
 SCAN_COST = 100_000
-"""The fixed cost of a scan. All costs are in roughly nanoseconds. Check with ``bench-joins``."""
+"""The fixed cost of a scan. All costs are in roughly nanoseconds."""
 
 REFRESHED_ROWS_MAX = 1 << 16
-"""A refresh looks up few keys, so it avoids a scan of a joined table that keeps more rows.
-Check with ``bench-refresh``."""
+"""A refresh looks up few keys, so it avoids a scan of a joined table that keeps more rows."""
 
 _TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
-"""The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held.
-Check with ``bench-joins``."""
+"""The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
 
 _GUESSED_SHARE = 0.3
-"""That of the groups which satisfy a predicate, until an execution has counted them.
-Check with ``bench-joins``."""
+"""That of the groups which satisfy a predicate, until an execution has counted them."""
 
 
 class Route(NamedTuple):

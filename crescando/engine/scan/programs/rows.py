@@ -1,4 +1,7 @@
-"""End a scan with its output columns. With a limit, it keeps only the rows that can be among the first."""
+"""End a scan with its output columns. With a limit, it keeps only the rows that can be among the first.
+
+Benchmarks for the thresholds: ``bench-dashboards`` and ``bench-shared``.
+"""
 
 from __future__ import annotations
 
@@ -25,17 +28,16 @@ from crescando.schema import DataType
 
 ROWS_MAX = 1 << 16
 """From this many rows on, those beyond a limit are dropped during the scan. If that is not enough, a read of
-one table is declined, since a cycle copies many rows faster. Check with ``bench-shared``.
+one table is declined, since a cycle copies many rows faster.
 """
 
 PARTITION_ROWS_MAX = 128
-"""If more rows of each partition are wanted, all are returned. Check with ``bench-dashboards``."""
+"""If more rows of each partition are wanted, all are returned."""
 
 _ORDERED = Form.UNITS, Form.FLOAT
 
 _RANKED_ROWS_MIN = 1 << 10
-"""Fewer strings are ranked among themselves, which is cheaper than ranking their dictionary.
-Check with ``bench-dashboards``."""
+"""Fewer strings are ranked among themselves, which is cheaper than ranking their dictionary."""
 
 
 class OutputRows:

@@ -1,4 +1,7 @@
-"""The code of a scan, its frame while it runs, and the work that the kernel leaves to Python."""
+"""The code of a scan, its frame while it runs, and the work that the kernel leaves to Python.
+
+Benchmarks for the thresholds: ``bench-dashboards`` and ``bench-joins``.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ T = TypeVar("T")
 
 _CALL_WORK, _CALLED_ROW_WORK, _INTERPRETED_WORK = 50_000, 20, 2_000
 """The work that is counted when Python handles a suspension, for each row that it evaluates, and for each
-call of a function on single values. Check with ``bench-dashboards``.
+call of a function on single values.
 """
 
 _OBJECT_BYTES = 2 << 10
@@ -29,8 +32,7 @@ _FRAME_WORDS_MAX = 1 << 17
 """Most pages of a smaller frame are never touched."""
 
 _QUICK_GROWTH_MAX = 1 << 20
-"""Up to this many words, a region grows fourfold, which saves suspensions and copies.
-Check with ``bench-joins``."""
+"""Up to this many words, a region grows fourfold, which saves suspensions and copies."""
 
 Handler = Callable[["ProgramScan"], None]
 """Deals with a scan that an instruction has suspended."""

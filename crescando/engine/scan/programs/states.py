@@ -2,6 +2,8 @@
 
 A state is a copy-on-write snapshot. It is closed before the next write unless a read still uses it, so reads
 that have finished never make a writer copy.
+
+Benchmark for the threshold: ``bench-dashboards``.
 """
 
 from __future__ import annotations
@@ -31,8 +33,7 @@ from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope
 
 _OVERLAP_MAX = 4
-"""If the zones of a clustered column cover its range more often than this, it has stray rows.
-Check with ``bench-dashboards``."""
+"""If the zones of a clustered column cover its range more often than this, it has stray rows."""
 
 _ZEROS = np.zeros(1, np.int64)
 

@@ -3,6 +3,8 @@
 The members may differ in the parameters of predicates. Each row then carries the *set* of the members that
 accept it, one bit each, and a join intersects the sets. A row is *spread* into one for each of its members
 only when it is aggregated or returned. Every table is thus scanned and looked up once for all members.
+
+Benchmark for the thresholds: ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -31,12 +33,10 @@ from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import terms_of
 
 MEMBERS_MIN, LONG_MEMBERS_MIN, MEMBERS_MAX = 4, 2, 64
-"""Fewer reads, or fewer long ones, are faster one by one. A set has no more bits.
-Check with ``bench-joins``."""
+"""Fewer reads, or fewer long ones, are faster one by one. A set has no more bits."""
 
 _TABULATED_MAX = 1 << 16
-"""The steps of a comparison are listed by key if they span no more keys, and are otherwise searched.
-Check with ``bench-joins``."""
+"""The steps of a comparison are listed by key if they span no more keys, and are otherwise searched."""
 
 
 class Sharing:

@@ -2,6 +2,8 @@
 
 A group is a row of words, which sums, counts and extremes update in place. Any other aggregate has its
 arguments listed, and an `Accumulator` receives them at the end.
+
+Benchmark for the threshold: ``bench-functions``.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ _FINISHING_FACTOR = 4
 """Turning groups and listed values into states takes up to this many times their memory."""
 
 PRUNED_GROUPS_MIN = 1 << 12
-"""Fewer groups are all returned, even if only the first are wanted. Check with ``bench-functions``."""
+"""Fewer groups are all returned, even if only the first are wanted."""
 
 _BITMAP_VALUES_MAX = 1 << 24
 

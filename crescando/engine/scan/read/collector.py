@@ -9,6 +9,8 @@ Invariants:
 - The result does not depend on the order in which matches arrive.
 - A read fails as a whole if any row in its scope has an error, or if it exceeds a size limit. Other reads are
   unaffected.
+
+Benchmark for the thresholds: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -57,14 +59,13 @@ VALUES_MAX = 1 << 21
 """The most output values computed at a time, so that very wide outputs are computed for few rows."""
 
 PAIRS_MIN = 1_024
-"""With fewer pairs, `Totals` and LIMIT pruning cost more than they save. Check with ``bench-shared``."""
+"""With fewer pairs, `Totals` and LIMIT pruning cost more than they save."""
 
 SHARED_MATCHES_MIN = (1.0, 1 / 96)
-"""(a, b): outputs are computed per row, not per pair, from an average of a + b * reads matches per row.
-Check with ``bench-shared``."""
+"""(a, b): outputs are computed per row, not per pair, from an average of a + b * reads matches per row."""
 
 _CACHED_PAIRS = 1 << 16
-"""Pairs are aggregated in chunks whose intermediate arrays stay in the cache. Check with ``bench-shared``."""
+"""Pairs are aggregated in chunks whose intermediate arrays stay in the cache."""
 
 _NONE: frozenset[int] = frozenset()
 

@@ -2,6 +2,8 @@
 
 Shapes with the same `ShapePlan.output` form a *family*, whose results one `Collector` gathers. A shape whose
 output has parameters or a limit is a family of its own.
+
+Benchmark for the thresholds: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -31,18 +33,15 @@ from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
 BUFFERED_PAIRS_MAX = 1 << 18
-"""Up to this many pairs are buffered across the blocks of a segment, which saves calls per family.
-Check with ``bench-shared``."""
+"""Up to this many pairs are buffered across the blocks of a segment, which saves calls per family."""
 
 SCATTERED_PAIRS_MAX = 1 << 15
-"""A family that aggregates or limits receives its pairs of several segments at once, up to this many.
-Check with ``bench-shared``."""
+"""A family that aggregates or limits receives its pairs of several segments at once, up to this many."""
 
 _BLOCKS_MAX = 64
 
 _COUNTING_COST, _BITMAPS_COST = 1 / 32, 4.0
-"""The cost of passing bitmaps to a family that only counts, and to others, in units of `PAIRS_MIN` pairs.
-Check with ``bench-shared``."""
+"""The cost of passing bitmaps to a family that only counts, and to others, in units of `PAIRS_MIN` pairs."""
 
 
 class Families:

@@ -4,6 +4,8 @@
 read's k-th smallest stripe minimum is t, at least k of its rows have keys up to t, so it needs none above t.
 Unlike a running threshold, this works for any row order. Without it, crowds of the kind ``top`` in
 ``bench-shared`` run as programs, at 0.6 to 0.7 of the rate.
+
+Benchmark for the thresholds: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -24,10 +26,10 @@ from crescando.engine.kernels.query_sets import reduce_lanes
 from crescando.engine.scan.match.bitmaps import Bitmaps
 
 ROWS_PER_STRIPE = 2
-"""With fewer matches per stripe, too few would be discarded. Check with ``bench-shared``."""
+"""With fewer matches per stripe, too few would be discarded."""
 
 SURPLUS_MIN = 2
-"""Pairs are pruned if they exceed the sum of the limits by this factor. Check with ``bench-shared``."""
+"""Pairs are pruned if they exceed the sum of the limits by this factor."""
 
 COLUMNS_MAX = 3
 """The sort columns that `sort_key` combines."""

@@ -7,6 +7,8 @@ changes them.
 `TopRows` uses a total order: the ORDER BY columns, then all other output columns, with NULL lowest and NaN
 highest. Rows that still tie are indistinguishable, so the result depends on neither the storage layout nor
 the arrival order.
+
+Benchmarks for the thresholds: ``bench-shared`` and ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -34,14 +36,13 @@ from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
 
 _PENDING_MIN = 1 << 14
-"""Fewer pending rows are not worth trimming. Check with ``bench-shared``."""
+"""Fewer pending rows are not worth trimming."""
 
 _HEAP_ROWS_MAX = 256
-"""For a larger limit, NumPy's partition is faster than the compiled kernel's heap.
-Check with ``bench-shared``."""
+"""For a larger limit, NumPy's partition is faster than the compiled kernel's heap."""
 
 _KERNEL_ROWS = 128
-"""NumPy indexing copies fewer rows than this faster than a kernel call. Check with ``bench-engine``."""
+"""NumPy indexing copies fewer rows than this faster than a kernel call."""
 
 
 @dataclass(slots=True)

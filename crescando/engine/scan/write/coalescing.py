@@ -7,6 +7,8 @@ an assignment, and an insert of one is rejected as a duplicate.
 
 A run ends before a write that deletes the row or might fail (an error, a NULL operand, an overflow). Such
 writes, and those that create a row, are left to the rounds.
+
+Benchmark for the thresholds: ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -38,20 +40,16 @@ from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 _RUN_MIN = 4
-"""The shortest run that is coalesced: a guess at where finding it costs as much as the rounds it saves.
-Check with ``bench-engine``."""
+"""The shortest run that is coalesced: a guess at where finding it costs as much as the rounds it saves."""
 
 _FIRST_RUN_MIN = 1
-"""The shortest run on the first pass over a window, if at least half of its writes can be coalesced.
-Check with ``bench-engine``."""
+"""The shortest run on the first pass over a window, if at least half of its writes can be coalesced."""
 
 _MANY_WRITES = 256
-"""From this many writes on, even short runs repay the fixed cost of finding them.
-Check with ``bench-engine``."""
+"""From this many writes on, even short runs repay the fixed cost of finding them."""
 
 _CHUNK_WRITES = 1 << 14
-"""About this many writes are computed together, so that the intermediate arrays stay in the cache.
-Check with ``bench-engine``."""
+"""About this many writes are computed together, so that the intermediate arrays stay in the cache."""
 
 _UNLIMITED = 1 << 40
 

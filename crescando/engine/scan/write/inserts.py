@@ -3,6 +3,8 @@
 Rows outside the engine's key ranges are dropped, since other replicas store them. Rows that are invalid
 whatever the table holds are marked as errors. Each distinct key of the rest gets a *slot*; the scan finds the
 stored row with that key, if any, and the replay resolves conflicts on one row image per slot.
+
+Benchmarks for the thresholds: ``bench-application`` and ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -50,11 +52,10 @@ from crescando.types import KeyRange
 U64 = NDArray[np.uint64]
 
 _FEW_STRINGS = 4
-"""Up to this many strings are cheaper to look up one at a time. Check with ``bench-application``."""
+"""Up to this many strings are cheaper to look up one at a time."""
 
 _SEPARATE_ROWS_MIN = 512
-"""From this many rows per operation on average, strings are interned per operation, which avoids a copy.
-Check with ``bench-engine``."""
+"""From this many rows per operation on average, strings are interned per operation, which avoids a copy."""
 
 
 @dataclass(slots=True)

@@ -13,6 +13,8 @@ writes without rounds. To bound memory, the batch is replayed in *windows* of co
 *Static* matches hold as long as the row is live, because no update assigns a column that their predicate
 tests; they are reused from the scan. *Dynamic* matches, which include all matches on rows that an insert or
 upsert names, are evaluated again after any round that may have changed them.
+
+Benchmark for the threshold: ``bench-engine``.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ WINDOW_PAIRS = 1 << 18
 
 WINDOW_OPERATIONS = 2_048
 """The most operations per window if there are dynamic matches. Each write of a hot row rematches it with all
-later operations of the window, so the cost is quadratic. Check with ``bench-engine``.
+later operations of the window, so the cost is quadratic.
 """
 
 PAIRS_MAX = 1 << 22

@@ -5,6 +5,8 @@ a timer fires or a caller blocks on a result; storage then schedules the joins b
 copies of tables, a busy lane collects the next round instead. After that round, it waits briefly for the
 callers that were just answered, since they often send the next statement at once. A statement that a round
 cannot answer runs in DuckDB.
+
+Benchmark for the thresholds: ``bench-joins``.
 """
 
 from __future__ import annotations
@@ -46,22 +48,19 @@ ROUND_MAX = 256
 """The most statements in one round."""
 
 SHARING_MIN = 4
-"""The statements of one outline from which sharing their round is worth a wait.
-Check with ``bench-joins``."""
+"""The statements of one outline from which sharing their round is worth a wait."""
 
 LINGER_S, TURN_S = 0.002, 0.02
-"""How long an idle lane collects statements: from a plain thread, and at most from an event loop.
-Check with ``bench-joins``."""
+"""How long an idle lane collects statements: from a plain thread, and at most from an event loop."""
 
 RETURN_SHARE, RETURN_S = 0.25, 0.05
-"""A lane waits for the callers of its last round for this share of that round's time, up to these seconds.
-Check with ``bench-joins``."""
+"""A lane waits for the callers of its last round for this share of that round's time, up to these seconds."""
 
 FOLLOW_S = 1.0
 """The longest time that a round waits for the previous one to finish."""
 
 WORKERS = 2
-"""Rounds of one session whose results are built at a time. Check with ``bench-joins``."""
+"""Rounds of one session whose results are built at a time."""
 
 
 @dataclass(slots=True, eq=False)

@@ -12,6 +12,8 @@ Invariants:
   cycle has ended, so on a durable process it reveals nothing that is not logged.
 
 Scheduling affects when a read is answered, never its result.
+
+Benchmark for the thresholds: ``bench-shared``.
 """
 
 from __future__ import annotations
@@ -26,22 +28,19 @@ from crescando.engine.base import DeferredScan, Lane, Results
 from crescando.types import ProcessId
 
 TURN_S = 0.008
-"""The length of a slice while other scans wait for theirs, apart from its last step.
-Check with ``bench-shared``."""
+"""The length of a slice while other scans wait for theirs, apart from its last step."""
 
 SLICE_S = 0.25
-"""The longest slice. Check with ``bench-shared``."""
+"""The longest slice."""
 
 CYCLE_ALLOWANCE_S, PROGRAM_ALLOWANCE_S = 0.5, 0.01
-"""The allowance of a cycle or of long joins, whose reads share most work, and that of other programs.
-Check with ``bench-shared``."""
+"""The allowance of a cycle or of long joins, whose reads share most work, and that of other programs."""
 
 STEP_S = SLICE_S / 4
 """The assumed duration of a step if the driver has no clock."""
 
 GATHERING_CYCLES = 4
-"""A scan waits up to this many cycles for queued operations, which may join it.
-Check with ``bench-shared``."""
+"""A scan waits up to this many cycles for queued operations, which may join it."""
 
 STARTED_MAX = 3
 """The most cycles of one table that take turns, since each has its own working memory."""

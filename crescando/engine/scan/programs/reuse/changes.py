@@ -3,6 +3,8 @@
 A zone has changed if it has lost a row, a column that the scan reads was updated in it, or a moving bound has
 passed one of its rows. It has also changed if the bounds of its probes include the key of a joined row that
 is new or has changed. Whatever cannot be traced changes all zones. Either state may be the older one.
+
+Benchmark for the threshold: ``bench-refresh``.
 """
 
 from __future__ import annotations
@@ -24,8 +26,7 @@ Bounds = tuple[int, int]
 """A closed interval of the stored numbers of a column."""
 
 _TRACED_MAX = 256
-"""The changes of a joined table are traced through at most so many of its zones.
-Check with ``bench-refresh``."""
+"""The changes of a joined table are traced through at most so many of its zones."""
 
 
 class JoinLink(NamedTuple):

@@ -3,6 +3,8 @@
 A *question* is a scan's code with everything that an execution binds, apart from the rows and what moves
 between refreshes: the *period*, which is the range of one column of the scanned table, and any `MovingBound`.
 Settings such as the time zone reach storage as constants or operators, so they need no place of their own.
+
+Benchmark for the thresholds: ``bench-refresh``.
 """
 
 from __future__ import annotations
@@ -29,11 +31,10 @@ from crescando.engine.statement.relations import Relation, RelationJoin, split_i
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 
 STEP_ZONES = 2
-"""The bounds of a period are rounded to about so many zones. Check with ``bench-refresh``."""
+"""The bounds of a period are rounded to about so many zones."""
 
 _BOUND_STEPS = 16
-"""A moving bound makes another question after this fraction of its column's range.
-Check with ``bench-refresh``."""
+"""A moving bound makes another question after this fraction of its column's range."""
 
 UNBOUNDED: Bounds = KEY_MIN, KEY_MAX
 

@@ -3,6 +3,8 @@
 Results are kept for the period rounded inward: as *runs* of zones, and as their *total*. A refresh continues
 from a copy of the total. It scans the rows that the rounding has cut off, and the zones that the total lacks.
 If a write or a moving bound invalidates the total, the runs that are still exact make up most of the next.
+
+Benchmark for the thresholds: ``bench-refresh``.
 """
 
 from __future__ import annotations
@@ -34,30 +36,27 @@ from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.storage import zones as stored_zones
 
 WORK_MIN, ZONES_MIN = 300_000, 16
-"""A shorter scan keeps nothing. A run has at least so many zones, unless they are the last.
-Check with ``bench-refresh``."""
+"""A shorter scan keeps nothing. A run has at least so many zones, unless they are the last."""
 
 RUNS, RUNS_MAX, PERIODS_MAX = 24, 64, 8
-"""The runs into which a period is divided, and the most runs and totals of a question.
-Check with ``bench-refresh``."""
+"""The runs into which a period is divided, and the most runs and totals of a question."""
 
 RUN_WORK_PER_WORD, TOTAL_WORK_PER_WORD = 64, 16
-"""A run grows until it saves this much work for its size, and a total that saves less is not kept.
-Check with ``bench-refresh``."""
+"""A run grows until it saves this much work for its size, and a total that saves less is not kept."""
 
 MERGED_RUN_WORK, _MERGED_WORD_WORK = 100_000, 4
-"""The cost of merging. Check with ``bench-refresh``."""
+"""The cost of merging."""
 
 NEAR_STEPS, NEIGHBOURS = 8, 4
 """A period repeats if its bounds have moved by at most so many steps. Zones this close to a changed one are
-expected to change too. Check with ``bench-refresh``."""
+expected to change too."""
 
 PAUSE_MAX = 256
-"""After results have proved useless, at most so many executions keep none. Check with ``bench-refresh``."""
+"""After results have proved useless, at most so many executions keep none."""
 
 _DEBT_FACTORS = 4, 8, 16, 32, 64
 """Further zones join a total once their scans have cost this multiple of a merge; more with each
-invalidation. Check with ``bench-refresh``."""
+invalidation."""
 
 
 class _TooManyGroupsError(Exception):
