@@ -1,7 +1,13 @@
-"""Local views read whichever table has a name, also if the source first renames the old one.
+"""Point local views at the table that replaces a renamed one.
 
-A rename takes the views along, since it is usually just that. Each of them records the former name, and
-returns to it once another table of the source has it.
+A migration on the source often replaces a table in two steps::
+
+    ALTER TABLE orders RENAME TO orders_old;
+    ALTER TABLE orders_new RENAME TO orders;
+
+The first step looks like an ordinary rename, so a local view of ``orders`` then reads ``orders_old``, and
+records the former name (`after_rename`). After the second step, that name belongs to another table, the
+*successor*, and the view reads ``orders`` again (`reunited`).
 """
 
 from __future__ import annotations
@@ -17,12 +23,12 @@ from crescando.schema import ColumnDef, TableSchema
 
 
 def meaning_of(column: ColumnDef) -> object:
-    """Return what a view needs to stay the same in a column that it reads."""
+    """Return the properties of a column that must not change while a view reads it."""
     return column.name, column.type, column.enum and column.enum.oid
 
 
 def former_sources(view: TableSchema) -> dict[str, int]:
-    """Return the stable id of each renamed entry that a view has followed, by its former name."""
+    """Return the stable id of each renamed relation that a view reads, by the relation's former name."""
     return msgspec.json.decode(dict(view.options).get(FORMER_SOURCES, "{}"), type=dict[str, int])
 
 
@@ -31,7 +37,7 @@ def _with_former(view: TableSchema, former: dict[str, int]) -> TableSchema:
 
 
 def after_rename(view: TableSchema, old: TableSchema, name: str) -> TableSchema:
-    """Record in a local view that it follows an entry to a new name."""
+    """Record the former name of `old` in a local view that now reads that relation as `name`."""
     is_reader = any(each.table == name for each in view.view_sources)
     if name == old.name or not is_reader or SOURCE_VIEW in dict(view.options):
         return view
@@ -40,7 +46,11 @@ def after_rename(view: TableSchema, old: TableSchema, name: str) -> TableSchema:
 
 
 def reunited(link: Link, catalog: Catalog, view: TableSchema, name: str) -> TableSchema | None:
-    """Return a view that reads the entry with a former name, if that has the columns which it needs."""
+    """Return the view, rewritten to read the successor called `name`.
+
+    Return None if the view no longer reads the renamed relation, already reads the successor, or needs a
+    column that the successor lacks.
+    """
     former, successor = former_sources(view), catalog[name]
     source = next((x for x in view.view_sources if catalog[x.table].stable_id == former[name]), None)
     if source is None or any(each.table == name for each in view.view_sources):

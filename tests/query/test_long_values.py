@@ -73,9 +73,15 @@ def test_batches_give_the_result_of_all_rows_at_once(store, monkeypatch, express
     assert 0 < min(sizes) < 100
 
 
-def test_a_row_error_in_a_batch_fails_the_read(store):
+def test_a_row_error_in_a_batch_fails_the_read(store, monkeypatch):
+    restricted = Mock(wraps=batches._restricted)
+    monkeypatch.setattr(batches, "_restricted", restricted)
+
+    # The lengths differ, since equal arguments are evaluated once and would need no batches.
     with pytest.raises(ReadFailedError, match="division by zero"):
-        store.sql("SELECT max(length(repeat('x', 20000 + id / (id - 1500)))) FROM t")
+        store.sql("SELECT max(length(repeat('x', 20000 + id + id / (id - 1500)))) FROM t")
+
+    assert restricted.call_count > 1
 
 
 @full_only

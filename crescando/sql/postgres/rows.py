@@ -1,7 +1,13 @@
-"""Binds rows as values: those that are selected, aggregated, or chosen by CASE.
+"""Bind rows that are used as values: selected, aggregated, or chosen by CASE.
 
-A constructor or a table's row remains a list of items, of the type `RECORD`, until `scalar` needs one value.
-That value is the row's text form, and its type has the `Type.fields`.
+The engine has no row type, so the binder represents a row such as ``ROW(1, 'a b')`` in one of two ways:
+
+- An *expanded* row has the type `RECORD`, and one expression per field in `Value.items`: ``1`` and ``'a b'``.
+  Row constructors and references to a table's whole row begin in this form.
+- A *stored* row is one string in PostgreSQL's text format: ``(1,"a b")``. `Type.fields` describes its fields.
+
+`scalar` converts an expanded row when a single value is needed, and `expanded` converts it back. The strings
+do not sort as the rows do, since ``(10)`` precedes ``(9)``, so sorting uses the function ``record_key``.
 """
 
 from __future__ import annotations
@@ -33,7 +39,7 @@ _SORTED_AS_TEXT = ("bool", "uuid", "date", "time", "timestamp")
 
 
 def is_stored(value: Value) -> bool:
-    """Return whether a value is one row in its text form."""
+    """Return whether a value is a stored row, and not an array of them."""
     return value.type.fields is not None and not value.type.is_array
 
 
@@ -43,7 +49,7 @@ def fields_of(kind: Type) -> list[Value]:
 
 
 def presence(row: Value) -> Node | None:
-    """Return the test that a list of items is not the null value, unless that always holds."""
+    """Return the test that an expanded row is not itself NULL, or None if it never is."""
     if row.absence and row.absence.key != "literal":
         return Node("not", this=row.absence)
     # A NOT NULL column is also NULL in a grouping set that lacks the row.
@@ -62,7 +68,7 @@ def text_form(fields: Sequence[Value]) -> Value:
 
 
 def _text(field: Value) -> Value:
-    """Return the text form of a field, which a cast does not for all types."""
+    """Return the text form of a field. It can differ from a cast: a boolean is ``t``, not ``true``."""
     if field.type == BOOL:
         return Value(function("left", converted(field, TEXT).node, literal(1)), TEXT)
     if field.type.category == "network":
@@ -84,7 +90,7 @@ def _stored(row: Value) -> Value:
 
 
 def expanded(value: Value) -> Value:
-    """Return a stored row as a list of items, and any other value as it is."""
+    """Convert a stored row to an expanded row. Return any other value unchanged."""
     if not is_stored(value):
         return value
     strings, items = function("record_fields", value.node), []
@@ -96,7 +102,7 @@ def expanded(value: Value) -> Value:
 
 
 def fields_tested(value: Value, *, are_null: bool) -> Node:
-    """Bind IS NULL or IS NOT NULL for a row, which both hold for all its fields."""
+    """Bind IS NULL or IS NOT NULL for a row. Each is true only if it is true of every field."""
     row = expanded(value)
     tests = [_is_null(scalar(each).node) for each in row.items]
     if are_null:  # The fields of the null value are null too.
@@ -148,7 +154,7 @@ def comparison_kind(field: Value) -> str:
 
 
 def is_spelled_freely(value: Value) -> bool:
-    """Return whether equal values can have different text forms."""
+    """Return whether equal values can have different text forms, as 1.0 and 1.00 do."""
     if value.type.fields is not None:
         return any(is_spelled_freely(x) or meanings.is_loose(x.meaning) for x in fields_of(value.type))
     return value.type.element.name in ("numeric", "float4", "float8", "interval", "json", "jsonb", "bpchar")

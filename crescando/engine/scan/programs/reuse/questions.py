@@ -1,8 +1,16 @@
-"""Decide which scans can keep results, and derive the key under which they do.
+"""Decide which scans can keep their partial results, and derive the cache key of those results.
 
-A *question* is a scan's code with everything that an execution binds, apart from the rows and what moves
-between refreshes: the *period*, which is the range of one column of the scanned table, and any `MovingBound`.
-Settings such as the time zone reach storage as constants or operators, so they need no place of their own.
+That key is called a *question*. It consists of the scan's code and its parameters, except for the parameters
+that change between the refreshes of a dashboard. For example::
+
+    SELECT kind, count(*) FILTER (WHERE due < $3) FROM orders WHERE shop = $1 AND created >= $2 GROUP BY kind
+
+- ``$1`` is part of the question, so each shop has its own results.
+- ``$2`` bounds the *period*, a range of one column of the scanned table. It is not part of the question, so a
+  refresh can reuse results where its period overlaps an earlier one.
+- ``$3`` is a `MovingBound`. The question has only its rounded value.
+
+Settings such as the time zone reach storage as constants or operators, so the key already covers them.
 
 Benchmark for the thresholds: ``bench-refresh``.
 """
@@ -31,10 +39,10 @@ from crescando.engine.statement.relations import Relation, RelationJoin, split_i
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 
 STEP_ZONES = 2
-"""The bounds of a period are rounded to about so many zones."""
+"""The bounds of a period are rounded to a step that spans about this many zones."""
 
 _BOUND_STEPS = 16
-"""A moving bound makes another question after this fraction of its column's range."""
+"""A column's range has about this many steps. Moving bounds within one step share a question."""
 
 UNBOUNDED: Bounds = KEY_MIN, KEY_MAX
 
@@ -42,7 +50,7 @@ UNBOUNDED: Bounds = KEY_MIN, KEY_MAX
 class ReusableScan:
     """A scan that groups the rows of a stored `relation` by the expressions `outputs`.
 
-    `numbering` has the memos whose own numbers can occur in its groups.
+    `numbering` lists the memos that assign the codes in its groups. Results are valid only with those memos.
     """
 
     def __init__(
@@ -56,7 +64,7 @@ class ReusableScan:
     ) -> None:
         self.code, self._numbering, self._identity = code, numbering, object()
         self.is_short: bool | None = None
-        """Whether all its executions have done too little work to be worth a key; None before the first."""
+        """Whether every execution so far was too cheap to be worth caching; None before the first."""
         tables = {x.number: states[filters[x.number].key] for x in relation.walk() if x.number in filters}
         self._period = period = _period(filters[relation.number], tables[relation.number])
         self._steps: dict[tuple[int, int, bool], int] = {}
@@ -83,13 +91,13 @@ class ReusableScan:
         self._copies = [each.state for each in self.sources if each.state < 0]
         self.period_column = None if period is None else period.column
         self.period_slot: int | None = None
-        """The first of the two arguments that have the period."""
+        """The index of the program argument with the period's lower bound. The upper bound follows it."""
         if period is not None:
             n_later = code.template.item(ops.N_TESTS) - period.position
             self.period_slot = code.template.item(ops.N_ARGUMENTS) - n_later * ops.TEST_WORDS + ops.LOW
 
     def basis(self, binding: Binding) -> Basis:
-        """Return what an execution reads."""
+        """Return the table versions and the values of the moving bounds that an execution uses."""
         bounds = [tuple([binding.parameters[x.parameter] for x in each.bounds]) for each in self.sources]
         return Basis(tuple([binding.states[each.state].version for each in self.sources]), tuple(bounds))
 
@@ -135,7 +143,7 @@ class _ParameterUses:
         self.fixed: set[int] = set()
 
     def add(self, terms: Sequence[Term | None], owner: int | None = None) -> None:
-        """Note some expressions. With an `owner`, they have the column ids of its table."""
+        """Classify the parameters of expressions. With an `owner`, column ids refer to its table."""
         pending = list(terms)
         while pending:
             term = pending.pop()
@@ -164,8 +172,8 @@ class _ParameterUses:
 def can_be_kept(code: Code, keys: Sequence[Term], aggregates: Sequence[Aggregate], stored: set[int]) -> bool:
     """Return whether the groups of a scan have the same meaning in each execution, and can be merged.
 
-    Those with a string of a grouped subquery do not, since each execution numbers these anew. A percentile
-    needs every value.
+    Groups that contain a string from a grouped subquery cannot be kept, since each execution assigns new
+    codes to those strings. Percentiles cannot be merged, since they need every value.
     """
     pending = [*keys, *(each.term for each in aggregates)]
     while pending:
@@ -179,7 +187,7 @@ def can_be_kept(code: Code, keys: Sequence[Term], aggregates: Sequence[Aggregate
 
 
 def _period(own: TableFilter, state: TableState) -> RangeTest | None:
-    """Choose a time over another column, and one that follows the order of the rows."""
+    """Choose the period among the range tests. Prefer timestamps, then columns that follow the row order."""
     ordered = [each for each in own.ranges if state.zones(each.column)]
     times = [each for each in (*ordered, *own.ranges) if state.table.types[each.column].is_timestamp]
     return next(iter(times or ordered), None)
@@ -195,7 +203,7 @@ def _usual_range(state: TableState, column: int) -> int:
 
 
 def _links(root: Relation, stored: list[int]) -> dict[int, tuple[JoinLink, ...]]:
-    """Return the links of the driving table of each joined relation."""
+    """Return the pairs of stored columns on which each relation is joined, by its driving table."""
     relations = {each.number: each for each in root.walk()}
 
     def links_of(join: RelationJoin) -> tuple[JoinLink, ...]:
