@@ -38,7 +38,7 @@ def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
     elif cursor.accept("blob sub_type text"):
         word = "text"
     elif cursor.accept("double precision"):
-        cursor.accept("precision")  # Released programs may repeat the word.
+        cursor.accept("precision")  # Release 0.2.0 accepted the word twice.
     else:
         cursor.take()
     name, sizes = _TYPES[word], list[int]()

@@ -35,7 +35,7 @@ def described(
     if interprets:
         lines.append("executor: the interpreter, with DuckDB as its fallback")
     lines.append(f"query: {parts.remainder.programs.get(values).sql}")
-    # Released programs compare the heading, so it names DuckDB in either case.
+    # The heading names DuckDB in either case, as in release 0.4.0, since applications may compare it.
     return [f"DuckDB over {counted(len(parts.fragments), 'fragment')} at one log position", *indented(lines)]
 
 

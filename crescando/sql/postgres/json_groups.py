@@ -21,7 +21,7 @@ from crescando.sql.tree import QUERIES, Node, binary, connected, function, liter
 def is_document(value: Value) -> bool:
     """Return whether equal values can have different strings.
 
-    Released programs group ``json``, which compares as a string.
+    As in release 0.4.0, ``json`` can be grouped, and compares as a string.
     """
     if value.type.fields is not None:
         return rows.is_spelled_freely(value)

@@ -80,7 +80,7 @@ def is_implicit(source: Type, target: Type) -> bool:
 
 
 def is_lenient(source: Type, target: Type) -> bool:
-    """Released programs pass a bigint where PostgreSQL takes only an integer."""
+    """Accept a bigint where PostgreSQL takes only an integer, as release 0.3.0 did."""
     return is_implicit(source, target) or (source.is_integer and target.is_integer)
 
 

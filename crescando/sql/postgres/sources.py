@@ -438,7 +438,7 @@ def _may_sort_by_set(select: Node) -> bool:
 
 def _equated(a: Value, b: Value) -> Node:
     """Return the condition for a column of USING."""
-    if a.type.name == "json":  # It has no operator, but released programs can join on it.
+    if a.type.name == "json":  # It has no operator, but release 0.3.0 accepted a join on it.
         return binary(a.node, "=", b.node)
     return operators.compared(a, "=", b).node
 

@@ -64,7 +64,7 @@ def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> It
     source = branch.table.source
     statement, shown = EXPLAINING.get(), ""
     if on:
-        # Released programs compare this clause of a plain EXPLAIN in the store's dialect.
+        # A plain EXPLAIN in the store's dialect prints this clause as release 0.4.0 did.
         is_sql = statement.source or statement.is_verbose
         shown += f" on {_shown(query, on, as_sql if is_sql else repr)}"
     if branch.filters:

@@ -79,7 +79,7 @@ def _date_style(value: str, current: str = "MDY") -> str | None:
 
 
 def _interval_style(value: str) -> str:
-    # Released programs may set any style. Drivers follow the one that is reported.
+    # Any style is accepted, as in release 0.3.0. Drivers follow the one that is reported.
     return "iso_8601" if value.lower() == "iso_8601" else "postgres"
 
 
