@@ -327,6 +327,7 @@ class ScanEngine(OldEngineMethods):
         self._before_change(table)
         self._joins.forget()
         self._tables.pop(table, None)
+        self._shapes.evict_table(table)
         self._samples.pop(table, None)
 
     def alter_table(self, schema: TableSchema) -> None:

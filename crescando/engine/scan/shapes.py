@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cached_property
 
 from msgspec.structs import replace
@@ -123,6 +124,15 @@ class Shapes:
                 each.prepared = None
         return any(each.prepared for each in entries)
 
+    def evict_table(self, table: int) -> None:
+        """Evict the shapes that use a dropped table. Reader threads may add or evict entries meanwhile."""
+        for encoded, versions in list(self._entries):
+            if table in dict(versions) and (known := self._entries.pop((encoded, versions), None)):
+                known.is_evicted, known.prepared = True, None
+        for shape, known in list(self._by_id.values()):
+            if known.is_evicted:
+                self._by_id.pop(id(shape), None)
+
     def _find_equal(self, shape: Shape, tables: Tables) -> KnownShape:
         if isinstance(shape, JoinShape):
             encoded, used = replace(shape, floats=False).encode(), shape.checked_tables
@@ -132,12 +142,14 @@ class Shapes:
         versions = tuple([(table, schemas[table].version if table in schemas else None) for table in used])
         if (known := self._entries.get((encoded, versions))) is None:
             if len(self._entries) >= SHAPES_MAX:
-                _, oldest = self._entries.popitem(last=False)
-                oldest.is_evicted, oldest.prepared = True, None
+                with suppress(KeyError):  # A concurrent `evict_table` can empty the cache.
+                    _, oldest = self._entries.popitem(last=False)
+                    oldest.is_evicted, oldest.prepared = True, None
             planned = KnownShape(_planned(shape, schemas), versions, self.kept)
             known = self._entries.setdefault((encoded, versions), planned)
         if len(self._by_id) >= SHAPES_MAX:
-            self._by_id.popitem(last=False)
+            with suppress(KeyError):
+                self._by_id.popitem(last=False)
         self._by_id[id(shape)] = shape, known
         return known
 

@@ -254,6 +254,21 @@ def test_kept_programs_are_bounded_and_count_as_memory(store, run, monkeypatch):
     assert engines[0].statistics()["bytes"] < used
 
 
+def test_dropping_a_table_evicts_only_its_shapes(store, run, monkeypatch):
+    engines, begin = [], ScanEngine.begin_reads
+    monkeypatch.setattr(ScanEngine, "begin_reads", lambda *x: engines.append(x[0]) or begin(*x))
+    for query in JOIN, "SELECT max(n) FROM t", "SELECT max(k) FROM u":
+        run(query)
+    cache, dropped = engines[0]._shapes, store.table("u").schema.id
+    others = {each for each in cache._entries.values() if dropped not in dict(each.versions)}
+    assert 0 < len(others) < len(cache._entries)
+
+    store.sql("DROP TABLE u")
+
+    assert set(cache._entries.values()) == others
+    assert {known for _, known in cache._by_id.values()} == others
+
+
 def test_a_shape_is_declined_once_its_table_is_dropped():
     engine, reads = filled(ScanEngine()), [(shape_of(), (), None)]
     with using("numba"):
