@@ -135,6 +135,8 @@ def test_every_import_contract_finds_a_planted_import(tmp_path):
     for module, imported in PLANTED_IMPORTS:
         with (tmp_path / "crescando" / f"{module}.py").open("a") as source:
             source.write(f"import {imported}\n")
+    plugin = shutil.copytree(ROOT / "plugins/postgres/crescando_postgres", tmp_path / "crescando_postgres")
+    (plugin / "follow/connection/planted.py").write_text("import crescando_postgres.follow.replication\n")
     contracts = configparser.ConfigParser()
     contracts.read(ROOT / ".importlinter")
     command = [Path(sys.executable).with_name("lint-imports"), "--config", ROOT / ".importlinter"]
