@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from time import monotonic
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from crescando_postgres.follow.definitions.publication import Table
+if TYPE_CHECKING:  # Every server imports this module, and `publication` needs the optional psycopg.
+    from crescando_postgres.follow.definitions.publication import Table
 
 DISPLACED = (
     "the store's memory is full, and published tables take precedence over a materialized view; "
