@@ -182,7 +182,7 @@ def between(value: Value, low: Value, high: Value) -> Node:
     """Bind BETWEEN, whose comparisons are typed separately."""
     if value.type == RECORD:
         return connected("and", (compared(value, ">=", low).node, compared(value, "<=", high).node))
-    if value.type.is_integer:  # Release 0.2.0 accepted an untyped fraction together with a numeric bound.
+    if value.type.is_integer:  # Release 0.3.0 accepted an untyped fraction together with a numeric bound.
         low, high = comparable((value, low, high), ">=")[1:]
     (x, a), (y, b) = operands((value, low), ">="), operands((value, high), "<=")
     if x.equals(y):
