@@ -2,12 +2,11 @@ import pytest
 
 from benchmarks.follow import flights, transactions
 from benchmarks.follow.__main__ import report
-from benchmarks.peers.databases.postgres_server import unavailable
-from benchmarks.shared.pgbench import pgbench_unavailable
 from benchmarks.shared.workloads import dataset
 from tests.scale import full_only
+from tests.system import needs
 
-needs_postgres = pytest.mark.skipif(bool(pgbench_unavailable() or unavailable()), reason="needs PostgreSQL")
+needs_postgres = needs("postgres", "pgbench")
 
 
 def test_a_stall_counts_for_every_transaction_that_it_delays():

@@ -1,16 +1,14 @@
-import shutil
-
 import pytest
 
 from benchmarks import oltp
-from benchmarks.peers.databases.postgres_server import program_folder
 from tests.scale import full_only
+from tests.system import needs
 
 SIZE = oltp.Size(scale=1, n_rows=1000, seconds=1)
 
 
 @full_only
-@pytest.mark.skipif(not (program_folder() and shutil.which("sysbench")), reason="needs pgbench and sysbench")
+@needs("postgres", "sysbench")
 def test_unchanged_clients_run_without_conflicts_and_a_wrong_balance_is_noticed(monkeypatch):
     with oltp.crescando_server() as server:
         oltp.load(server, SIZE)

@@ -1,12 +1,12 @@
 import pytest
 
 import crescando
-from benchmarks.peers.databases.postgres_server import unavailable
 from benchmarks.shared.__main__ import add_postgres, measure
 from benchmarks.shared.events import KINDS, events
-from benchmarks.shared.pgbench import inline, pgbench_unavailable, script
+from benchmarks.shared.pgbench import inline, script
 from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, dataset
 from tests.scale import full_only
+from tests.system import needs
 
 
 @full_only
@@ -48,7 +48,7 @@ def test_a_script_chooses_among_statements_with_literals():
 
 
 @full_only
-@pytest.mark.skipif(bool(pgbench_unavailable() or unavailable()), reason="PostgreSQL is not installed")
+@needs("postgres", "pgbench")
 def test_pgbench_drives_every_kind_on_both_servers(monkeypatch):
     from benchmarks.shared import server
 

@@ -19,6 +19,7 @@ from crescando import errors
 from crescando.cli.main import main
 from tests.scale import full_only
 from tests.sql import differential
+from tests.system import require
 
 FOLDER = os.environ.get("CRESCANDO_SCHEMAS")
 
@@ -99,8 +100,7 @@ def test_the_sqlite_script(tmp_path):
 
 
 def test_the_postgresql_script(tmp_path):
-    if reason := differential.postgres_unavailable():
-        pytest.skip(f"no comparison with PostgreSQL: {reason}")
+    require("postgres")
     script = re.sub(r"(?m)^(DROP DATABASE|CREATE DATABASE|\\c) .*", "", read("Chinook_PostgreSql"))
     with differential.postgres() as target:
         target._connection.execute(script)

@@ -12,7 +12,7 @@ from benchmarks.peers.processes import free_ports
 from crescando import errors
 from crescando.cli.interpreter import Interpreter
 from crescando.cli.main import main
-from tests.sql import differential
+from tests.system import require
 
 PG_DUMP = r"""\restrict k3y
 SET client_encoding = 'UTF8';
@@ -186,8 +186,7 @@ PROBES = (
 
 @pytest.mark.slow
 def test_the_output_of_pg_dump_keeps_its_meaning(tmp_path, capsys):
-    if reason := differential.postgres_unavailable():
-        pytest.skip(reason)
+    require("postgres")
     import psycopg
 
     def outcome(run, statement):

@@ -17,10 +17,11 @@ from crescando.nodes.monitor.health import embedded_health
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.spec import ClusterSpec, HealingPolicy, SuperTiming
 from crescando.types import ProcessId
-from tests.dashboard.browser import CHROMIUM, browse
+from tests.dashboard.browser import browse
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.nodes.scraping import get
 from tests.scale import full_only
+from tests.system import needs
 
 MARKUP = "<img src=x onerror=alert(1)>&amp;"
 
@@ -48,7 +49,7 @@ def sample(now_s, *hosts):
     return embedded_health(NodeStatus("1", 1, now_s, hosts, (), b"", ()), is_durable=False)
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
+@needs("chromium")
 def test_the_page_shows_an_escaped_name_a_killed_node_and_stale_data(tmp_path):
     spec = ClusterSpec(
         routers=1,

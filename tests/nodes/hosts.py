@@ -15,6 +15,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.system import missing
+
 SUBNET = "10.77.0"
 """Nobody outside the namespaces sees it."""
 
@@ -128,8 +130,8 @@ class Network:
 
 def why_not() -> str:
     """Say why hosts cannot be made here; empty if they can."""
-    if shutil.which("ip") is None or shutil.which("tc") is None:
-        return "network namespaces need iproute2: the commands ip and tc"
+    if reason := missing("ip", "tc"):
+        return reason
     if os.geteuid() != 0:
         return "network namespaces need root"
     try:

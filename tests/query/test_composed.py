@@ -19,13 +19,12 @@ from tests.query.composed.comparison import Comparison, differences, postgres
 from tests.query.composed.queries import Statement
 from tests.query.composed.statements import Statements
 from tests.scale import full_only, quick_cases
-from tests.sql.differential import postgres_unavailable
+from tests.system import require
 
 
 @pytest.fixture(scope="module")
 def oracle():
-    if reason := postgres_unavailable():
-        pytest.skip(f"no comparison with PostgreSQL: {reason}")
+    require("postgres")
     with postgres() as connection:
         yield connection
 

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from crescando.nodes.launch.doctor import check_java
 from crescando.warming import VARIABLE
 from tests.client.partitioners import distribution
+from tests.system import JDBC_DRIVER, missing
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -28,9 +28,6 @@ if TYPE_CHECKING:
     from crescando.cluster.embedded import Cluster
 
 HERE = Path(__file__).parent
-
-JDBC_DRIVER = Path("/usr/share/java/postgresql.jar")
-"""From Debian's package ``libpostgresql-jdbc-java``."""
 
 PATIENCE_S = 120.0
 """For machines that are slow and busy."""
@@ -67,8 +64,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def _missing() -> str:
     if not _HAS_PYSPARK:
         return "Spark tests need pyspark: install crescando[spark]"
-    found = check_java()
-    return "" if found.grade == "good" else f"Spark tests need Java: {found.text}; {found.fix}"
+    return missing("java")
 
 
 @pytest.fixture(scope="package")

@@ -9,11 +9,11 @@ import crescando
 from crescando.client.data.answer import Answer
 from crescando.query.executor import Executor
 from tests.scale import full_only
-from tests.spark.conftest import JDBC_DRIVER
+from tests.system import needs
 
 ServerThread = pytest.importorskip("crescando_postgres.server").ServerThread
 
-pytestmark = pytest.mark.skipif(not JDBC_DRIVER.exists(), reason="install libpostgresql-jdbc-java")
+pytestmark = needs("jdbc")
 
 
 @pytest.fixture(scope="module")

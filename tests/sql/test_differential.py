@@ -7,6 +7,7 @@ from crescando.query.execute.analytic.scalars import ScalarCompiler
 from crescando.query.writes import terms
 from tests.scale import scaled
 from tests.sql import differential, generator
+from tests.system import require
 
 
 @pytest.fixture(scope="module")
@@ -17,8 +18,7 @@ def paths():
 
 @pytest.fixture(scope="module")
 def postgres():
-    if reason := differential.postgres_unavailable():
-        pytest.skip(f"no comparison with PostgreSQL: {reason}")
+    require("postgres")
     with differential.postgres() as target:
         yield target
 

@@ -66,7 +66,7 @@ class Server:
 @pytest.fixture
 def start(tmp_path):
     if shutil.which("memcached") is None:
-        pytest.skip("the memcached program is not installed")
+        pytest.skip("needs memcached: install the Debian package memcached")
     servers = []
 
     def start(flags="-M"):

@@ -4,12 +4,10 @@ import subprocess
 from contextlib import contextmanager
 from itertools import count
 
-import pytest
-
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
 from tests.nodes.clusters import until
-from tests.sql.differential import postgres_unavailable
+from tests.system import require
 
 SETTINGS = {
     **postgres_server.SETTINGS,
@@ -29,8 +27,7 @@ class Template(postgres_server.PostgresServer):
     """A new data directory on which no server runs."""
 
     def __init__(self):
-        if reason := postgres_unavailable():
-            pytest.skip(reason)
+        require("postgres")
         super().__init__(1 << 26)
 
     def _serve(self, data, port):
@@ -54,8 +51,7 @@ class SourceServer(postgres_server.PostgresServer):
     """Listens on loopback with trust authentication; the superuser is ``bench``."""
 
     def __init__(self, **settings):
-        if reason := postgres_unavailable():
-            pytest.skip(reason)
+        require("postgres")
         (self.port,) = free_ports(1)
         self._numbers = count()
         super().__init__(1 << 29, port=self.port, settings={**SETTINGS, **settings})

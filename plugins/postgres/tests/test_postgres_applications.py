@@ -17,6 +17,7 @@ from test_postgres_dialect import referee  # noqa: F401
 
 from benchmarks.peers.processes import free_ports
 from tests.scale import full_only
+from tests.system import find_program, require
 
 HERE = Path(__file__).parent
 DBT = os.environ.get("CRESCANDO_DBT")
@@ -134,8 +135,8 @@ def test_dbt_behaves_as_on_postgresql(ours, referee, tmp_path):  # noqa: F811
 @pytest.fixture(scope="module")
 def pooled(server, tmp_path_factory):
     """Connects through PgBouncer. Each pooling mode is a database with one server connection."""
-    if not (program := shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")):
-        pytest.skip("pgbouncer is not installed")
+    require("pgbouncer")
+    program = find_program("pgbouncer")
     directory, (port,) = tmp_path_factory.mktemp("pgbouncer"), free_ports(1)
     target = f"host={server.host} port={server.port} dbname=crescando pool_size=1"
     lines = [

@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import shutil
 import socket
 import subprocess
 import time
@@ -21,6 +20,7 @@ import crescando
 from benchmarks.peers.databases import postgres_server
 from crescando.catalog.constraints import quoted
 from tests.scale import full_only
+from tests.system import JDBC_DRIVER, needs, require
 
 SCHEMA = (
     """CREATE TABLE author (id serial PRIMARY KEY, name varchar(40) NOT NULL UNIQUE, bio text DEFAULT 'none',
@@ -35,7 +35,6 @@ SCHEMA = (
     "CREATE VIEW titles AS SELECT id, title FROM book LIMIT 9",
 )
 ODD_NAMES = ("it's", 'say "x"', "a; DROP TABLE b; --", "back\\slash", "Größe 表😀", "{0} $1 %s", "select")
-JDBC_DRIVER = Path("/usr/share/java/postgresql.jar")
 
 
 def connect(conninfo):
@@ -73,7 +72,7 @@ def alchemy(conninfo):
     )
 
 
-needs_psql = pytest.mark.skipif(not shutil.which("psql"), reason="psql is not installed")
+needs_psql = needs("psql")
 
 # The expected values are PostgreSQL's; `test_postgresql_returns_the_expected_values` checks that.
 VALUES = {
@@ -398,8 +397,7 @@ def test_alembic_finds_no_difference(fresh_server):
 
 @pytest.fixture(scope="module")
 def referee():
-    if reason := postgres_server.unavailable():
-        pytest.skip(reason)
+    require("postgres")
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     running = postgres_server.PostgresServer(1 << 26, port=port, settings={"fsync": "off"})
@@ -431,7 +429,7 @@ def test_psql_prints_what_it_prints_for_postgresql(loaded, referee):
 
 
 @full_only
-@pytest.mark.skipif(not (shutil.which("javac") and JDBC_DRIVER.exists()), reason="no JDK or driver")
+@needs("javac", "jdbc")
 def test_jdbc_reports_what_it_reports_for_postgresql(loaded, referee):
     def report(conninfo):
         url = f"jdbc:postgresql://127.0.0.1:{psycopg.conninfo.conninfo_to_dict(conninfo)['port']}/crescando"

@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
-from benchmarks.peers.databases import postgres_server
 from crescando.client.alteration.definitions import Alteration
 from tests.scale import full_only
+from tests.system import require
 
 psycopg = pytest.importorskip("psycopg")
 differential = pytest.importorskip("postgres_ddl_differential")
@@ -60,8 +60,7 @@ SCRIPTS = {
 
 @pytest.fixture(scope="module")
 def databases():
-    if reason := postgres_server.unavailable():
-        pytest.skip(reason)
+    require("postgres")
     with differential.postgres() as referee, differential.servers(2) as (store, connections):
         yield referee, store, connections
 

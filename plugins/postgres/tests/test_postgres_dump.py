@@ -1,7 +1,6 @@
 """pg_dump and pg_restore, unchanged, between PostgreSQL and the server."""
 
 import re
-import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -18,8 +17,9 @@ from test_postgres_dialect import referee  # noqa: F401
 
 import crescando
 from tests.scale import full_only
+from tests.system import needs
 
-pytestmark = pytest.mark.skipif(not shutil.which("pg_dump"), reason="pg_dump is not installed")
+pytestmark = needs("pg_dump", "pg_restore", "psql")
 
 SCRIPT = Path(__file__).with_name("postgres_dumped.sql").read_text()
 PROBES = """

@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.peers.databases import postgres_server
+from tests.system import require
 
 psycopg = pytest.importorskip("psycopg")
 differential = pytest.importorskip("postgres_ddl_differential")
@@ -78,8 +78,7 @@ SAME_CODE = [
 
 @pytest.fixture(scope="module")
 def connections(server):
-    if reason := postgres_server.unavailable():
-        pytest.skip(reason)
+    require("postgres")
     with differential.postgres() as referee, psycopg.connect(server.conninfo, autocommit=True) as ours:
         for each in (ours, referee):
             each.execute(TABLES)

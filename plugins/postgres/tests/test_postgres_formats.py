@@ -17,14 +17,14 @@ from psycopg import pq
 import crescando
 from tests.scale import full_only
 from tests.sql import differential
+from tests.system import require
 
 pytestmark = full_only
 
 
 @pytest.fixture(scope="module")
 def referee():
-    if reason := differential.postgres_unavailable():
-        pytest.skip(reason)
+    require("postgres")
     with differential.postgres() as target:
         target._connection.execute("SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'")
         yield target._connection

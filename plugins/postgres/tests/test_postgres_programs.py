@@ -2,19 +2,19 @@
 
 import gzip
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
+
+from tests.system import require
 
 IS_FULL = os.environ.get("CRESCANDO_TEST_FULL") == "1"
 SCHEMAS = os.environ.get("CRESCANDO_SCHEMAS")
 
 
 def run(program, server, *arguments, script=None):
-    if not shutil.which(program):
-        pytest.skip(f"{program} is not installed")
+    require(program)
     command = [program, *arguments, server.conninfo]
     return subprocess.run(command, input=script, capture_output=True, text=True, timeout=600, check=False)
 

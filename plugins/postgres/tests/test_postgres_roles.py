@@ -19,6 +19,7 @@ import crescando
 from crescando.durability.backup import backup, restore
 from crescando.query import usage
 from tests.scale import full_only, quick_cases
+from tests.system import needs
 
 DENIED = "42501"
 STATEMENTS = re.split(r"\n| \| ", MATRIX.strip())
@@ -106,6 +107,7 @@ def story(conninfo):
 
 
 @full_only
+@needs("pg_dump", "psql")
 def test_an_application_and_a_dashboard_behave_as_in_postgresql(both):
     found = [(*x, y[1]) for x, y in zip(*map(story, both), strict=True) if x != y]
     assert not found, "\n".join(map(str, found))
@@ -125,6 +127,7 @@ def refusal(*arguments, **options):
     return str(caught.value)
 
 
+@needs("psql")
 def test_a_login_needs_its_password_and_connect(fresh_server):
     conninfo = fresh_server.conninfo
     with with_ann(fresh_server) as (main, _):
@@ -346,6 +349,7 @@ def test_a_template_passes_on_its_default_privileges(both):
 
 @quick_cases("--globals-only")
 @pytest.mark.parametrize("options", ["--globals-only", "--roles-only --no-role-passwords", "--no-sync"])
+@needs("pg_dumpall", "psql")
 def test_pg_dumpall_is_restored(options, monkeypatch):
     monkeypatch.setenv("PGPASSWORD", "pw")  # pg_dumpall does not pass its own to pg_dump.
 

@@ -1,7 +1,6 @@
 """Commands and programs on the directory of a running server."""
 
 import contextlib
-import shutil
 import signal
 import subprocess
 import sys
@@ -13,6 +12,7 @@ from test_postgres_command import command, failure, stop
 
 import crescando
 from crescando.cli.main import main
+from tests.system import needs
 
 
 @pytest.fixture(scope="module")
@@ -91,7 +91,7 @@ def test_prepared_statements_see_the_writes_and_schema_changes_of_another_client
             read()
 
 
-@pytest.mark.skipif(not shutil.which("pgbench"), reason="pgbench is not installed")
+@needs("pgbench")
 def test_a_backup_under_pgbench_restores_and_balances(served, tmp_path):
     def n_commits():
         return served.execute("SELECT count(*) FROM pgbench_history").fetchone()[0]

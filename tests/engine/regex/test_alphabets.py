@@ -6,14 +6,14 @@ from crescando.datatypes.collations import collation_named
 from crescando.engine.regex.alphabets import _CASED_END, alphabet_of
 from crescando.engine.regex.classes import LAST
 from tests.scale import full_only
+from tests.system import require_collation
 
 COLLATIONS = ["libc:C:C.UTF-8", "libc:C:en_US.UTF-8", "icu:en", "builtin:C.UTF-8", "builtin:PG_UNICODE_FAST"]
 
 
 def characters_of(collation):
-    if (rules := collation_named(collation)) is None:
-        pytest.skip(f"needs the collation {collation}")
-    return rules.characters
+    require_collation(collation)
+    return collation_named(collation).characters
 
 
 def check(collation, name):

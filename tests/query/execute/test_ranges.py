@@ -15,8 +15,8 @@ from tests.query.cut.interleaving import before_each_round
 from tests.query.cut.test_cut import fetched_rows
 from tests.query.execute.test_interpreter import interpreted
 from tests.scale import scaled
-from tests.sql.differential import postgres_unavailable
 from tests.sql.paths import in_duckdb
+from tests.system import require
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -60,8 +60,7 @@ def store(request):
 
 @pytest.fixture(scope="module")
 def oracle():
-    if reason := postgres_unavailable():
-        pytest.skip(f"no comparison with PostgreSQL: {reason}")
+    require("postgres")
     with postgres() as server:
         server.main.execute(TABLE)
         yield server.main

@@ -24,6 +24,7 @@ from crescando.errors import (
     TableChangedError,
 )
 from tests.sql import differential
+from tests.system import require
 
 SETUP = (
     "CREATE TABLE Items (Id int8 PRIMARY KEY, code char(4), price numeric(6,2), day date, at timestamp, "
@@ -88,8 +89,7 @@ def outcome(run, *arguments):
 
 
 def test_results_equal_those_of_postgresql(store):
-    if reason := differential.postgres_unavailable():
-        pytest.skip(reason)
+    require("postgres")
     import psycopg
 
     def expected(statement, parameters):
