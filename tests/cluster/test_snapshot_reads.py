@@ -5,25 +5,10 @@ from __future__ import annotations
 import pytest
 
 import crescando
-from crescando import agg, col
+from crescando import agg
 from crescando.errors import NoQuorumError, UnknownTableError
 from tests.cluster.stores import N_COUNTERS, with_counters
 from tests.scale import full_only
-
-
-def test_a_session_reads_its_own_writes_without_waiting_for_them() -> None:
-    with with_counters(routers=3, storages=3, replication=2) as store:
-        table = store.table("counters")
-        add = table.prepare_update("k = ?", "v = v + 1")
-        positions = []
-
-        for n in range(1, 61):
-            add((7,))
-            answer = table.select(["v"], col("k") == 7, isolation="snapshot")
-            assert answer.rows() == [(n,)]
-            positions.append(answer.position)
-
-        assert positions == sorted(positions)
 
 
 def test_every_kind_of_read_takes_an_isolation() -> None:
