@@ -10,6 +10,7 @@ from benchmarks.paper.use_case import Clients
 from benchmarks.paper.workloads import LEVELS, WRITE, Tickets, Workload, create_tickets
 from benchmarks.tickets.generate import tickets
 from tests.scale import full_only
+from tests.system import needs
 
 
 @pytest.mark.parametrize(("partitioning", "coverage"), [("hash", None), ("range", 0.25)])
@@ -55,6 +56,7 @@ def test_the_use_case_has_its_unindexed_share_and_checks_every_answer():
 
 @full_only
 @pytest.mark.slow
+@needs("postgres")
 def test_real_processes_yield_figures_and_a_plot_for_each_experiment(tmp_path):
     pytest.importorskip("matplotlib")
     paper.main(["--quick", "--out", str(tmp_path)])

@@ -14,12 +14,12 @@ from postgres_source_strings import Queries, dashboard_statements, schema, shop
 
 import crescando
 from benchmarks.dashboards.answers import are_same
-from crescando.datatypes.collations import collation_named
 from crescando.durability.backup import backup, restore
 from crescando.errors import StatementError
 from crescando.spec import ClusterSpec
 from crescando.sql.postgres import meanings
 from tests.scale import full_only, quick_cases, scaled
+from tests.system import require_collation
 
 ICU = "LOCALE_PROVIDER icu ICU_LOCALE 'en-US' LOCALE 'C.UTF-8'"
 LOCALES = {"icu": ICU, "libc": "LOCALE 'en_US.UTF-8'", "code points": "LOCALE 'C.UTF-8'"}
@@ -31,8 +31,9 @@ TOWNS = "CREATE TABLE towns (name text); INSERT INTO towns VALUES ('Zug'), ('Év
 @pytest.fixture
 def follow(source_server, fresh_server, request):
     def start(script, locale=ICU, **options):
-        if "en_US" in locale and collation_named("libc:en_US.UTF-8:en_US.UTF-8") is None:
-            pytest.skip("needs the locale en_US.UTF-8")
+        for name in ("en_US.UTF-8", "de_DE.UTF-8"):
+            if name in locale:
+                require_collation(f"libc:{name}:{name}")
         database = source_server.database(f"TEMPLATE template0 ENCODING UTF8 {locale}")
         pair = Pair(database.__enter__(), fresh_server)
         request.addfinalizer(lambda: database.__exit__(None, None, None))
@@ -178,8 +179,7 @@ def test_views_have_the_zone_of_their_reader(follow):
 @quick_cases(every=2)
 @pytest.mark.parametrize("locale", ["en_US.UTF-8", "de_DE.UTF-8"])
 def test_numbers_and_dates_have_the_formats_of_the_source(follow, locale):
-    if collation_named(f"libc:{locale}:{locale}") is None:
-        pytest.skip(f"needs the locale {locale}")
+    require_collation(f"libc:{locale}:{locale}")
     settings = (f"ALTER DATABASE $DATABASE SET lc_{x} = '{locale}';" for x in ("monetary", "numeric", "time"))
     pair = follow(f"""{"".join(settings)} CREATE TABLE sales (n numeric, at timestamptz);
         INSERT INTO sales VALUES (1234567.891, '2024-03-10'), (-0.5, '2024-10-01'), (12, '2024-12-28');
