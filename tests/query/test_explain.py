@@ -87,6 +87,13 @@ def test_explain_analyze_names_the_executor_that_ran(store, query, executor):
         assert store.sql(f"EXPLAIN ANALYZE {query}").column("QUERY PLAN")[-2] == f"Ran: {executor}"
 
 
+def test_the_fallback_of_a_join_shows_its_fragments(store):
+    query = "SELECT count(*) FROM sales JOIN shops s ON s.id = shop WHERE price > 1"
+    plan = store.sql(f"EXPLAIN {query}").column("QUERY PLAN")
+
+    assert plan[plan.index("Fallback:") + 1] == "  DuckDB over 2 fragments at one log position"
+
+
 def test_explain_analyze_says_why_a_program_has_declined(store, monkeypatch):
     def decline(*_):
         raise ProgramDeclinedError("it is too large")
@@ -106,7 +113,7 @@ def test_explain_names_the_executor_of_a_join(store):
 
     (line,) = [each for each in plan if each.startswith("executor: ")]
     assert line.startswith("executor: a prepared program")
-    assert line.endswith("; after a row error or a refusal, DuckDB")
+    assert line.endswith("; after a row error or a refusal, the fallback")
 
 
 def test_a_join_is_listed_or_has_a_reason_in_any_cluster(store):

@@ -10,8 +10,10 @@ import pytest
 import crescando
 from crescando.errors import NotSupportedError, RefusedError, SqlError, StatementError, UnknownTableError
 from crescando.query.bind.expansion import NESTING_MAX
+from crescando.query.cut import CutPlan
 from crescando.query.describe import describe
 from crescando.query.execute.analytic import database
+from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.views import create_view_statement
 from crescando.schema import DataType
 from crescando.sql.parser import parse
@@ -187,7 +189,11 @@ def test_nested_with_queries_do_not_expand_without_limit(store):
     assert DUCKDB in plan.rows()[0][0]
 
 
-def test_filters_reach_the_table_of_a_view_in_duckdb(shared):
+def test_filters_reach_the_table_of_a_view_in_duckdb(shared, monkeypatch):
+    def decline(*_, **__):
+        raise UnshareableError("it has no cut")
+
+    monkeypatch.setattr(CutPlan, "_cut", decline)
     lines = repr(shared.sql("EXPLAIN SELECT cents FROM large JOIN users USING (id) WHERE user_id = 2"))
     scan = next(line for line in lines.splitlines() if "scan orders" in line)
     assert "cents > 100" in scan

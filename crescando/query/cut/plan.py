@@ -287,9 +287,12 @@ class CutPlan(SqlPlan):
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the fragments, the stages and the remainder."""
+        return self._explain_cut(run, params, may_join=True)
+
+    def _explain_cut(self, run: StatementRun, params: Params, *, may_join: bool) -> list[str]:
         with suppress(*DECLINED), self._on_current_catalog(run):
             values = self._values(params)
-            parts = self._cut(values, may_join=True).parts
+            parts = self._cut(values, may_join=may_join).parts
             return described(run, parts, values, None, interprets=parts.remainder.is_interpreted(values))
         return self._whole.explain(run, params)
 

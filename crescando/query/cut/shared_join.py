@@ -106,9 +106,11 @@ class SharedJoin(CutPlan):
         """Describe the tree that the current table sizes select."""
         if self.prefers_cut(params):
             return super().explain(run, params)
-        lines = self._whole.explain(run, params)
+        if has_duckdb():
+            lines, fallback = self._explain_cut(run, params, may_join=False), "the fallback"
+        else:
+            lines, fallback = self._whole.explain(run, params), "the client"
         copies = ", with copies of tables" if self._statistics.expects_copies else ""
-        fallback = "DuckDB" if has_duckdb() else "the client"
         executor = f"executor: a prepared program{copies}; after a row error or a refusal, {fallback}"
         with suppress(*FALLBACK_ERRORS):
             return [

@@ -46,6 +46,6 @@ def test_explain_names_the_executor_that_runs(store, name):
     )
 
     assert planned[0] == executed[0]
-    assert any("executor: the interpreter" in each for each in planned) == executed[-2].endswith(
+    assert any(each.startswith("  executor: the interpreter") for each in planned) == executed[-2].endswith(
         "by the interpreter"
     )
