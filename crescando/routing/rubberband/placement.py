@@ -171,6 +171,8 @@ def best_position(
     `partitions` limits the search to the primary partitions with these indices. `permits` is the placement
     check; if no position passes it, the result is one that fails it. A `replication` replaces the ring's.
     """
+    if process not in ring.processes and sizes.n_rows < CANDIDATES * len(ring.ids):
+        sizes = RangeSizes()  # So few rows cannot divide the partitions, nor predict where later ones fall.
     sizes = sizes.or_uniform()
     others = [at for at, each in zip(ring.ids, ring.processes, strict=True) if each != process]
     below = [sizes.rows_below(at) for at in others]

@@ -147,6 +147,15 @@ def test_an_empty_ring_is_divided_by_its_width() -> None:
     assert at == 1 << 63
 
 
+@pytest.mark.parametrize("n_rows", [1, 2, 5, 20])
+def test_a_few_rows_do_not_decide_a_new_position(n_rows):
+    rng = random.Random(n_rows)
+    ring = a_ring(rng, 3, 3)
+    weights = weighed([rng.randrange(RING_MAX) for _ in range(n_rows)], cut_at(ring.ids))
+
+    assert best_position(ring, storage(9), weights) == best_position(ring, storage(9), RangeSizes())
+
+
 def test_ranges_that_are_not_the_whole_ring_are_refused() -> None:
     with pytest.raises(ValueError, match="whole ring"):
         RangeSizes.of({KeyRange(1, RING_MAX): (1, 1)})
