@@ -63,6 +63,7 @@ def test_all_cores_of_one_host(source, background, monkeypatch, request):
             request.addfinalizer(lambda: main(["down"]))
         if words[1] == "init":
             with Path("cluster.toml").open("a") as file:
+                file.write("[addresses]\n")
                 file.writelines(f"{node} = '127.0.0.1:{ports[node]}'\n" for node in nodes)
                 file.write("[supervision]\nsuspicion_s = 60\n[network]\nhandshake_s = 60\n")
     answered = set()
