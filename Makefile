@@ -12,6 +12,13 @@ INSTALL := $(BIN)/python -m pip install --quiet --no-compile --constraint $(LOCK
 PYTEST_ARGS := -m pytest -q -n 2 --dist loadgroup --durations=12
 PYTEST := $(BIN)/python $(PYTEST_ARGS)
 
+# The directories of `make test`, from the lowest layer up. `make test-rest` runs all others.
+FIRST_TIER := $(addprefix tests/,runtime transport consensus routing protocol catalog memory expressions \
+	engine/columns engine/statement engine/storage engine/scan/match engine/scan/read engine/scan/write \
+	roles durability composition backend administration client/bulk client/data client/execution transactions \
+	query/logical query/typer query/cut query/plans query/writes query/postgres dbapi files mirror \
+	testing/conformance smoke) plugins/postgres/tests/smoke
+
 SERVER_TESTS = $(patsubst %,plugins/postgres/tests/test_postgres_%.py,$(1))
 SQL_SAMPLE := tests/query/test_composed.py tests/query/test_joined_writes.py tests/query/execute/analytic/test_analytic.py \
 	$(call SERVER_TESTS,query_forms remainders reporting_forms)
@@ -52,17 +59,16 @@ docs: $(READY) ## Build the manual in build/docs
 
 ##@ Development
 
-test: $(READY) ## Run what CI runs: lint, docs and a sample of every kind of test
-	$(MAKE) -j 2 kernels lint docs bytecode
+test: $(READY) ## Check every layer, with a real cluster, a follower and Spark
+	$(MAKE) -j 2 kernels lint docs
+	$(PYTEST) $(FIRST_TIER)
+
+test-rest: kernels ## Run the other tests; CI runs both targets
 	$(PYTEST) -p tests.thresholds $(SQL_SAMPLE)
-	$(PYTEST)
+	$(PYTEST) $(addprefix --ignore ,$(FIRST_TIER))
 
-# Collection caches the bytecode of the tests, which each worker would otherwise compile.
-bytecode: $(READY)
-	-$(BIN)/python -m pytest --collect-only -q >/dev/null
-
-test-full: $(DBT) ## The same with all seeds and cases, test-thresholds and test-sqlalchemy
-	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test
+test-full: $(DBT) ## Run both with all seeds and cases, then test-thresholds and test-sqlalchemy
+	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest
 	$(MAKE) test-thresholds test-sqlalchemy
 
 test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones

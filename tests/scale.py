@@ -1,4 +1,4 @@
-"""How much a test does: a sample under ``make test``, everything under ``make test-full``."""
+"""How much a test does: a sample by default, everything under ``make test-full``."""
 
 import os
 from fnmatch import fnmatchcase
@@ -18,7 +18,7 @@ def scaled(quick, full):
 
 
 def quick_cases(*patterns, every=1):
-    """Limit ``make test`` to the cases whose ids match a glob pattern, or to every n-th case."""
+    """Limit the sample to the cases whose ids match a glob pattern, or to every n-th case."""
 
     def select(cases):
         matches = [[case for case in cases if fnmatchcase(case.callspec.id, x)] for x in patterns or ["*"]]
@@ -33,7 +33,7 @@ def quick_cases(*patterns, every=1):
 
 
 def quick_cover(test):
-    """Limit ``make test`` to cases that cover each value of each parameter, instead of all combinations."""
+    """Limit the sample to cases that cover each value of each parameter, instead of all combinations."""
     test.select_quick_cases = _covering
     return test
 
