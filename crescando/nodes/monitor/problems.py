@@ -177,7 +177,8 @@ class Diagnosis:
             node = min(config.failed).node
             hint = f"unless healing replaces it, run: crescando replace {node}"
             if not config.standbys:
-                hint = f"start {node} again or a standby (for a lost host: crescando hosts replace); {hint}"
+                restart = f"start {node} again (on its host: crescando up -d) or a standby"
+                hint = f"{restart}; for a lost host, run: crescando hosts replace; {hint}"
         elif absent := _names(x for each in counts for x in each.owners if x not in self._running):
             hint = f"check {absent}, and stop no other storage node"
         else:

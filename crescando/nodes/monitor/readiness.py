@@ -63,7 +63,7 @@ def router_readiness(replica: Replica[Any]) -> str:
     if not group.is_in_effect(replica.learned):
         return "the router group is changing"
     if len(members) < min(group.size, ROUTERS_MIN):
-        return f"the router group has only {len(members)} of {group.size} members"
+        return f"still serving, but the router group has only {len(members)} of {group.size} members"
     return ""
 
 

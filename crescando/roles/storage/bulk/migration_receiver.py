@@ -280,6 +280,4 @@ class IncomingTransfer:
             return "connecting", f"no connection to {self.sender}"
         if self._head is None:
             return "connecting", f"{self.sender} has not reached this log position"
-        if self._pending_bytes >= self._limits.copy_window_bytes:
-            return "copying", "received data has not been applied yet"
         return "copying", ""
