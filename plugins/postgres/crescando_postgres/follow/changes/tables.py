@@ -453,7 +453,8 @@ class Tables:
             if kind != pgoutput.INSERT and logged in self._unidentified:
                 raise TableError(
                     oid,
-                    f"the source does not send the generated key of table {self.published[oid]}, so its "
+                    self.published[oid].nullable_identity
+                    or f"the source does not send the generated key of table {self.published[oid]}, so its "
                     "updates and deletes need a new copy; run ALTER TABLE ... REPLICA IDENTITY FULL there",
                 )
             old, row = (

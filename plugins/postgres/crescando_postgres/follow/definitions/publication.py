@@ -64,7 +64,7 @@ class Column(Struct, frozen=True, array_like=True):
     """A published column.
 
     `version` changes with every ``ALTER`` of it. `missing` is its value in rows that are older than it.
-    `collation` is None for the default.
+    `collation` is None for the default. It `is_required` if no row can be NULL.
     """
 
     number: int
@@ -248,7 +248,20 @@ class Table(Struct, frozen=True):
     @property
     def key(self) -> tuple[str, ...]:
         """The primary key in the store."""
-        return self.index if {each.name for each in self.columns}.issuperset(self.index) else ()
+        required = {each.name for each in self.columns if each.is_required}
+        return self.index if required.issuperset(self.index) else ()
+
+    @property
+    def nullable_identity(self) -> str:
+        """The problem and the fix if its `index` can have NULLs, which do not identify a row."""
+        for each in self.columns:
+            if each.name in self.index and not each.is_required:
+                return (
+                    f"the replica identity of table {self} can be NULL, because the NOT NULL constraint of "
+                    f'column "{each.name}" is not validated, so its updates and deletes need a new copy; '
+                    "run ALTER TABLE ... VALIDATE CONSTRAINT or REPLICA IDENTITY FULL on the source"
+                )
+        return ""
 
     @property
     def gap(self) -> str:
@@ -276,12 +289,18 @@ class Table(Struct, frozen=True):
                 f"row security hides rows of table {self} from the source's user; "
                 "run ALTER ROLE ... BYPASSRLS, and restrict the rows in the publication"
             )
-        if any(each and set(each) != set(self.key) for each in self.leaf_keys):
+        identity = self.index if self.nullable_identity else self.key
+        if any(each and set(each) != set(identity) for each in self.leaf_keys):
             raise FollowError(
                 f"a partition of table {self} has another replica identity than the table; "
                 "give both the same, or set publish_via_partition_root = false"
             )
 
+
+IS_REQUIRED = """(attnotnull AND NOT EXISTS (
+    SELECT FROM pg_constraint
+    WHERE conrelid = attrelid AND contype = 'n' AND NOT convalidated AND attnum = ANY (conkey)))"""
+"""Whether a column in ``pg_attribute`` has no NULLs. From version 18, its constraint can be NOT VALID."""
 
 _INDEX = """ARRAY(
     SELECT a.attname FROM pg_index i, unnest(i.indkey) WITH ORDINALITY k (number, n), pg_attribute a
@@ -506,7 +525,7 @@ def _query(version: int, publications: str, oids: Collection[int] | None = None)
                     attnum, attname, atttypid::int8, atttypmod, format_type(atttypid, atttypmod),
                     a.xmin::text, array_to_string(attmissingval, ''),
                     (has_column_privilege(c.oid, attnum, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE'))
-                        IS NOT FALSE, {_BASE}, {_COLLATION}, attnotnull)
+                        IS NOT FALSE, {_BASE}, {_COLLATION}, {IS_REQUIRED})
                 FROM {attributes} AND {is_sent} ORDER BY attnum),
             'generated', ARRAY(SELECT attname FROM {attributes} AND attgenerated <> '' AND NOT ({is_sent})),
             'generated_collations', ARRAY(

@@ -16,7 +16,7 @@ from crescando.catalog.names import Namespace
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.definitions.absences import IS_ABSENT, Absence
-from crescando_postgres.follow.definitions.publication import Table
+from crescando_postgres.follow.definitions.publication import IS_REQUIRED, Table
 from crescando_postgres.follow.problems import LockedError
 
 KINDS = {"r": "table", "p": "partitioned table", "v": "view", "m": "materialized view", "f": "foreign table"}
@@ -135,7 +135,7 @@ _QUERY = f"""
         'bound', coalesce(hashtextextended(relpartbound::text, 0)::text, ''),
         'is_default', coalesce(relpartbound::text LIKE '%:is\\_default true%', false),
         'required', ARRAY(
-            SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND attnotnull
+            SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND {IS_REQUIRED}
             ORDER BY attnum),
         'comments', (
             SELECT coalesce(json_object_agg(coalesce(attname, ''), description), '{{}}')

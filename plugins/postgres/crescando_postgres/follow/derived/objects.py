@@ -156,6 +156,8 @@ class Objects:
             )
         if table.filter_oid is not None:
             yield Omission("rows", str(table), "the publication has a row filter")
+        if table.nullable_identity:
+            yield Omission("key", str(table), table.nullable_identity)
         if table.has_children:
             yield Omission("rows", str(table), "the rows of its child tables arrive only in those")
         published = {each.name for each in table.columns}

@@ -18,19 +18,19 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import quoted
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.definitions.identities import Identity
-from crescando_postgres.follow.definitions.publication import Table
+from crescando_postgres.follow.definitions.publication import IS_REQUIRED, Table
 
 _GENERATED = "(publish_generated_columns = stored)"
 
 # The conditions are those of REPLICA IDENTITY USING INDEX. A partition must share the key of its siblings,
 # and a generated column may be unpublished.
-_CANDIDATES = """
+_CANDIDATES = f"""
     SELECT indrelid, CASE WHEN indisprimary THEN 'DEFAULT' ELSE 'USING INDEX ' || quote_ident(x.relname) END,
         to_json(names)
     FROM pg_index JOIN pg_class x ON x.oid = indexrelid JOIN pg_class c ON c.oid = indrelid, LATERAL (
-        SELECT array_agg(attname) AS names, every(attnotnull AND attgenerated = '') AS are_plain
+        SELECT array_agg(attname) AS names, every({IS_REQUIRED} AND attgenerated = '') AS are_plain
         FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY (indkey[0:indnkeyatts - 1])) columns
-    WHERE indrelid = ANY (ARRAY{oids}::oid[]) AND indisunique AND indimmediate AND indisvalid
+    WHERE indrelid = ANY (ARRAY{{oids}}::oid[]) AND indisunique AND indimmediate AND indisvalid
         AND indpred IS NULL AND indexprs IS NULL AND are_plain AND (indisprimary OR NOT c.relispartition)
     ORDER BY indisprimary DESC, indnkeyatts, indexrelid"""
 
