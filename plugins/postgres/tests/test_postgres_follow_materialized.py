@@ -5,8 +5,10 @@ from contextlib import suppress
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
-from crescando_postgres.follow import FollowError, verify
+from crescando_postgres.follow import Follower, FollowError, verify
+from crescando_postgres.follow.copying import snapshot
 from crescando_postgres.follow.progress import memory_claims
+from crescando_postgres.follow.progress.gate import is_copying
 from postgres_pair import PARTED, TABLES, WAIT_S, Pair, rows, served, warnings_of
 
 import crescando
@@ -189,3 +191,118 @@ def test_a_table_that_never_fits_does_not_keep_a_view_out(tight, monkeypatch):
     until(lambda: list(tight.follower.status.table_problems) == ["huge"], "the view returns")
     tight.blocked("publish fewer")
     assert tight.local("SELECT count(*) FROM digest") == [(12000,)]
+
+
+LOCAL = "CREATE TYPE size AS ENUM ('b', 'a'); CREATE TABLE mood (n int); CREATE SEQUENCE counter"
+UNFIT = {
+    "public.endless": ("SELECT 'infinity'::date FROM t", "--as-text"),
+    "public.square": ("SELECT ARRAY[[id], [v]] FROM t", "--as-text"),
+    "public.sizes": ("SELECT 'a'::size", "another order"),
+    "public.moods": ("SELECT 'a'::mood", "already exists"),
+    "public.counter": ("TABLE t", "its own sequence"),
+    "information_schema.extra": ("TABLE t", "already exists"),
+}
+
+
+@quick_cases("True-False", "False-True")
+@pytest.mark.parametrize("is_created_later", [False, True])
+@pytest.mark.parametrize("stop_all", [False, True])
+def test_a_view_that_the_store_cannot_take_is_omitted(pair, stop_all, is_created_later):
+    served(pair, LOCAL)
+    script = "CREATE TYPE size AS ENUM ('a', 'b'); CREATE TYPE mood AS ENUM ('a');"
+    script += "".join(f"CREATE MATERIALIZED VIEW {name} AS {query};" for name, (query, _) in UNFIT.items())
+    script += "CREATE MATERIALIZED VIEW fine AS TABLE t; CREATE VIEW above AS TABLE endless"
+    pair.start(TABLES if is_created_later else TABLES + script, "TABLE t", stop_all=stop_all)
+    pair.check("t")
+    if is_created_later:
+        pair.change(script)
+    pair.change("UPDATE t SET v = 0; REFRESH MATERIALIZED VIEW square", "t", "fine")
+    reasons = {each.name: each.reason for each in pair.follower.status.omissions}
+    assert all(reason in reasons[name] for name, (_, reason) in UNFIT.items())
+    pair.change("DELETE FROM t; REFRESH MATERIALIZED VIEW endless", "t", "endless", "above")
+
+
+@quick_cases("True")
+@pytest.mark.parametrize("stop_all", [False, True])
+def test_a_stored_view_with_a_problem_keeps_its_grants_and_stops_no_table(pair, stop_all):
+    days = "SELECT CASE v WHEN 0 THEN date 'infinity' END AS day FROM t"
+    pair.start(f"{TABLES} CREATE MATERIALIZED VIEW days AS {days}", stop_all=stop_all)
+    pair.check("days")
+    served(pair, "CREATE ROLE reader; GRANT SELECT ON days TO reader; CREATE VIEW own AS TABLE days")
+    pair.source.execute("UPDATE t SET v = 0; REFRESH MATERIALIZED VIEW days")
+    pair.follower.wait(WAIT_S)
+    pair.start(stop_all=stop_all)
+    pair.follower.wait(WAIT_S)
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="infinity"):
+        served(pair, "TABLE own")
+    pair.change("UPDATE t SET v = 1; REFRESH MATERIALIZED VIEW days", "days")
+    served(pair, "SET ROLE reader; TABLE days")
+    pair.source.execute("DROP MATERIALIZED VIEW days; UPDATE t SET v = 2")
+    pair.blocked("drop that view")
+    assert pair.local("SELECT sum(v) FROM t") == [(4,)]
+    served(pair, "DROP VIEW own")
+    pair.check("t")
+
+
+def test_the_first_copy_does_not_restart_for_a_view_that_is_replaced(pair, monkeypatch):
+    open_snapshot = snapshot._open_snapshot
+
+    def replace_view_first(*arguments):
+        pair.source.execute(
+            "DROP MATERIALIZED VIEW totals CASCADE; CREATE MATERIALIZED VIEW totals AS TABLE t"
+        )
+        return open_snapshot(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(snapshot, "_open_snapshot", replace_view_first)
+        pair.start(TOTALS, stop_all=True)
+        until(lambda: "t" in pair.store.schemas(), "the table has arrived")
+        assert not is_copying(pair.store)
+    pair.check("t")
+
+
+@full_only
+def test_tables_stay_current_while_the_copy_of_a_recreated_view_waits(pair):
+    pair.start(TOTALS, stop_all=True)
+    pair.check("totals")
+    with pair.source.connect() as job, job.transaction():
+        job.execute("SELECT txid_current()")  # It delays the copy.
+        pair.source.execute(
+            "DROP MATERIALIZED VIEW totals CASCADE; CREATE MATERIALIZED VIEW totals AS TABLE u"
+        )
+        until(lambda: pair.follower.status.problem, "the copy is delayed")
+        pair.source.execute("UPDATE t SET v = 1")
+        until(lambda: pair.local("SELECT sum(v) FROM t") == [(2,)], "the table has moved on")
+        until(lambda: not warnings_of(pair, "TABLE t"), "the table counts as current")
+    pair.check("totals")
+
+
+@full_only
+@pytest.mark.parametrize("stop_all", [False, True])
+def test_no_change_of_a_view_stops_the_tables(pair, stop_all):
+    role = f"follower_of_{pair.source.name}"
+    served(pair, LOCAL)
+    pair.source.execute(f"""{TABLES} CREATE PUBLICATION p FOR TABLE t; CREATE TYPE e AS ENUM ('a');
+        CREATE USER {role} REPLICATION; GRANT SELECT ON t TO {role}; CREATE SCHEMA closed""")
+    url = pair.source.url.replace("bench@", f"{role}@")
+    pair.follower = Follower(pair.store, url, "p", stop_all=stop_all)
+    for table in ("t", "u"):
+        for statement in (
+            f"CREATE MATERIALIZED VIEW m AS SELECT id, 'a'::e, point(v, v) FROM {table} WITH NO DATA",
+            "REFRESH MATERIALIZED VIEW m",
+            f"GRANT SELECT ON m TO {role}",
+            "ALTER MATERIALIZED VIEW m RENAME id TO n",
+            "ALTER TYPE e RENAME TO mood",
+            "ALTER TYPE mood RENAME TO e",
+            "ALTER MATERIALIZED VIEW m RENAME TO counter",
+            "ALTER MATERIALIZED VIEW counter RENAME TO m",
+            "ALTER MATERIALIZED VIEW m SET SCHEMA closed",
+            "ALTER MATERIALIZED VIEW closed.m SET SCHEMA public",
+            "REFRESH MATERIALIZED VIEW m WITH NO DATA",
+            "DROP MATERIALIZED VIEW m",
+        ):
+            pair.source.execute(f"{statement}; UPDATE t SET v = v + 1")
+            pair.follower.wait(WAIT_S)
+            assert rows(pair.server.url, "TABLE t") == rows(url, "TABLE t"), statement
+    pair.change(f"CREATE MATERIALIZED VIEW m AS SELECT date 'infinity'; GRANT SELECT ON m TO {role}", "t")
+    assert [each.problem for each in verify(pair.store, url, "p")] == [None]

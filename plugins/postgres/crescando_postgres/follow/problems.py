@@ -45,6 +45,12 @@ def is_transient(error: Exception) -> bool:
     return isinstance(error, (TransientError, *lost, *silent))
 
 
+def is_refusal(error: Exception) -> bool:
+    """Return whether the source or the store refuses a definition or a value, so that a retry would fail."""
+    passing = TransientError, errors.TableChangedError, errors.TableInUseError, errors.LockNotAvailableError
+    return isinstance(error, FollowError | errors.StatementError) and not isinstance(error, passing)
+
+
 def retry_delay_s(error: Exception, wasted_s: float) -> float:
     """Return the pause after a failure. A copy that keeps failing must not keep the source busy."""
     return 0.5 if is_transient(error) else min(2 + 5 * wasted_s, 600)

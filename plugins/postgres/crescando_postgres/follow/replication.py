@@ -250,7 +250,7 @@ class Replication:
         else:
             tables.rename_enums()
             tables.rename_labels()
-        self._mapper.prepare(tables.followed(), self._mirror)
+        self._reject(self._mapper.prepare(tables.followed(), self._mirror))
         remainders: dict[int, Remainder] = {}
         if needs_slot:
             old, tables.note.joined = set(tables.since), {}
@@ -279,7 +279,8 @@ class Replication:
                 tables.note.is_foreign, tables.note.labels, tables.note.former_labels = False, {}, {}
             self._horizon = self._first_copy(replacement)
             if not self._mirror.position:
-                self._mirror.is_partial = GAVE_WAY in replacement.problems.values()
+                unfinished = (oid for oid, problem in replacement.problems.items() if problem == GAVE_WAY)
+                self._mirror.is_partial = self._has_table(unfinished)
         elif not replacement.needs_source:
             self._horizon = probe(self._link)[0]
         elif self._copy_again(replacement, wait_s):
@@ -293,6 +294,18 @@ class Replication:
         if self._start() == self._horizon:
             self._flush(self._horizon)
             self._update_objects(frozenset())
+
+    def _has_table(self, oids: Iterable[int]) -> bool:
+        """Return whether one of some published relations is not a materialized view."""
+        return any(not self._tables.published[oid].is_materialized for oid in oids)
+
+    def _reject(self, views: Mapping[Table, str]) -> None:
+        """Omit materialized views, so that nothing waits for them. Stored ones keep their grants."""
+        if views:
+            self._poller.reject(views)
+            self._tables.omit(self._poller.withheld.keys() & {each.oid for each in views})
+        for view, problem in views.items():
+            self._mapper.notice(f"materialized view {view} is omitted until its next refresh: {problem}")
 
     def _has_failed(self, replacement: Replacement) -> bool:
         """Return whether a table is left out for a reason that an immediate retry would meet again.
@@ -367,7 +380,7 @@ class Replication:
             oid: Succession(source, awaited_version(oid, self._tables.note.tables[oid].numbers))
             for oid, source in self._tables.becoming_views().items()
         }
-        withheld = {} if self._tables.note.is_foreign else self._poller.withheld
+        note = self._tables.note
         return Replacement(
             self._mirror,
             self._mapper,
@@ -375,12 +388,13 @@ class Replication:
             arriving,
             stops_all=stops_all,
             successions=successions,
-            withheld=withheld,
+            withheld={} if note.is_foreign else self._poller.withheld,
+            materialized=set() if note.is_foreign else set(note.refreshes),
         )
 
     def _copied(self, replacement: Replacement, *, keeps_slot: bool, wait_s: int | None) -> int:
         targets = list(replacement.targets.items())
-        position, problems = copy_tables(
+        position, problems, rejected = copy_tables(
             self._options,
             targets,
             self._tracker,
@@ -389,7 +403,7 @@ class Replication:
             wait_s=wait_s,
             partitions={oid: each.copied for oid, each in replacement.remainders.items()},
         )
-        replacement.exclude(problems)
+        replacement.exclude(problems, rejected)
         return position
 
     def _first_copy(self, replacement: Replacement) -> int:
@@ -402,7 +416,8 @@ class Replication:
 
     def _copy_again(self, replacement: Replacement, wait_s: int | None) -> bool:
         """Return False if open transactions on the source delay the copies, and the stream goes on."""
-        must_wait = wait_s is None and self._options.stops_all
+        stops_all = self._options.stops_all and not replacement.is_optional
+        must_wait = wait_s is None and stops_all
         if self._poller.is_synchronous:
             self._stream.close()  # Another standby can then release the commits that the copy waits for.
         try:
@@ -411,15 +426,17 @@ class Replication:
         except LockedError:
             if must_wait:
                 raise
-            self._postpone(replacement, wait_s)
+            # A postponement counts toward the lag of all tables, so views are copied in the background.
+            self._postpone(replacement, None if replacement.is_optional else wait_s)
             return False
         except FollowError as error:
             if self._stream.is_open and "max_wal_senders" in str(error):
                 self._stream.close()
                 return self._copy_again(replacement, wait_s)
-            if self._options.stops_all or isinstance(error, TransientError):
+            if stops_all or isinstance(error, TransientError):
                 raise
-            replacement.exclude(dict.fromkeys(replacement.oids, f"the new copy cannot begin: {error}"))
+            remaining = replacement.oids - replacement.problems.keys()
+            replacement.exclude(dict.fromkeys(remaining, f"the new copy cannot begin: {error}"))
             self._horizon = self._mirror.position
         return True
 
@@ -455,6 +472,7 @@ class Replication:
         self._next_objects_s = self._objects_s = -inf
         others = {oid: problem for oid, problem in self._problems.items() if oid not in replacement.oids}
         self._problems = others | replacement.problems
+        self._reject(replacement.rejected)
         self._stall()
 
     def _drop_notice(self, oid: int, name: str) -> str:
@@ -710,7 +728,7 @@ class Replication:
                 self._extended, settled_s = published, time_s
         if tables.waiting and settled_s is not None:
             self._take_turn(reached, tables.waiting.values())
-        if self._mirror.is_partial and not self._arriving():
+        if self._mirror.is_partial and not self._has_table(self._arriving()):
             self._mirror.is_partial, tables.has_changed = False, True
         is_due = reached > self._mirror.position and monotonic() - self._flushed_s > QUIET_S
         if self._objects_version != self._poller.version and tables.added():
@@ -877,7 +895,7 @@ class Replication:
                 self._fail_addition({each.oid for each in replacement.arriving}, error)
                 return False
             self._tables.refresh()
-            replacement.exclude(copied.problems)
+            replacement.exclude(copied.problems, copied.rejected)
             self._claim_memory_for(replacement)
             if not all(map(self._tables.can_continue, replacement.arriving)):
                 return False
@@ -892,6 +910,7 @@ class Replication:
             self._apply(replacement, position)
         else:
             self._problems |= replacement.problems
+            self._reject(replacement.rejected)
             self._stall()
         self._addition_wait_s, self._next_objects_s = COPY_WAIT_S, -inf
         has_failed = self._has_failed(replacement)

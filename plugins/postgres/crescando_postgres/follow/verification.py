@@ -150,8 +150,10 @@ class _Comparer:
             copies = Replacement(mirror, self._mapper, {}, wanted, stops_all=False)
             copies.stage()
             targets, tracker = list(copies.targets.items()), Tracker(publication)
-            start, problems = copy_tables(options, targets, tracker, threading.Event(), exporter=self._own)
-            copies.exclude(problems)
+            start, problems, rejected = copy_tables(
+                options, targets, tracker, threading.Event(), exporter=self._own
+            )
+            copies.exclude(problems, rejected)
             copies.apply()
             tables.replace((), copies.arriving, start)
             _wait_until(self._store, publication, self._link, start)
@@ -163,9 +165,9 @@ class _Comparer:
                 mirror.flush(actual.position)
                 with closing(PinnedMirror(self._scratch, publication)) as expected:
                     found = [_compared(each, actual, expected, batch[each.oid]) for each in copies.arriving]
-        return found + [
-            Comparison(x.stored_name, copies.problems[x.oid]) for x in wanted if x.oid in copies.problems
-        ]
+        omitted = {each for each in copies.rejected if each.stored_name not in self._store.schemas()}
+        failed = [each for each in wanted if each.oid in copies.problems and each not in omitted]
+        return found + [Comparison(each.stored_name, copies.problems[each.oid]) for each in failed]
 
     def _replay(self, tables: Tables, start: int, end: int) -> None:
         """Apply the transactions that commit before a position."""

@@ -242,6 +242,10 @@ class Tables:
         self._owners = {each.oid: table.oid for table in described.values() for each in table.partitions}
         """By the OID of a partition, the merged table that takes its changes."""
 
+    def omit(self, oids: Set[int]) -> None:
+        """Remove materialized views from `published` before the next `refresh` does."""
+        self._publish({oid: table for oid, table in self._described.items() if oid not in oids})
+
     def becoming_views(self) -> dict[int, int]:
         """Return the stored tables that have become partitions or parents of published ones, with those."""
         relatives = {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 
 from crescando import TableSchema
@@ -13,7 +13,6 @@ from crescando_postgres.follow.copying.remainders import Remainder
 from crescando_postgres.follow.definitions.publication import Table
 from crescando_postgres.follow.derived.views import awaited_version, oid_of
 from crescando_postgres.follow.problems import FollowError
-from crescando_postgres.follow.progress.tracker import FULL
 from crescando_postgres.follow.schema.mapping import Mapper
 
 _AWAITED = "its partitioning has changed, and its new definition has yet to arrive"
@@ -30,7 +29,8 @@ class Replacement:
     """Replaces the followed tables ``leaving``, given as names by OID, with copies of ``arriving``.
 
     A table that is copied again is among both. If it has a problem, it keeps its name and its rows, which can
-    in turn exclude others. With ``stops_all``, any problem is raised instead.
+    in turn exclude others. With ``stops_all``, any problem is raised instead, except those of materialized
+    views, which the publication does not ask for. ``materialized`` has the OIDs of the stored ones.
 
     ``successions`` has the leaving tables that become views instead of being dropped.
     ``withheld`` has the problems of those that stay, even with ``stops_all``.
@@ -39,6 +39,8 @@ class Replacement:
     ----------
     problems : dict of int to str
         By OID, the cause and the fix for each table that is left out.
+    rejected : dict of Table to str
+        The materialized views among them whose types or values the store cannot take.
     targets : dict
         The hidden table of each arriving one, after `stage`.
     remainders : dict of int to Remainder
@@ -56,6 +58,7 @@ class Replacement:
         stops_all: bool,
         successions: Mapping[int, Succession] = {},
         withheld: Mapping[int, str] = {},
+        materialized: Set[int] = frozenset(),
     ) -> None:
         self._mirror, self._mapper, self._stops_all = mirror, mapper, stops_all
         self.leaving = {oid: name for oid, name in leaving.items() if oid not in withheld}
@@ -64,14 +67,17 @@ class Replacement:
         self.oids = {*leaving, *(each.oid for each in arriving)}
         self._arriving = {each.oid: each for each in arriving}
         self.remainders: dict[int, Remainder] = {}
-        self._successions = successions
+        self.rejected: dict[Table, str] = {}
+        self._successions, self._materialized = successions, materialized
         views = {oid_of(version): name for name, version in mirror.entries.views().items()}
         self._views = {
             each.oid: each.stored_name for each in arriving if views.get(each.oid) == each.stored_name
         }
         """The arriving tables that have been views, as partitions or their parents."""
         self._check_tables()
-        mapper.prepare(self.arriving, mirror)
+        for view, problem in mapper.prepare(self.arriving, mirror).items():
+            self.rejected[view] = problem
+            self._exclude(view.oid, problem)
         self._schemas = {each.oid: mapper.table(each) for each in self.arriving}
         self._settle()
 
@@ -84,6 +90,11 @@ class Replacement:
     def needs_source(self) -> bool:
         """Whether any rows must be read from the source."""
         return any(oid not in self.remainders or self.remainders[oid].copied for oid in self._arriving)
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether it concerns only materialized views."""
+        return self.leaving.keys() <= self._materialized and all(x.is_materialized for x in self.arriving)
 
     def stage(self, *, keeps_grants: bool = True) -> None:
         """Create the hidden tables. They take over the privileges of the same OID, or else of their name."""
@@ -99,8 +110,9 @@ class Replacement:
                 except StatementError:
                     del self.remainders[table.oid]
 
-    def exclude(self, problems: Mapping[int, str]) -> None:
-        """Leave out the tables whose copies have failed."""
+    def exclude(self, problems: Mapping[int, str], rejected: Set[int] = frozenset()) -> None:
+        """Leave out the tables whose copies have failed; see `Copied`."""
+        self.rejected |= {self._arriving[oid]: problems[oid] for oid in rejected}
         for oid, problem in problems.items():
             self._exclude(oid, problem)
         self._settle()
@@ -140,11 +152,14 @@ class Replacement:
         self.targets = {}
 
     def _exclude(self, oid: int, problem: str) -> None:
-        is_optional = problem == FULL and oid in self._arriving and self._arriving[oid].is_materialized
-        if self._stops_all and not is_optional:
+        table = self._arriving.get(oid)
+        is_materialized = table.is_materialized if table else oid in self._materialized
+        if self._stops_all and not is_materialized:
             raise FollowError(problem)
         self.problems.setdefault(oid, problem)
-        self.leaving.pop(oid, None)
+        # After a change of the source, a leaving table can have the OID of an unrelated view.
+        if not is_materialized or oid in self._materialized:
+            self.leaving.pop(oid, None)
         self._arriving.pop(oid, None)
 
     def _settle(self) -> None:

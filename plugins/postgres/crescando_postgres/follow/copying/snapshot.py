@@ -30,7 +30,13 @@ from crescando_postgres.follow.connection.source import Options, position_of
 from crescando_postgres.follow.copying.giving_way import GAVE_WAY, GaveWayError, giving_way
 from crescando_postgres.follow.definitions.polling import describe_again
 from crescando_postgres.follow.definitions.publication import Table
-from crescando_postgres.follow.problems import FollowError, LockedError, SourceError, TransientError
+from crescando_postgres.follow.problems import (
+    FollowError,
+    LockedError,
+    SourceError,
+    TransientError,
+    is_refusal,
+)
 from crescando_postgres.follow.progress.tracker import Tracker, explained
 
 _CHANGED = "a table was altered or truncated as its copy began; the copy restarts"
@@ -40,10 +46,14 @@ _INSERTED_BATCHES = 1
 
 
 class Copied(NamedTuple):
-    """The position from which the log continues the copies, and the problems of those that failed, by OID."""
+    """The position from which the log continues the copies, and the problems of those that failed, by OID.
+
+    `rejected` has the materialized views among them that would fail again with the same contents.
+    """
 
     position: int
     problems: dict[int, str]
+    rejected: set[int]
 
 
 def copy_tables(
@@ -63,10 +73,12 @@ def copy_tables(
     Given a replication connection as ``exporter``, the slot is a temporary one that lasts as long as that.
 
     If a session of the source waits for the copy, the unfinished tables have the problem `GAVE_WAY`. That too
-    raises `LockedError` if no table is finished, or all are required.
+    raises `LockedError` if no table is finished, or a required one is not. With an ``exporter``, all are
+    required, and with `Options.stops_all`, all but the materialized views.
     """
-    requires_all = options.stops_all or exporter is not None
     tables = [table for table, _ in targets]
+    essential = {each.oid for each in tables if exporter is not None or not each.is_materialized}
+    required = essential if options.stops_all or exporter is not None else set()
     shows_progress = options.shows_progress and sys.stderr.isatty()
     slot = quoted(options.slot) if keeps_slot else f"crescando_copy_{secrets.token_hex(8)} TEMPORARY"
     if exporter is not None:
@@ -78,32 +90,42 @@ def copy_tables(
             # comparison finds an earlier one.
             _lock(link, [each for each in tables if not each.is_materialized])
             current = describe_again(exporter, options.publication, tables)
-        if not all(_is_same(current.get(each.oid), each) for each in tables):
+        changed = {each.oid for each in tables if not _is_same(current.get(each.oid), each)}
+        if changed & essential:
             raise TransientError(_CHANGED)
         problems = dict.fromkeys((each.oid for each in tables), GAVE_WAY)
+        rejected = set()
         try:
             with _bar(link, tables, shows_progress) as advance:
                 for table, target in targets:
                     link.run("RELEASE copying; SAVEPOINT copying")
-                    if table.is_materialized and not _lock_materialized(link, table):
-                        if requires_all:
+                    if table.oid in changed or (
+                        table.is_materialized and not _lock_materialized(link, table)
+                    ):
+                        if table.oid in required:
                             raise TransientError(_CHANGED)
                         continue
                     try:
                         _fill(link, table, target, partitions.get(table.oid), tracker, advance)
                         del problems[table.oid]
-                    except (FollowError, MemoryFullError) as error:
-                        is_optional = table.is_materialized and isinstance(error, MemoryFullError)
-                        if (options.stops_all and not is_optional) or isinstance(error, TransientError):
+                    except CrescandoError as error:
+                        if table.is_materialized and is_refusal(error):
+                            rejected.add(table.oid)
+                        elif not _concerns_one_table(error) or (options.stops_all and table.oid in essential):
                             raise
                         problems[table.oid] = explained(error)
                         _abandon(link)
                     if table.is_materialized:
                         link.run("ROLLBACK TO copying")
         except GaveWayError:
-            if requires_all or len(problems) == len(tables):
+            unfinished = {oid for oid, problem in problems.items() if problem == GAVE_WAY}
+            if unfinished & required or len(problems) == len(tables):
                 raise
-    return Copied(position, problems)
+    return Copied(position, problems, rejected)
+
+
+def _concerns_one_table(error: CrescandoError) -> bool:
+    return isinstance(error, FollowError | MemoryFullError) and not isinstance(error, TransientError)
 
 
 def _is_same(current: Table | None, table: Table) -> bool:

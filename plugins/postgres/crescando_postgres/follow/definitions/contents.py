@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from crescando_postgres.follow.connection.driver import Link
@@ -15,8 +15,8 @@ from crescando_postgres.follow.status import Omission
 class Contents(NamedTuple):
     """The tables to store, by OID, and why others are not stored as tables.
 
-    `withheld` has the problem of each materialized view that lacks only partitions of published tables.
-    If the store has such a view, it keeps its name and grants.
+    `withheld` has the problem of each materialized view that lacks only partitions of published tables,
+    or whose copy was rejected. If the store has such a view, it keeps its name and grants.
     """
 
     tables: dict[int, Table]
@@ -29,12 +29,12 @@ def read_contents(link: Link, publication: str) -> Contents:
     return contents_of(read_definitions(link, publication))
 
 
-def contents_of(definitions: Collection[Table]) -> Contents:
-    """Return the contents for a result of `read_definitions`."""
+def contents_of(definitions: Collection[Table], rejected: Mapping[Table, str] = {}) -> Contents:
+    """Return the contents for a result of `read_definitions`. See `admit_views` for ``rejected``."""
     members = {each.oid: each for each in definitions if each.is_member}
     parents = [each for each in definitions if each.is_partitioned and not each.is_member]
     tables, omissions = merge_partitions(members, parents)
-    views, omitted_views, withheld = admit_views(definitions)
+    views, omitted_views, withheld = admit_views(definitions, rejected)
     return Contents(dict(sorted((tables | views).items())), omissions + omitted_views, withheld)
 
 

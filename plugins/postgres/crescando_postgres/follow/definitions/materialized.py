@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from crescando import TableSchema
 from crescando.catalog.names import FOLLOWED, RESTORED, SOURCE_VIEW
+from crescando.catalog.sequences import sequences_of
 from crescando_postgres.follow.definitions.publication import Table
 from crescando_postgres.follow.definitions.unpublished import PUBLISH_PARTITION
 from crescando_postgres.follow.problems import FollowError
@@ -19,8 +20,13 @@ from crescando_postgres.follow.status import Omission
 _KIND = "materialized view"
 
 
-def admit_views(definitions: Collection[Table]) -> tuple[dict[int, Table], list[Omission], dict[int, str]]:
-    """Return the materialized views that can arrive, why others cannot, and `Contents.withheld`."""
+def admit_views(
+    definitions: Collection[Table], rejected: Mapping[Table, str]
+) -> tuple[dict[int, Table], list[Omission], dict[int, str]]:
+    """Return the materialized views that can arrive, why others cannot, and `Contents.withheld`.
+
+    ``rejected`` has the problems of earlier copies. Each holds until its view is refreshed or altered.
+    """
     holders = {oid: table for table in definitions if table.is_member for oid, _ in table.files}
     parents = [
         table
@@ -33,15 +39,18 @@ def admit_views(definitions: Collection[Table]) -> tuple[dict[int, Table], list[
     for view in (each for each in definitions if each.is_materialized):
         partitions = {oid: name for oid, name, _ in view.reads if oid in unpublished or name in absent}
         obstacle = _obstacle(view, holders, partitions)
+        # A refresh can replace the file, which is no change of the definition.
+        stored = replace(view, files=((view.oid, 0),), reads=())
         if partitions and not obstacle:
             name = partitions[min(partitions)]
             obstacle = f"it reads {name}, which is not published; {absent.get(name, PUBLISH_PARTITION)}"
             withheld[view.oid] = f"{_KIND} {view} cannot be copied, because {obstacle}"
+        elif stored in rejected and not obstacle:
+            obstacle = withheld[view.oid] = rejected[stored]
         if obstacle:
             omissions.append(Omission(_KIND, str(view), obstacle))
         else:
-            # A refresh can replace the file, which is no change of the definition.
-            admitted[view.oid] = replace(view, files=((view.oid, 0),), reads=())
+            admitted[view.oid] = stored
     return admitted, omissions, withheld
 
 
@@ -69,8 +78,12 @@ def name_conflicts(
 ) -> dict[int, Omission]:
     """Return, by OID, the materialized views whose names belong to local objects."""
     own_marks, found = {(kind, publication) for kind in (FOLLOWED, RESTORED, SOURCE_VIEW)}, {}
-    for view in (each for each in tables if each.is_materialized):
+    views = [each for each in tables if each.is_materialized]
+    sequences = {each.name for each in sequences_of(catalog.values())} if views else set()
+    for view in views:
         local = catalog.get(view.stored_name)
         if local is not None and own_marks.isdisjoint(local.options):
             found[view.oid] = Omission(_KIND, str(view), f"the store has its own {local.kind} of this name")
+        elif view.stored_name in sequences:
+            found[view.oid] = Omission(_KIND, str(view), "the store has its own sequence of this name")
     return found

@@ -99,6 +99,7 @@ class Poller:
         self._versions: _Versions = {}
         self._definitions: dict[int, Table] = {}
         self._tables: dict[int, Table] = {}
+        self._rejected: dict[Table, str] = {}
         self.altered_views: set[int] = set()
         self._invalidations = Invalidations(link)
         self._latest_invalidation: list[str] = []
@@ -112,6 +113,19 @@ class Poller:
         if self.polled_s > self._expiry_s:
             self.link.definitions, self._expiry_s = {}, self.polled_s + _REUSE_S
         return self._tables
+
+    def reject(self, views: Mapping[Table, str]) -> None:
+        """Omit the materialized views that the store cannot take, until they are refreshed or altered."""
+        self._rejected |= views
+        self._choose_contents(self._definitions)
+        self.version += 1
+
+    def _choose_contents(self, definitions: Mapping[int, Table]) -> None:
+        contents = contents_of(list(definitions.values()), self._rejected)
+        self.omissions, self.withheld = contents.omissions, contents.withheld
+        self._rejected = {view: why for view, why in self._rejected.items() if view.oid in self.withheld}
+        if contents.tables != self._tables:
+            self._tables = contents.tables
 
     def may_have_missed_ddl(self) -> bool:
         """Return whether a table, view or enum may have changed since the latest poll."""
@@ -168,10 +182,7 @@ class Poller:
             definitions = self._read_definitions(oids, versions)
 
         if definitions != self._definitions:
-            contents = contents_of(list(definitions.values()))
-            self.omissions, self.withheld = contents.omissions, contents.withheld
-            if contents.tables != self._tables:
-                self._tables = contents.tables
+            self._choose_contents(definitions)
         has_other_settings = has_other_types or totals.settings != self._totals.settings
         before_and_after = [x[oid] for x in (self.relations, relations) for oid in altered if oid in x]
         has_other_routines = (

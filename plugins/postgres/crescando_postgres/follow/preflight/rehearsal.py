@@ -13,7 +13,7 @@ from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.copying.replacement import Replacement
 from crescando_postgres.follow.definitions.contents import Contents
 from crescando_postgres.follow.definitions.publication import Table
-from crescando_postgres.follow.definitions.relations import read_relations
+from crescando_postgres.follow.definitions.relations import KINDS, read_relations
 from crescando_postgres.follow.derived.objects import Objects
 from crescando_postgres.follow.derived.partition_views import partitions_as_views
 from crescando_postgres.follow.derived.views import Followed
@@ -51,4 +51,6 @@ def rehearse(link: Link, contents: Contents, as_text: Set[str]) -> Rehearsal:
         omissions = objects.update(relations, followed, copies.problems.keys())
     omissions += [*contents.omissions, *settings.doubts, *zone_doubts(link, settings.values["timezone"])]
     refused = {published[oid]: problem for oid, problem in copies.problems.items()}
+    for view in [each for each in refused if each.is_materialized]:
+        omissions.append(Omission(KINDS["m"], str(view), refused.pop(view)))
     return Rehearsal(copies.arriving, refused, omissions)

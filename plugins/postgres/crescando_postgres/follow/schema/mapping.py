@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Collection, Iterable, Mapping, Set
 
 from msgspec.structs import replace
 
@@ -14,6 +14,7 @@ from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Ga
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PRECISION_MAX
+from crescando.errors import CrescandoError
 from crescando.mirror import Mirror
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.meanings import FOREIGN_MONEY, MONEY
@@ -22,7 +23,7 @@ from crescando.sql.postgres.types import WITH_PRECISION, Type
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.definitions.identities import IdentityWarnings
 from crescando_postgres.follow.definitions.publication import Base, Column, Enum, Table
-from crescando_postgres.follow.problems import FollowError
+from crescando_postgres.follow.problems import FollowError, is_refusal
 from crescando_postgres.follow.schema.collations import Collations
 from crescando_postgres.follow.schema.description import PARTITIONED
 from crescando_postgres.follow.schema.placement import Advice
@@ -111,9 +112,19 @@ class Mapper:
         ]
         return steps + [step for each in enums for step in self._enum_steps(each)]
 
-    def prepare(self, tables: Iterable[Table], mirror: Mirror) -> None:
-        """Run the `prerequisites`."""
-        self._run(self.prerequisites(tables), mirror)
+    def prepare(self, tables: Collection[Table], mirror: Mirror) -> dict[Table, str]:
+        """Run the `prerequisites`. Return the materialized views for which they fail, with the problems."""
+        self._run(self.prerequisites(each for each in tables if not each.is_materialized), mirror)
+        rejected = {}
+        for view in (each for each in tables if each.is_materialized):
+            try:
+                if steps := self.prerequisites([view]):
+                    self._run(steps, mirror)
+            except CrescandoError as error:
+                if not is_refusal(error):
+                    raise
+                rejected[view] = f"cannot create the schema or a type of materialized view {view}: {error}"
+        return rejected
 
     def prepare_computed(self, enum: Enum, mirror: Mirror) -> None:
         """Like `prepare`, for an enum that only expressions use. A type that a table stores is left alone."""
