@@ -42,6 +42,8 @@ class SourceFunction(Struct, frozen=True, omit_defaults=True):
         Whether the query is that of a ``RETURN`` in PL/pgSQL.
     warnings : tuple of str
         Those of each call, for what a parsed body or a default uses.
+    ignored_settings : tuple of str
+        The names in its other SET clauses, which matter only to a body that reads their values.
     """
 
     schema: str
@@ -58,6 +60,12 @@ class SourceFunction(Struct, frozen=True, omit_defaults=True):
     is_parsed: bool = False
     is_procedural: bool = False
     warnings: tuple[str, ...] = ()
+    ignored_settings: tuple[str, ...] = ()
+
+    @property
+    def settings(self) -> tuple[str, ...]:
+        """The names in its SET clauses."""
+        return self.ignored_settings if self.search_path is None else ("search_path", *self.ignored_settings)
 
     @property
     def is_built_in(self) -> bool:

@@ -69,6 +69,8 @@ class CallBinder(SourceCalls, ABC):
         name = node.this
         if found := self.source_call(node):
             return self.source_value(found)
+        if self.source and self.source.setters and (configured := self.configured_value(node)):
+            return configured
         if self.source and self.source.is_view and (of_reader := self.reader_value(node)):
             return of_reader
         if any(each.key == "named" for each in node.expressions):

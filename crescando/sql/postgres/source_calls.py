@@ -124,8 +124,31 @@ class SourceCalls(ScalarBinder, ABC):
 
     def note_search_path(self) -> None:
         """Record that a name depends on the path of a view's reader, for which the default one stands in."""
-        if self.source and self.source.is_view and all(each.search_path is None for each in self._callers):
+        if not (self.source and self.source.is_view):
+            return
+        if "search_path" not in self.source.setters or "$user" in CLOCK.get().path.items:
             self.source.caveats.settings.add("search_path")
+
+    def configured_value(self, node: Node) -> Value | None:
+        """Bind a call whose value a SET clause determines, or check one that the clause does not reach."""
+        assert self.source
+        setters = self.source.setters
+        if node.this == "current_schema" and not node.expressions and "search_path" in setters:
+            self.note_search_path()
+            schemas = self.source.schemas_on(CLOCK.get().path)
+            return replace(cast(literal(schemas[0]) if schemas else NULL.node, Type("name")), name=node.this)
+        if node.this not in ("current_setting", "set_config") or not node.expressions:
+            return None
+        name, *flags = map(without_text_cast, node.expressions)
+        affected = [each for each in setters if name.key != "string" or name.value.lower() == each]
+        if affected and node.this == "set_config":  # A local change would have to end with the call.
+            raise OmittedFunctionError(setters[affected[0]], f"set_config can change its SET {affected[0]}")
+        is_constant = name.key == "string" and all(each.key == "literal" for each in flags)
+        if affected == ["search_path"] and is_constant:
+            self.listed(node.expressions)
+            return replace(cast(literal(setters["search_path"].search_path), TEXT), name=node.this)
+        self.source.session_values(affected, "current_setting")
+        return None
 
     def reader_value(self, node: Node) -> Value | None:
         """Bind a function of the session in a view of the source; see `reader_values`."""
@@ -261,10 +284,12 @@ class SourceCalls(ScalarBinder, ABC):
         self.frame, self._operands = InlinedCall(called, arguments, root), []
         self.body, self.collated = body.tree, body.collated
         self._callers += (called,)
-        if called.search_path is not None:
-            clock = clock._replace(path=clock.path.with_setting(called.search_path))
         assert self.source
-        is_default = body.tree.key not in QUERIES
+        is_default, setters = body.tree.key not in QUERIES, self.source.setters
+        if not is_default:  # The caller evaluates a default, before the SET clauses apply.
+            self.source.setters = setters | dict.fromkeys(called.settings, called)
+            if called.search_path is not None:
+                clock = clock._replace(path=clock.path.with_setting(called.search_path))
         was_resolved, self.source.is_resolved = self.source.is_resolved, called.is_parsed or is_default
         outer = CLOCK.get()
         try:
@@ -279,7 +304,7 @@ class SourceCalls(ScalarBinder, ABC):
         finally:
             CLOCK.set(outer)
             self.frame, self.body, self.collated, self._operands, self._callers = saved
-            self.scope, self.source.is_resolved = caller, was_resolved
+            self.scope, self.source.is_resolved, self.source.setters = caller, was_resolved, setters
         caller.has_draws |= root.has_draws
         if root.has_aggregate:  # The store would attribute it to the caller.
             raise OmittedFunctionError(called, "it has an aggregate of its arguments alone")

@@ -5,7 +5,7 @@ Each finding is a warning, since the source's object may well compute what the b
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
 
@@ -18,6 +18,7 @@ from crescando.catalog.sources import READERS_ZONE, SessionDefaults, source_sett
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.clock import CLOCK
+from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import locales, meanings
 from crescando.sql.postgres.bound_values import Value
 from crescando.sql.postgres.overloads import is_implicit
@@ -31,10 +32,11 @@ from crescando.sql.postgres.source_settings import (
     settings_of_syntax,
     settings_used,
     types_within,
+    uses_session_path,
 )
 from crescando.sql.postgres.types import RECORD, TEXT, UNKNOWN, Type, type_of
-from crescando.sql.reader_values import UnexposedSettingError, settings_read
-from crescando.sql.search_path import DEFAULT_SETTING, Name
+from crescando.sql.reader_values import FUNCTIONS, UnexposedSettingError, settings_read
+from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
 from crescando.sql.tree import COMPARISON_SYMBOLS, Node
 
 _CAST_TO_TEXT = ("dpipe", "quote_literal", "quote_nullable", "text")
@@ -65,6 +67,8 @@ class SourceChecks:
         built in, and the follower has found the casts and operators in that tree.
     negated : set of Node
         The tests that are written as NOT IN, NOT LIKE or NOT BETWEEN.
+    setters : dict of str to SourceFunction
+        By setting, the innermost function with a SET clause for it among those that enclose the current part.
     """
 
     def __init__(self, schemas: Mapping[str, TableSchema], mirrors: Sequence[TableSchema]) -> None:
@@ -76,21 +80,48 @@ class SourceChecks:
         self._types: dict[str, Type] = {}
         self.is_view = self.is_resolved = CLOCK.get().zone == READERS_ZONE
         self.negated: set[Node] = set()
+        self.setters: dict[str, SourceFunction] = {}
         self.caveats = Caveats()
 
     def warnings(self) -> list[str]:
         """Return the warnings for the session."""
         ignored = set(self._path.ignored)
         if "search_path" in self.caveats.settings:
-            default = source_settings(self._schemas, self._path.alias).get("search_path", DEFAULT_SETTING)
             has_own_schema = any(self._path.user in each.schemas for each in self.objects)
-            if has_own_schema or self._path.with_setting(default) != self._path:
+            if has_own_schema or self._default_path != self._path:
                 ignored.add("search_path")
         return sorted({*self.caveats.warnings, *map(setting_warning, ignored & self.caveats.settings)})
 
     def warn(self, problem: str, fix: str) -> None:
         """Add a warning."""
         self.caveats.warnings.add(f"{problem}, so the result can differ; {fix}")
+
+    # The SET clauses of functions
+
+    @property
+    def _default_path(self) -> SearchPath:
+        default = source_settings(self._schemas, self._path.alias).get("search_path", DEFAULT_SETTING)
+        return self._path.with_setting(default)
+
+    def schemas_on(self, path: SearchPath) -> list[str]:
+        """Return the schemas of a path that exist on the source."""
+        existing = {*SYSTEM_SCHEMAS, *(name for each in self.objects for name in each.schemas)}
+        return [each.schema for each in path.listed() if each.schema in existing]
+
+    def session_values(self, settings: Iterable[str], reader: str) -> None:
+        """Check a part of a function's body that has the session's values of some settings."""
+        for name in self.setters.keys() & settings:
+            problem = f"the SET {name} of {self.setters[name]} does not apply to {reader} here"
+            self.warn(problem, "run this statement on the source")
+
+    def _view_in_function(self, view: TableSchema) -> None:
+        """A view was bound without the SET clauses of the functions that read it."""
+        settings = {each.name for each in settings_read(view.view)}
+        has_other_path = self.schemas_on(CLOCK.get().path) != self.schemas_on(self._default_path)
+        has_other_names = has_other_path and "search_path" in Caveats.of(view).settings
+        if has_other_names or FUNCTIONS["current_schema"].marker in view.view:
+            settings.add("search_path")
+        self.session_values(settings, f'the view "{view.name}"')
 
     # Types
 
@@ -157,6 +188,8 @@ class SourceChecks:
                 self.caveats.settings.update(settings_of_syntax(node, operands, value))
             if (name in COUNTING_CHARACTERS or meanings.depends_on_collation(node)) and self._counts_bytes:
                 self.caveats.settings.add("server_encoding")
+        if self.setters and uses_session_path(node, operands, value):
+            self.session_values(["search_path"], "system functions and OID alias types")
         if name in ("enum_range", "enum_first", "enum_last"):
             self._labels(value.type.element)
         elif name == "nullif":
@@ -296,6 +329,8 @@ class SourceChecks:
         if self._path.role:
             self._row_security(relation)
         for view in self._views_within(relation):
+            if self.setters:
+                self._view_in_function(view)
             own = Caveats.of(view)
             if not self.is_view:  # The other view can change without this one.
                 self.caveats.warnings |= {f'in "{name}", {each}' for each in own.warnings}

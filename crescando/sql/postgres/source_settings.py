@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 
 from crescando.sql.postgres.bound_values import Value
@@ -53,6 +54,10 @@ _OF_FUNCTIONS = {
     **dict.fromkeys(("octet_length", "bit_length", "md5", "ascii", "chr"), ("server_encoding",)),
 }
 _OF_STRINGS = {"interval": "intervalstyle", "timestamptz": "timezone_abbreviations"}
+_USING_PATH = re.compile(
+    r"current_schemas|format_type|to_reg\w+|has_\w+_privilege|pg_\w+_is_visible"
+    r"|pg_get_(\w+def|expr|serial_sequence)|pg_(\w*relation|table|indexes)_size"
+)
 
 
 def setting_warning(name: str) -> str:
@@ -93,6 +98,13 @@ def settings_used(node: Node, operands: Sequence[Value], result: Value) -> Itera
             yield _OF_STRINGS[result.type.name]
     elif name == "current_setting" and operands[0].literal:
         yield operands[0].literal.pinned().lower()
+
+
+def uses_session_path(node: Node, operands: Sequence[Value], result: Value) -> bool:
+    """Return whether a node may resolve or print names when it runs, and so by the session's search path."""
+    if node.key == "function" and _USING_PATH.fullmatch(node.this):
+        return True
+    return any(each.is_alias for each in types_within([*operands, result]))
 
 
 def settings_of_syntax(node: Node, operands: Sequence[Value], result: Value) -> Iterator[str]:

@@ -219,6 +219,9 @@ class Sources(CallBinder, ABC):
         if not name.schema and (own := self.scope.with_query(name.local)):
             return name.local, Node("table", this=node.this), own
         if found := names.relation(name):
+            has_own_path = self.source and "search_path" in self.source.setters
+            if has_own_path and not name.schema and found.namespace in names.path.fallback:
+                raise missing_relation(name)  # Only a session's path implies public.
             label = name.local if has_alias else self.scope.label(found)
             if found.kind == "sequence":
                 return label, *sequence_row(found.stored_name)
@@ -313,6 +316,8 @@ class Sources(CallBinder, ABC):
         if not (relation := self.system and self.system.relations.get(name)):
             shown = name if node.db else node.name
             raise PostgresError("42P01", f'relation "{shown}" does not exist', position=position_of(node))
+        if self.source and name == "pg_catalog.pg_settings":
+            self.source.session_values(self.source.setters, "pg_settings")
         return relation.node(), [Value.of(kind, each) for each, kind in relation.types.items()]
 
     def _call_in_from(self, node: Node, alias: str) -> tuple[str, Node, list[Value]]:

@@ -21,7 +21,7 @@ QUERIES_LENGTH_MAX = 1 << 20
 _WITHOUT_EFFECT = re.compile(
     r"enable_.*|jit.*|.*_cost|.*_mem|.*_timeout|.*_collapse_limit|.*parallel.*|plan_cache_mode|.*_min_messages"
 )
-"""The settings that do not affect the result of a query."""
+"""The built-in settings that affect a query only if it reads them. A custom setting has a dot in its name."""
 
 _FIRST_USER_OID = 16384
 
@@ -168,10 +168,15 @@ def _obstacle(row: _Row) -> str:
         return "it is SECURITY DEFINER"
     if row.result == "record" and not any(each.mode in "obt" for each in row.arguments):
         return "it returns a record without declaring its columns"
-    for name in (each.partition("=")[0] for each in row.settings):
-        if name != "search_path" and not _WITHOUT_EFFECT.fullmatch(name):
+    for name in _other_settings(row):
+        if "." in name or not _WITHOUT_EFFECT.fullmatch(name):
             return f"it sets {name}"
     return ""
+
+
+def _other_settings(row: _Row) -> tuple[str, ...]:
+    """Return the names in a function's SET clauses, except for ``search_path``."""
+    return tuple(each.partition("=")[0] for each in row.settings if not each.startswith("search_path="))
 
 
 def _function(row: _Row, query: str, problem: str, warnings: Sequence[str]) -> SourceFunction:
@@ -196,4 +201,5 @@ def _function(row: _Row, query: str, problem: str, warnings: Sequence[str]) -> S
         is_parsed=bool(row.version),
         is_procedural=row.language == "plpgsql",
         warnings=tuple(warnings),
+        ignored_settings=_other_settings(row),
     )

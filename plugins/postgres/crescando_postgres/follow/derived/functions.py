@@ -36,10 +36,11 @@ _log = logging.getLogger(__name__)
 
 
 class _Names(NamedTuple):
-    """What a function mentions: relations, and functions as they are written."""
+    """What a function mentions: relations, and the functions of its body and defaults, as written."""
 
     relations: tuple[Name, ...]
     functions: tuple[str, ...]
+    in_defaults: tuple[str, ...]
 
 
 class _Trial(NamedTuple):
@@ -89,7 +90,7 @@ class Functions:
             self._by_name.setdefault(qualified, []).append(function)
             for oid in views:
                 called.setdefault(oid, []).append(qualified)
-        result, self.reads = dict(relations), {}
+        result, self.reads, with_settings = dict(relations), {}, []
         oids = {(each.schema, each.name): oid for oid, each in relations.items()}
         for oid, names in called.items():
             if (view := relations.get(oid)) and view.kind == "v":
@@ -97,7 +98,13 @@ class Functions:
                 version = f"{view.version} {digest(functions, context)}"
                 needs = tuple(sorted({*view.needs, *self.reads[oid]}))
                 result[oid] = replace(view, version=version, needs=needs)
-        return result
+                if any(each.settings for each in functions):
+                    with_settings.append(result[oid])
+        # Under a SET clause, a view stores the current schema, and warnings for the views below it.
+        return result | {
+            view.oid: replace(view, version=digest(_versions_within(view, result), objects.schemas))
+            for view in with_settings
+        }
 
     def _dependencies(
         self, names: Iterable[str], oids: Mapping[tuple[str, str], int]
@@ -106,14 +113,15 @@ class Functions:
         pending = [(each, self.search_path) for name in names for each in self._by_name[name]]
         seen, reads = dict.fromkeys(pending), set[int]()
         while pending:
-            function, path = pending.pop()
-            path = path if function.search_path is None else function.search_path
+            function, outer = pending.pop()
+            path = outer if function.search_path is None else function.search_path
             own = SearchPath().with_setting(path)
             schemas, mentioned = [each.schema for each in own.listed() + own.fallback], _names_in(function)
             for name in mentioned.relations:
                 keys = [(each, name.local) for each in ([name.schema] if name.schema else schemas)]
                 reads.update([oids[each] for each in keys if each in oids][:1])
             callees = [(each, path) for name in mentioned.functions for each in self._by_name.get(name, ())]
+            callees += [(x, outer) for name in mentioned.in_defaults for x in self._by_name.get(name, ())]
             pending += [each for each in callees if each not in seen]
             seen |= dict.fromkeys(callees)
         return [function for function, _ in seen], reads
@@ -134,6 +142,17 @@ class Functions:
             if trial.problem:
                 found.append(Omission("function", str(function), trial.problem))
         return found
+
+
+def _versions_within(view: Relation, relations: Mapping[int, Relation]) -> list[str]:
+    """Return the versions of a view and of those that it reads, at any depth."""
+    versions, pending = dict[int, str](), [view.oid]
+    while pending:
+        found = relations.get(pending.pop())
+        if found and found.kind == "v" and found.oid not in versions:
+            versions[found.oid] = found.version
+            pending += found.needs
+    return list(versions.values())
 
 
 def _tried(function: SourceFunction, catalog: Mapping[str, TableSchema]) -> _Trial:
@@ -157,12 +176,13 @@ def _tried(function: SourceFunction, catalog: Mapping[str, TableSchema]) -> _Tri
 
 @lru_cache(maxsize=4096)
 def _names_in(function: SourceFunction) -> _Names:
-    trees: list[Node] = []
+    nodes, defaults = list[Node](), list[Node]()
     with suppress(PostgresError, RecursionError):  # A call reports it.
-        trees.append(parse_body(function).tree)
-        trees += [parse_default(each.default).tree for each in function.parameters if each.default]
-    nodes: Sequence[Node] = [each for tree in trees for each in tree.walk()]
+        nodes += parse_body(function).tree.walk()
+        for parameter in (each for each in function.parameters if each.default):
+            defaults += parse_default(parameter.default).tree.walk()
     return _Names(
         tuple(Name.of(each) for each in nodes if each.key == "table" and each.this.key == "identifier"),
         tuple(dict.fromkeys(each.this for each in nodes if each.key == "function")),
+        tuple(dict.fromkeys(each.this for each in defaults if each.key == "function")),
     )
