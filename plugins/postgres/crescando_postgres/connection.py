@@ -219,12 +219,12 @@ class Connection(asyncio.BufferedProtocol):
         try:
             parameters = await self._reader.run(self._read_startup())
             if parameters is not None:
-                await self._reader.run(self._authenticate(parameters["user"]))
+                login = await self._reader.run(self._authenticate(parameters["user"]))
                 name = parameters["database"]
                 parameters["database"], inherited = await self._server.shared.databases.resolve(
                     name, parameters["user"]
                 )
-                session = self._open_session(parameters)
+                session = self._open_session(parameters, login)
                 await session.start(
                     self._server.defaults
                     | inherited
@@ -331,11 +331,13 @@ class Connection(asyncio.BufferedProtocol):
         self._cancel_key = secrets.token_bytes(32 if version >= _VERSION_3_2 else 4)
         return parameters
 
-    async def _authenticate(self, user: str) -> None:
+    async def _authenticate(self, user: str) -> int:
+        """Return the OID of the role whose password the client has, or 0 for a built-in login."""
         output = self._output
         # The certificate may have been reloaded since the handshake.
         binding = output.transport.get_extra_info("sslcontext").channel_binding if output.is_tls else None
-        stored = await self._server.shared.lease.verifier(user)
+        role = await self._server.shared.lease.role(user)
+        stored = role.verifier if role else ""
         exchange = auth.Exchange(self._server.logins, user, binding, stored)
         output.write(messages.authentication_sasl(exchange.mechanisms))
         mechanism, client_first = messages.parse_sasl_initial_response(await self._read_password_message())
@@ -349,6 +351,7 @@ class Connection(asyncio.BufferedProtocol):
             _log.warning("password authentication failed for %s from %s", name, self._peer)
             raise
         output.write(messages.AUTHENTICATION_OK)
+        return role.oid if role else 0
 
     async def _read_password_message(self) -> bytes:
         kind, size = _HEADER.unpack(await self._read(5))
@@ -358,7 +361,7 @@ class Connection(asyncio.BufferedProtocol):
             raise PgError("08P01", "invalid length of SASL response")
         return await self._read(size - 4)
 
-    def _open_session(self, parameters: dict[str, str]) -> Session:
+    def _open_session(self, parameters: dict[str, str], login: int) -> Session:
         server, output = self._server, self._output
         if server.store.stop_reason:
             raise PgError("57P03", "the store has stopped", hint="See the server's log.")
@@ -370,7 +373,7 @@ class Connection(asyncio.BufferedProtocol):
             timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, dialect="crescando", sequential=True
         )
         try:
-            self._session = Session(subsession, output, parameters, is_read_only, server.shared)
+            self._session = Session(subsession, output, parameters, login, is_read_only, server.shared)
         except BaseException:
             subsession.close()
             raise

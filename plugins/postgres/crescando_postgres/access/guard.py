@@ -63,14 +63,17 @@ class Guard:
         self._latest: tuple[Catalog, Catalog, Rights] | None = None
         self._approvals: RecentCache[tuple[Definitions, Definitions]] = RecentCache(_APPROVALS_MAX)
         """By the identity of `Translated.used`, which statements share if only their literals differ."""
+        self._named_by: Rights | None = None
+        """Those for which the session has last updated the names of its roles."""
         self._written = ""
         self._sequence_rights: _SequenceRights | None = None
         settings.assume, settings.authorize_session = self._assume, self._authorize_session
         if settings.user not in (USER, READ_ONLY_USER):
             role = roles_of(store.schemas()).required(settings.user, "28000")
+            if role.oid != settings.login:
+                raise PgError("28000", f'role "{role.name}" was dropped or renamed during the login')
             if not role.login:
                 raise PgError("28000", f'role "{role.name}" is not permitted to log in')
-            settings.login = role.oid
         current = store.sql_runner().current_values
         current.authorize, current.may_advance = self._check_call, self._may_advance
 
@@ -94,11 +97,16 @@ class Guard:
 
     def _authorize_session(self, name: str) -> int:
         """Like `_assume`, for SET SESSION AUTHORIZATION, which depends on the login alone."""
-        roles, settings = self.rights.roles, self._settings
+        roles = self.rights.roles
         oid = roles.required(name, "22023").oid
-        if READ_ONLY_USER in (settings.user, name) or not roles.is_superuser(settings.login or MAIN):
+        if oid != self.login and (oid == READ_ONLY or not roles.is_superuser(self.login)):
             raise denied(f'to set session authorization "{name}"')
         return 0 if oid == MAIN else oid
+
+    @property
+    def login(self) -> int:
+        """The OID of the role that has logged in."""
+        return self._settings.login or (READ_ONLY if self._settings.user == READ_ONLY_USER else MAIN)
 
     @property
     def role(self) -> int:
@@ -118,6 +126,10 @@ class Guard:
     def approve(self, translated: Translated) -> Definitions:
         """Raise unless the role may run a statement; return the definitions with which alone it may."""
         rights, used, self._written = self.rights, translated.used, translated.target
+        if rights is not self._named_by:
+            self._named_by = rights
+            if self._settings.follow_renames():
+                raise TableChangedError  # The plan can depend on the name, through "$user" or a view.
         if approval := self._approvals.get(id(used)):
             return approval[1]
         if rights.is_superuser:

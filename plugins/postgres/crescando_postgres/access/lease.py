@@ -11,7 +11,7 @@ from math import inf
 from time import monotonic
 
 import crescando
-from crescando_postgres.access.roles import roles_of
+from crescando_postgres.access.roles import Role, roles_of
 from crescando_postgres.auth import READ_ONLY_USER, USER
 
 LEASE_S = 0.05
@@ -33,9 +33,9 @@ class Lease:
                 await self.store.schemas_nowait()
                 self.end_s = end_s
 
-    async def verifier(self, user: str) -> str:
-        """Return the current verifier of a role, if it has one. The built-in logins need no store."""
+    async def role(self, user: str) -> Role | None:
+        """Return the role that has a name now, if any. The built-in logins need no store, and have None."""
         if user in (USER, READ_ONLY_USER):
-            return ""
+            return None
         await self.renew(LEASE_S)
-        return role.verifier if (role := roles_of(self.store.schemas()).by_name.get(user)) else ""
+        return roles_of(self.store.schemas()).by_name.get(user)

@@ -19,7 +19,9 @@ Catalog = Mapping[str, TableSchema]
 ROLES_MAX = 1_000
 
 OIDS = range(1 << 20, 1 << 31)
-"""A role draws its OID at random, so that it does not inherit the grants of a dropped or a restored one."""
+"""A role draws its OID at random, so that it inherits nothing from a dropped or a restored one. Names can be
+reused, so all state of a role is keyed by its OID.
+"""
 
 MAIN, READ_ONLY = 10, 16382
 MONITOR, READ_STATS, SIGNAL, READ_DATA, WRITE_DATA = 3373, 3375, 4200, 6181, 6182
@@ -86,20 +88,15 @@ class Roles:
         """Return whether a role has the privileges of another, or else whether it may become that."""
         return self.is_superuser(oid) or other in self.groups(oid, is_inherited=is_inherited)
 
-    def may_see(self, user: str, other: str) -> bool:
+    def may_see(self, own: int, other: int) -> bool:
         """Return whether a role may see the statements of a login."""
-        own = self._oid(user)
-        return self.has(own, self._oid(other)) or self.has(own, READ_STATS)
+        return self.has(own, other) or self.has(own, READ_STATS)
 
-    def may_signal(self, user: str, other: str) -> bool:
+    def may_signal(self, own: int, target: int) -> bool:
         """Return whether a role may cancel the statements of a login, and terminate its sessions."""
-        own, target = self._oid(user), self._oid(other)
         if self.is_superuser(target):
             return self.is_superuser(own)
         return self.has(own, target) or self.has(own, SIGNAL)
-
-    def _oid(self, name: str) -> int:
-        return self.by_name[name].oid if name in self.by_name else 0
 
 
 def roles_of(catalog: Catalog) -> Roles:

@@ -35,7 +35,7 @@ class Backend:
     """A session as others see it. Any thread may read it; only the loop may `cancel` or `terminate` it."""
 
     pid: int
-    user: str
+    role: int
     database: str
     address: tuple[str | None, int | None]
     store: crescando.Session

@@ -34,7 +34,7 @@ async def _signal(session: SessionState, pid: int, terminates: bool, timeout_ms:
     if (target := backends.get(pid)) is None:
         _warn(session, f"PID {pid} is not a PostgreSQL backend process")
         return False
-    if not roles_of(session.store.schemas()).may_signal(session.path.user, target.user):
+    if not roles_of(session.store.schemas()).may_signal(session.guard.role, target.role):
         raise PgError(
             "42501",
             f"permission denied to {'terminate' if terminates else 'cancel the statement of'} process {pid}",

@@ -12,7 +12,7 @@ from hashlib import blake2b
 from itertools import count
 from math import inf
 from time import perf_counter, time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.errors import PostgresError
 from crescando.sql.bound import Bound
@@ -91,12 +91,19 @@ def _positions(tokens: list[Token], first: int) -> Iterator[int]:
             return
 
 
+class Login(NamedTuple):
+    """The OID of a role, and a database as in `SearchPath`. Neither matches a later object of its name."""
+
+    role: int
+    database: str
+    database_id: int
+
+
 @dataclass(slots=True)
 class Entry:
     """The successful executions of one shape. `squares` is the sum of their squared durations."""
 
-    user: str
-    database: str
+    login: Login
     query: str
     since_s: float
     n_calls: int = 0
@@ -116,11 +123,11 @@ class StatementStatistics:
     """The entries of one server. Any thread may call `entries`; the other methods belong to its loop."""
 
     def __init__(self) -> None:
-        self._entries: dict[tuple[str, str, str], Entry] = {}
-        self._recent: dict[tuple[tuple[str, str], int], Entry] = {}
+        self._entries: dict[tuple[Login, str], Entry] = {}
+        self._recent: dict[tuple[Login, int], Entry] = {}
         """By login and hash of a query string, which is then normalized only once."""
 
-    def record(self, login: tuple[str, str], plan: Plan, result: Result, began_s: float) -> None:
+    def record(self, login: Login, plan: Plan, result: Result, began_s: float) -> None:
         """Count an execution by a user in a database. `began_s` is a value of `perf_counter`."""
         elapsed_s, kind, source = perf_counter() - began_s, plan.translated.kind, plan.translated.source
         # Statements that differ only in their literals share the string of the first one.
@@ -130,7 +137,7 @@ class StatementStatistics:
         try:
             entry = self._recent[key]
         except KeyError:
-            entry = self._recent[key] = self._entry(*login, shape_of(text))
+            entry = self._recent[key] = self._entry(login, shape_of(text))
         entry.n_rows += result.n_affected or len(result.indexes)
         entry.total_s += elapsed_s
         entry.squares += elapsed_s * elapsed_s
@@ -147,13 +154,13 @@ class StatementStatistics:
         """Remove some entries."""
         self._recent.clear()
         for each in entries:
-            self._entries.pop((each.user, each.database, each.query), None)
+            self._entries.pop((each.login, each.query), None)
 
-    def _entry(self, user: str, database: str, shape: str) -> Entry:
+    def _entry(self, login: Login, shape: str) -> Entry:
         if len(self._recent) >= _RECENT_MAX:
             self._recent.clear()
-        if (key := (user, database, shape)) not in self._entries:
+        if (key := (login, shape)) not in self._entries:
             if len(self._entries) >= ENTRIES_MAX:
                 self.discard(self.entries()[ENTRIES_MAX * 9 // 10 :])
-            self._entries[key] = Entry(user, database, shape, time())
+            self._entries[key] = Entry(login, shape, time())
         return self._entries[key]

@@ -7,11 +7,12 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from weakref import WeakKeyDictionary
 
+from crescando.sql.search_path import SearchPath
 from crescando.transactions.lock_listing import Holder, awaited_kind, list_locks
-from crescando_postgres.access.roles import roles_of
+from crescando_postgres.access.roles import MAIN, roles_of
 from crescando_postgres.activity.backends import ABORTED, ACTIVE, IDLE, Backend
 from crescando_postgres.activity.statements import Entry
-from crescando_postgres.auth import USER, without_password
+from crescando_postgres.auth import without_password
 from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.errors import PgError
@@ -58,16 +59,16 @@ def wait_event(backend: Backend) -> tuple[str, str] | tuple[None, None]:
 def _sessions(session: SessionState) -> Iterator[Row]:
     roles, nulls = roles_of(session.store.schemas()), dict.fromkeys(RELATIONS["pg_stat_activity"].columns)
     for each in session.backends.all():
-        role = roles.by_name.get(each.user)
+        role = roles.by_oid.get(each.role)
         yield {
             **nulls,
             "datid": session.snapshot.databases.get(each.database),
             "datname": each.database,
             "pid": each.pid,
-            "usesysid": role and role.oid,
-            "usename": each.user,
+            "usesysid": each.role,
+            "usename": role and role.name,
             "application_name": each.settings.get("application_name"),
-            **(_details(each) if roles.may_see(session.path.user, each.user) else {"query": _HIDDEN}),
+            **(_details(each) if roles.may_see(session.guard.role, each.role) else {"query": _HIDDEN}),
         }
 
 
@@ -91,11 +92,12 @@ def _details(backend: Backend) -> Row:
 
 
 def _statement_entries(session: SessionState) -> Iterator[tuple[int, int, Entry]]:
-    """Yield each entry after the OIDs of its role and database, which are 0 once those are dropped."""
-    roles = roles_of(session.store.schemas())
+    """Yield each entry after the OIDs of its role and its database, which is 0 once that is dropped."""
+    snapshot = session.snapshot
     for each in session.backends.statements.entries():
-        role = roles.by_name.get(each.user)
-        yield role.oid if role else 0, session.snapshot.databases.get(each.database, 0), each
+        role, database, database_id = each.login
+        exists = SearchPath(database).with_database_id(snapshot.schemas).database_id == database_id
+        yield role, snapshot.databases.get(database, 0) if exists else 0, each
 
 
 @rows_of("pg_stat_statements", "session")
@@ -103,7 +105,7 @@ def _statements(session: SessionState) -> Iterator[Row]:
     roles, columns = roles_of(session.store.schemas()), RELATIONS["pg_stat_statements"].columns
     zeros = {name: 0.0 if kind == "float8" else 0 for name, kind in columns.items()}
     for role, database, each in _statement_entries(session):
-        is_visible, mean_s = roles.may_see(session.path.user, each.user), each.total_s / each.n_calls
+        is_visible, mean_s = roles.may_see(session.guard.role, role), each.total_s / each.n_calls
         yield {
             **zeros,
             "userid": role,
@@ -124,8 +126,7 @@ def _statements(session: SessionState) -> Iterator[Row]:
 
 @FUNCTIONS.define("pg_stat_statements_reset", "oid? oid? int8? -> text", is_volatile=True)
 def _reset_statements(session: SessionState, userid: int = 0, dbid: int = 0, queryid: int = 0) -> str:
-    caller = roles_of(session.store.schemas()).by_name.get(session.path.user)
-    if caller is None or not caller.superuser:
+    if not roles_of(session.store.schemas()).is_superuser(session.guard.role):
         raise PgError("42501", "permission denied for function pg_stat_statements_reset")
     selected = [
         each
@@ -214,7 +215,7 @@ def _databases(session: SessionState) -> Iterator[Row]:
 @rows_of("crescando_followers", "session")
 def _followers(session: SessionState) -> Iterator[Row]:
     # A problem can quote the source's address or a row.
-    is_trusted = roles_of(session.store.schemas()).may_see(session.path.user, USER)
+    is_trusted = roles_of(session.store.schemas()).may_see(session.guard.role, MAIN)
     for each in all_statuses(session.backends.store):
         yield asdict(each) | {
             "lag_seconds": each.lag_s,
@@ -225,7 +226,7 @@ def _followers(session: SessionState) -> Iterator[Row]:
 
 @rows_of("crescando_omissions", "session")
 def _omissions(session: SessionState) -> Iterator[Row]:
-    is_trusted = roles_of(session.store.schemas()).may_see(session.path.user, USER)
+    is_trusted = roles_of(session.store.schemas()).may_see(session.guard.role, MAIN)
     for each in statuses(session.backends.store):
         problems = [("changes", *x) for x in each.table_problems.items()]
         problems += [("replica identity", *x) for x in each.identity_problems.items()]

@@ -68,7 +68,13 @@ class Executor:
     """Runs plans. `is_last` means that no other statement follows in the same implicit transaction."""
 
     def __init__(
-        self, store: crescando.Session, output: Output, user: str, is_read_only: bool, shared: Shared
+        self,
+        store: crescando.Session,
+        output: Output,
+        user: str,
+        login: int,
+        is_read_only: bool,
+        shared: Shared,
     ) -> None:
         self._store, self._output, self._shared = store, output, shared
         self._has_revoked = False
@@ -76,7 +82,7 @@ class Executor:
         self._locking, self._runner = store.locking, store.sql_runner()
         self.locks = AdvisoryLocks(store, self._warn)
         self.interrupts = Interrupts()
-        self.settings = Settings(user, is_read_only, self._warn, store)
+        self.settings = Settings(user, login, is_read_only, self._warn, store)
         self.guard = Guard(store, shared.lease.store, self.settings)
         self.planner = Planner(store, shared, self.interrupts, self.settings)
         self.transaction = Transaction(

@@ -107,7 +107,7 @@ class Planner:
         except NoTemporarySchemaError:
             self._settings.use(self._settings.path.with_temporary())
         except PgError:
-            if await self.refresh() is schemas:
+            if await self.refresh() is schemas and not self._settings.follow_renames():
                 store, is_superuser = self._shared.backends.store, self._settings.is_superuser()
                 with awaiting_copy(schemas), naming_omissions(store, shows_reason=is_superuser):
                     raise

@@ -32,6 +32,7 @@ from crescando.sql.scripts import ScriptStatement, located_statements
 from crescando_postgres import messages
 from crescando_postgres.access.roles import roles_of
 from crescando_postgres.activity.backends import Backend
+from crescando_postgres.activity.statements import Login
 from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, localize, within
 from crescando_postgres.output import CHUNK_BYTES, Output
@@ -73,14 +74,15 @@ class Session:
         store: crescando.Session,
         output: Output,
         parameters: Mapping[str, str],
+        login: int,
         is_read_only: bool,
         shared: Shared,
     ) -> None:
         self._store, self._output, self._parameters = store, output, parameters
-        self._executor = executor = Executor(store, output, parameters["user"], is_read_only, shared)
+        self._executor = executor = Executor(store, output, parameters["user"], login, is_read_only, shared)
         self._transaction, self._settings = executor.transaction, executor.settings
         self._interrupts, self._activity = executor.interrupts, executor.activity
-        self._statistics, self._login = shared.backends.statements, ("", "")
+        self._statistics, self._login = shared.backends.statements, Login(0, "", -1)
         self._settings.is_superuser = self._is_superuser
         self._reported: dict[str, str] = {}
         self._reported_state: State | None = None
@@ -111,12 +113,12 @@ class Session:
         """Let other sessions see this one, and end it with `terminate`."""
         output, user, database = self._output, self._settings.user, self._settings.path.database
         host, port, *_ = output.transport.get_extra_info("peername") or (None, None)
-        self._login = user, database
+        self._login = Login(self._executor.guard.login, database, self._settings.path.database_id)
         self._activity.label = f"[{output.process_id}] {user}@{database}"
         self._executor.backends.add(
             Backend(
                 output.process_id,
-                user,
+                self._login.role,
                 database,
                 (host and host.partition("%")[0], port),
                 self._store,
@@ -131,8 +133,7 @@ class Session:
         )
 
     def _is_superuser(self) -> bool:
-        role = roles_of(self._store.schemas()).by_name.get(self._settings.path.user)
-        return role is not None and role.superuser
+        return roles_of(self._store.schemas()).is_superuser(self._executor.guard.role)
 
     def cancel(self) -> None:
         """Interrupt the current statement, if there is one."""
@@ -638,6 +639,7 @@ class Session:
     async def _start_copy(self, text: str, copy: Copy, is_last: bool) -> str:
         """Run a COPY TO and return its tag, or begin a COPY FROM and return ""."""
         transaction = self._transaction
+        self._settings.follow_renames()
         if copy.is_in:
             transaction.check_writable("COPY FROM")
         transaction.has_queried = True

@@ -14,6 +14,8 @@ from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, SearchPath, split_names
+from crescando_postgres.access.roles import roles_of
+from crescando_postgres.auth import USER
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress.freshness import MAX_LAG
 from crescando_postgres.follow.progress.gate import IGNORED
@@ -28,6 +30,9 @@ LOCK_IDLE_TIMEOUT = "crescando.lock_idle_timeout"
 """How long a transaction can be idle before it loses its row locks to a waiter."""
 
 ROLE_SETTINGS = ("role", "session_authorization")
+
+_ROLE_OID, _SESSION_OID = "OID of role", "OID of session_authorization"
+"""A `State` has these with its `ROLE_SETTINGS`, whose names can pass to other roles."""
 
 SLOW_LOG = "log_min_duration_statement"
 
@@ -231,23 +236,32 @@ class Settings:
     """The settings of one session, by name in lower case. Changes are undone with their transaction."""
 
     def __init__(
-        self, user: str, is_read_only: bool, warn: Callable[[PgError], None], store: crescando.Session
+        self,
+        user: str,
+        login: int,
+        is_read_only: bool,
+        warn: Callable[[PgError], None],
+        store: crescando.Session,
     ) -> None:
         self._store, self._locking, self.clock = store, store.locking, Clock()
         self.path = SearchPath(user=user)
-        self.login = 0
+        self.login = login
         """The OID of `user`, or 0 for a built-in login. `path` has the current role."""
         self.authorize_session: Callable[[str], int] | None = None
         """Authorizes SET SESSION AUTHORIZATION, and returns the role's OID."""
         self.assume: Callable[[str], int] | None = None
         """Authorizes SET ROLE, and returns the role's OID."""
         self.is_superuser: Callable[[], bool] = lambda: False
-        self._assumed: dict[str, int] = {}
+        self._names = {0: USER} | {login: user}
+        """The names of the roles that the session has had, by their values of `SearchPath.role`."""
         self._ignored: list[str] = []
         self._exposed: list[str] = []
         self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
         self._initial: Mapping[str, str] = {
             "session_authorization": user,
+            "role": "none",
+            _SESSION_OID: str(login),
+            _ROLE_OID: "",
             "default_transaction_read_only": "on" if is_read_only else "off",
         }
         self._custom: dict[str, str] = {}
@@ -257,13 +271,23 @@ class Settings:
 
     @property
     def session_user(self) -> str:
-        """`user`, unless SET SESSION AUTHORIZATION has replaced it."""
-        return self.get("session_authorization")
+        """The name of `session_role`."""
+        return self._names[self.session_role]
 
     @property
     def session_role(self) -> int:
-        """Like `login`, for `session_user`."""
-        return self._assumed.get(self.session_user, self.login)
+        """`login`, unless SET SESSION AUTHORIZATION has replaced it."""
+        return int(self.state.current[_SESSION_OID])
+
+    def follow_renames(self) -> bool:
+        """Update the names of the session's roles, and return whether one was renamed or dropped."""
+        roles = roles_of(self._store.schemas())
+        names = {oid: roles.name_of(oid) if oid else name for oid, name in self._names.items()}
+        if names == self._names:
+            return False
+        self._names = names
+        self.restore(self.state)
+        return True
 
     def start(self, parameters: Mapping[str, str], defaults: Mapping[str, str]) -> None:
         """Apply the database's defaults and the parameters of a StartupMessage, to which RESET returns."""
@@ -306,13 +330,13 @@ class Settings:
         self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
         self._store.reuse = self.get("crescando.reuse") == "on"
         self.zone = zones.setting_of(self.get("timezone"))
-        user = self.session_user if (role := self.get("role")) == "none" else role
+        role = int(state.current[_ROLE_OID] or state.current[_SESSION_OID])
         path = SearchPath(
             self.path.database,
             (),
-            user,
+            self._names[role],
             self.path.temporary,
-            self._assumed.get(user, self.login),
+            role,
             self.path.database_id,
             self.path.alias,
             self.get("datestyle").removeprefix("ISO, "),
@@ -356,6 +380,8 @@ class Settings:
     def all(self) -> dict[str, str]:
         """Return all current values."""
         values = {**_DEFAULTS, **self._custom, **self.state.current}
+        del values[_ROLE_OID]
+        values["session_authorization"] = self._names[int(values.pop(_SESSION_OID))]
         for name in self._ignored:
             values.pop(_SET_BY_CLIENT + name, None)
         return values
@@ -363,6 +389,25 @@ class Settings:
     def set(self, name: str, value: str | None, is_local: bool = False) -> None:
         """Change a setting; None resets it."""
         name, (session, current) = name.lower(), self.state
+        changes = self._role_changes(name, value) if name in ROLE_SETTINGS else self._changes(name, value)
+        self.restore(State(session if is_local else {**session, **changes}, {**current, **changes}))
+
+    def _role_changes(self, name: str, value: str | None) -> dict[str, str]:
+        """Authorize one of the `ROLE_SETTINGS`. Either ends an earlier SET ROLE."""
+        changes, key = {"role": "none", _ROLE_OID: ""}, _ROLE_OID if name == "role" else _SESSION_OID
+        if value is None:
+            return changes | {name: self._initial[name], key: self._initial[key]}
+        if name == "role" and value.lower() == "none":
+            return changes
+        own = self.session_role if name == "role" else self.login
+        authorize = self.assume if name == "role" else self.authorize_session
+        assert authorize is not None
+        # A built-in login never changes its name, so it needs no catalog to remain itself.
+        oid = 0 if not own and value == self._names[0] else authorize(value)
+        self._names[oid] = value
+        return changes | {name: value, key: str(oid)}
+
+    def _changes(self, name: str, value: str | None) -> dict[str, str]:
         is_reset = value is None
         value = self._checked(
             name, self._initial.get(name, _DEFAULTS.get(name, "")) if value is None else value
@@ -371,16 +416,18 @@ class Settings:
             if len(self._custom) >= CUSTOM_SETTINGS_MAX:
                 raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
             self._custom[name] = ""
-        changes = {name: value, "role": "none"} if name == "session_authorization" else {name: value}
+        changes = {name: value}
         if name in self._ignored:
             changes[_SET_BY_CLIENT + name] = (
                 self._initial.get(_SET_BY_CLIENT + name, "") if is_reset else "on"
             )
-        self.restore(State(session if is_local else {**session, **changes}, {**current, **changes}))
+        return changes
 
     def reset_all(self) -> None:
         """Return every setting but `ROLE_SETTINGS` to its value at the start of the session."""
-        kept = ({name: each.get(name, _DEFAULTS[name]) for name in ROLE_SETTINGS} for each in self.state)
+        kept = (
+            {name: each[name] for name in (*ROLE_SETTINGS, _ROLE_OID, _SESSION_OID)} for each in self.state
+        )
         self.restore(State(*({**self._initial, **each} for each in kept)))
 
     def checked_default(self, name: str, value: str) -> str:
@@ -392,14 +439,6 @@ class Settings:
     def _checked(self, name: str, value: str) -> str:
         if len(value) > VALUE_LENGTH_MAX or len(name) > VALUE_LENGTH_MAX:
             raise PgError("54000", f"a setting can have at most {VALUE_LENGTH_MAX:,} characters")
-        if (name, value) in (("role", self.session_user), ("session_authorization", self.user)):
-            return value
-        if name == "session_authorization" and self.authorize_session:
-            self._assumed[value] = self.authorize_session(value)
-            return value
-        if name == "role" and value.lower() != "none" and self.assume:
-            self._assumed[value] = self.assume(value)
-            return value
         if (setting := _SETTINGS.get(name)) is None:
             if not _CUSTOM_NAME.fullmatch(name):
                 raise _unrecognized(name)
