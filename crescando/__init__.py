@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from crescando.client.execution.sql_types import SqlHandle, SqlResult
     from crescando.client.feeds.feed import Feed
     from crescando.client.feeds.subscription import ChangeBatch
-    from crescando.client.scalar_functions import ScalarFunction, create_function
+    from crescando.client.scalar_functions import ScalarFunction, create_function, drop_function
     from crescando.client.table import Table
     from crescando.client.write_batch import Transaction, WriteBatch
     from crescando.cluster.embedded import open
@@ -113,6 +113,7 @@ __all__ = [
     "connect",
     "connect_async",
     "create_function",
+    "drop_function",
     "errors",
     "export_file",
     "expr",
@@ -139,7 +140,7 @@ _EXPORTS = {
     "client.execution.sql_types": "SqlHandle SqlResult",
     "client.feeds.feed": "Feed",
     "client.feeds.subscription": "ChangeBatch",
-    "client.scalar_functions": "ScalarFunction create_function",
+    "client.scalar_functions": "ScalarFunction create_function drop_function",
     "client.table": "Table",
     "client.write_batch": "Transaction WriteBatch",
     "cluster.embedded": "open",

@@ -24,6 +24,7 @@ from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
+from crescando.engine.functions import plugins
 from crescando.errors import (
     KeyUpdateError,
     StatementError,
@@ -39,10 +40,12 @@ from crescando.expressions.binder.normalize import (
     constant_key,
     is_short,
     template_key,
+    with_expressions,
     without_constants,
 )
 from crescando.expressions.binder.template import Params, Prepared, Template, bind_returning
 from crescando.expressions.parameters import Value
+from crescando.expressions.plugin_calls import with_resolved_plugins
 from crescando.protocol.requests import Explanation, Explanations, Request
 from crescando.schema import TableSchema
 
@@ -71,6 +74,7 @@ class _Origin(msgspec.Struct, frozen=True):
     build: Build
     schema: TableSchema
     statement: ResolvedStatement
+    functions: plugins.Definitions
 
     def handle_maker(self) -> Callable[[Any], Any]:
         if self.statement.finish is not None:
@@ -89,7 +93,7 @@ class _Origin(msgspec.Struct, frozen=True):
         name = self.schema.name
         if name not in catalog:
             raise UnknownTableError(name, tuple(catalog))
-        new = _origin(self.dispatcher, self.build, catalog[name])
+        new = self.functions.run(_origin, self.dispatcher, self.build, catalog[name])
         template = new.statement.template
         # The write's handle already holds the names of the returned columns.
         if template.returning != self.statement.template.returning:
@@ -100,12 +104,18 @@ class _Origin(msgspec.Struct, frozen=True):
 
 
 def _origin(dispatcher: Dispatcher, build: Build, schema: TableSchema) -> _Origin:
-    statement = build(schema)
+    functions = plugins.definitions()
+    statement = functions.run(build, schema)
+    if plugins.EVER_DEFINED:
+        template = functions.run(with_expressions, statement.template, with_resolved_plugins)
+        statement = ResolvedStatement(template, statement.finish)
+    if functions and statement.finish:  # It binds the clauses that the client evaluates.
+        statement = ResolvedStatement(statement.template, partial(functions.run, statement.finish))
     if schema.options and (finish := statement.finish) and (warnings := gap_warnings({}, [schema])):
         statement = ResolvedStatement(
             statement.template, lambda outcome: with_warnings(finish(outcome), warnings)
         )
-    return _Origin(dispatcher, build, schema, statement)
+    return _Origin(dispatcher, build, schema, statement, functions)
 
 
 def builder(build: Callable[..., ResolvedStatement], *arguments: object) -> Build:
@@ -150,7 +160,7 @@ class PreparedStatement(Generic[H]):
 
     Call it with parameter values to submit one operation, or use `many` for a batch. Both return handles,
     for reads as well as writes. Everything that does not depend on the values is validated when the
-    statement is prepared, and again if the table's schema changes.
+    statement is prepared, and again if the table's schema or a function plug-in changes.
     """
 
     def __init__(self, dispatcher: Dispatcher, table: str, build: Build) -> None:
@@ -233,13 +243,14 @@ class PreparedStatement(Generic[H]):
         return any(isinstance(key, str) for key in keys)
 
     def _current(self) -> _CurrentPlan[H]:
-        """Return the plan for the cached catalog, preparing it again if the table's schema changed."""
+        """Return the plan for the cached catalog, preparing it again if its table or a function changed."""
         plan = self._plan
+        is_outdated = plan.origin.functions and plan.origin.functions.are_outdated()
         catalog = self._dispatcher.backend.catalog()
-        if catalog is not plan.catalog:
+        if catalog is not plan.catalog or is_outdated:
             with self._dispatcher.on_cached_catalog():
                 schema = self._dispatcher.schema(self._table)
-            if schema is plan.origin.schema or schema == plan.origin.schema:
+            if not is_outdated and (schema is plan.origin.schema or schema == plan.origin.schema):
                 plan = msgspec.structs.replace(plan, catalog=catalog)
             else:
                 plan = self._prepare(catalog, schema)
@@ -267,6 +278,7 @@ class _CachedPlan(msgspec.Struct, frozen=True):
     """The literals in its SQL strings and options."""
     options: tuple[Any, ...]
     handle: Callable[[OperationFuture], Any]
+    functions: plugins.Definitions
 
 
 def submit_once(
@@ -286,7 +298,7 @@ def submit_once(
         # By identity, since a new cluster reuses table ids; the entry keeps its schema alive.
         key = (id(schema), build, call_key(where, assignments, options, literals))
         cached = dispatcher.statements.get(key)
-        if cached is None:
+        if cached is None or (cached.functions and cached.functions.are_outdated()):
             options = tuple(map(copied, options))
             general = partial(build, *call_without_constants(where, assignments), *options)
             cached = _plan(_origin(dispatcher.home, general, schema), len(literals), options)
@@ -296,7 +308,7 @@ def submit_once(
         if literals:
             constants = (*literals, *constants)
             written = partial(build, where, copied(assignments), *cached.options)
-            origin = _Origin(origin.dispatcher, written, schema, origin.statement)
+            origin = _Origin(origin.dispatcher, written, schema, origin.statement, origin.functions)
         request, handle = cached.prepared.request(params, constants), cached.handle
     except (StatementError, Uncacheable):
         request = None
@@ -315,7 +327,7 @@ def submit_once(
 def _plan(origin: _Origin, n_literals: int = 0, options: tuple[Any, ...] = ()) -> _CachedPlan:
     prepared, constants = shared_plan(origin.dispatcher, origin.statement.template, origin.schema, n_literals)
     prepared.check()
-    return _CachedPlan(origin, prepared, constants, options, origin.handle_maker())
+    return _CachedPlan(origin, prepared, constants, options, origin.handle_maker(), origin.functions)
 
 
 def shared_plan(

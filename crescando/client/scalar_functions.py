@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
-import threading
+import secrets
+import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import replace as with_fields
+from functools import partial
 from importlib.util import find_spec
-from itertools import count
 from typing import Any, Literal
 
 from crescando.client.data.function_calls import Body
-from crescando.client.execution.dispatcher import forget_plans
-from crescando.engine.functions import Function, Signature, plugins
+from crescando.client.execution.dispatcher import evict_outdated_plans
+from crescando.client.futures.promise import fork_safe_lock
+from crescando.engine.functions import Signature, plugins
 from crescando.engine.statement.functions import Types, type_error
 from crescando.errors import PluginError, StatementError, TypeMismatchError
 from crescando.expressions import functions
@@ -26,7 +28,7 @@ from crescando.sql.postgres import calls
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 _VERSION = re.compile(r"[a-z0-9_.-]{1,32}")
 
-_lock, _numbers = threading.Lock(), count(1)
+_lock = fork_safe_lock()
 
 
 class ScalarFunction:
@@ -76,33 +78,28 @@ class ScalarFunction:
         if not _VERSION.fullmatch(str(version)):
             raise _invalid(name, f"its version must be a number or a string such as '1.2', not {version!r}")
         self.name, self.version = name, str(version)
-        self._signature = _signature(name, arguments, returns)
+        signature = _signature(name, arguments, returns)
+        code = partial(function)  # Not every callable supports weak references.
         body = Body(
             name,
-            function,
-            ColumnDef("result", self._signature.result),
+            weakref.ref(code),
+            ColumnDef("result", signature.result),
             takes_arrow=arrays == "arrow",
             accepts_null=accepts_null,
         )
-        self.entry = Function(
+        self.entry = plugins.Definition(
             plugins.operator_of(name, self.version),
             parameters="",
             description="",
-            signatures=[self._signature],
+            signatures=[signature],
             scalar=body.on_row,
             vector=body.on_columns,
-            typing=self._result_type,
+            typing=partial(_result_type, signature),
             accepts_null=accepts_null,
             is_generic=True,
             is_read_only=True,
+            code=code,
         )
-
-    def _result_type(self, op: str, types: Types) -> DataType:
-        """Require the declared types, to which the binder has converted the arguments."""
-        wanted, result = self._signature
-        if tuple(types) != wanted:
-            raise type_error(self.name, types, f"({', '.join(each.value for each in wanted)})")
-        return result
 
 
 def create_function(
@@ -118,7 +115,7 @@ def create_function(
     """Add an immutable function over arrays to all embedded stores of this process.
 
     The parameters are those of `ScalarFunction`. With `replace`, it can take the place of an earlier function
-    that has the same name and types.
+    of the same name, whatever its types. Running statements finish with the earlier one, which is then freed.
 
     Raises
     ------
@@ -132,13 +129,35 @@ def create_function(
         earlier = plugins.CURRENT.get(name)
         if earlier and not replace:
             raise _invalid(name, "it already exists; pass replace=True, or choose another name")
-        if earlier and earlier.signatures != declared.entry.signatures:
-            raise _invalid(name, "a replacement must have the same types; choose another name")
-        # No package can have this version, so a node never takes its own function for this one.
-        operator = plugins.operator_of(name, f"local+{next(_numbers)}")
+        # A counter would repeat in other processes, including forked ones, for other code.
+        operator = plugins.operator_of(name, plugins.LOCAL + secrets.token_hex(8))
         plugins.add(with_fields(declared.entry, operator=operator))
-        if earlier:
-            forget_plans()
+    if earlier:
+        evict_outdated_plans()
+
+
+def drop_function(name: str, *, if_exists: bool = False) -> None:
+    """Remove a function that `create_function` has added. It is freed once running statements have finished.
+
+    Prepared statements and views that call it fail until it is created again.
+
+    Raises
+    ------
+    PluginError
+        If a package provides the function, or it does not exist and `if_exists` is false.
+    """
+    subject = f"function plug-in {name!r} cannot be dropped"
+    if not isinstance(name, str):
+        raise PluginError(f"{subject}: pass its name as a string")
+    if plugins.is_installed(name):
+        raise PluginError(f"{subject}: an installed package provides it; uninstall the package, and restart")
+    if plugins.CURRENT.pop(name, None):
+        evict_outdated_plans()
+    elif not if_exists:
+        raise PluginError(
+            f"{subject}: this process has not created it; correct the name, or pass if_exists=True",
+            sqlstate="42883",
+        )
 
 
 def check_entry_point(name: str) -> None:
@@ -153,6 +172,14 @@ def _signature(name: str, arguments: Sequence[DataType | str], returns: DataType
         return Signature(tuple(map(data_type, arguments)), data_type(returns))
     except TypeMismatchError as error:
         raise _invalid(name, str(error)) from None
+
+
+def _result_type(signature: Signature, op: str, types: Types) -> DataType:
+    """Require the declared types, to which the binder has converted the arguments."""
+    wanted, result = signature
+    if tuple(types) != wanted:
+        raise type_error(plugins.name_of(op), types, f"({', '.join(each.value for each in wanted)})")
+    return result
 
 
 def _check_name(name: str) -> None:

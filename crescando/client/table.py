@@ -39,6 +39,7 @@ from crescando.client.prepared import (
     copied,
     submit_once,
 )
+from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ClosedError, RefusedError, SpecError, StatementError
 from crescando.expressions.binder.arguments import (
@@ -580,10 +581,11 @@ class Table:
         (True, [(2, 0)])
         """
         build, values = builder(_select, where, None, None, None, 0, None, "sequential"), detached(params)
-        statement = self._prepare(build)
+        functions = plugins.Definitions()  # The changes must match the same predicate as the snapshot.
+        statement = functions.run(self._prepare, build)
 
         def bind(schema: TableSchema) -> Request:
-            request = statement.bind(values).request
+            request = functions.run(statement.bind, values).request
             return request if request.schema == schema else statement.again(values, {schema.name: schema})
 
         return Feed(self._dispatcher, self.name, bind, keep, after, retain_s)

@@ -1,4 +1,4 @@
-"""Finds calls of function plug-ins in untyped expressions, and refuses them in a table's definition."""
+"""Finds and resolves calls of function plug-ins in untyped expressions, and refuses them in tables."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from crescando.engine.functions import plugins
 from crescando.errors import SpecError
-from crescando.expressions.expression import Call, Expr
+from crescando.expressions.expression import Call, Expr, with_children
 
 
 def called_plugin(expressions: Iterable[Expr]) -> str | None:
@@ -17,6 +17,14 @@ def called_plugin(expressions: Iterable[Expr]) -> str | None:
         if name := called_plugin(each.children()):
             return name
     return None
+
+
+def with_resolved_plugins(expression: Expr) -> Expr:
+    """Return an expression in which each call of a function plug-in names one definition."""
+    converted = with_children(expression, with_resolved_plugins)
+    if isinstance(converted, Call) and plugins.is_plugin(converted.op):
+        return Call(plugins.resolved(converted.op).operator, converted.args)
+    return converted
 
 
 def refuse_plugins(expression: Expr, subject: str) -> None:

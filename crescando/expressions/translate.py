@@ -101,8 +101,6 @@ def _builder(name: str) -> tuple[int, int, Callable[..., Expr]] | None:
         return _FUNCTIONS[name]
     if name in NAMES:
         return _direct(NAMES[name].operator)
-    if function := plugins.named(name):
-        return *OPERATORS[function.operator].arity, partial(call, plugins.PREFIX + name)
     return None
 
 
@@ -145,6 +143,8 @@ class Translator:
     """Translates scalar expressions. Subclasses resolve columns, and add aggregates and subqueries."""
 
     _misplaced_aggregate = "{0}() is an aggregate; write aggregate(x=agg.{0}(...)), and x for the call"
+    _resolves_plugins = False
+    """Whether a call names one definition. Expression strings are cached, and outlive definitions."""
 
     def __init__(self, parsed: Parsed) -> None:
         self.parsed = parsed
@@ -266,7 +266,7 @@ class Translator:
         if len(args) in sequences.FUNCTIONS.get(name, ()):
             places = "queries, VALUES, the SET of UPDATE and, for nextval('name'), defaults"
             raise self.parsed.unsupported(node, f"{name}() is supported only in {places}")
-        if (builder := _builder(name)) is None:
+        if (builder := _builder(name) or self._plugin(node)) is None:
             raise self._error(node, _unknown_function(name), "42883")
         min_args, max_args, build = builder
         if not min_args <= len(args) <= max_args:
@@ -278,6 +278,16 @@ class Translator:
             return build(*args)
         except PredicateError as error:
             raise self._error(node, error.message, error.sqlstate) from error
+
+    def _plugin(self, node: Node) -> tuple[int, int, Callable[..., Expr]] | None:
+        """Like `_builder` for a function plug-in."""
+        if (function := plugins.named(node.this)) is None:
+            return None
+        if node.value not in (None, function.declared_types):  # PostgreSQL's binder has relied on these.
+            problem = f"function plug-in {node.this!r} changed its types as the statement began; retry"
+            raise self._error(node, problem, "42804")
+        op = function.operator if self._resolves_plugins else plugins.PREFIX + node.this
+        return *OPERATORS[function.operator].arity, partial(call, op)
 
     def _routine(self, node: Node) -> Expr:
         raise self.parsed.unsupported(

@@ -31,6 +31,7 @@ from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.engine.budget import INLINE
+from crescando.engine.functions import plugins
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -101,6 +102,10 @@ class QueryWorkers:
 
 def plan_statement(context: PlanContext) -> SqlPlan:
     """Plan any statement but the EXPLAIN before it."""
+    return plugins.definitions().run(_plan_by_kind, context)
+
+
+def _plan_by_kind(context: PlanContext) -> SqlPlan:
     tree = context.parsed.tree
     if tree.key in DEFINITIONS:
         return plan_ddl(context)
@@ -146,6 +151,7 @@ class _SharedEntry:
 
     catalog: Catalog
     plan: SqlPlan | None = None
+    functions: plugins.Definitions = field(default_factory=plugins.Definitions)
     is_planned: bool = False
     recent: deque[int] = field(default_factory=lambda: deque(maxlen=32))
     """Hashes of the latest statements, to recognize one that repeats."""
@@ -161,6 +167,7 @@ class _LiftedPlan(SqlPlan):
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
         self.is_immediate, self.may_scan = plan.is_immediate, plan.may_scan
         self.shared, self._text, self.literals = plan, text, literals
+        self.functions = plan.functions
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
         context = PlanContext(dispatcher.home, parsed_from(self._text), self.catalog, self.is_exact)
@@ -212,6 +219,8 @@ def _keep_plan(
     text: Bound, plan: SqlPlan, catalog: Catalog, planned_for: PlannedFor | None, dispatcher: Dispatcher
 ) -> None:
     """Let the next execution of a statement, or of one with other literals, skip the lookup of its plan."""
+    if plan.functions:  # Only the statement cache notices their replacement, and releases them.
+        return
     if isinstance(plan, _LiftedPlan) and text.lifted is not None:
         if not plan.has_recurred:  # A kept plan and its statement form a reference cycle.
             return
@@ -658,7 +667,11 @@ class Executor:
     def _lookup(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
         plan: SqlPlan | None = self._cached(_key(text, is_exact)) if isinstance(text, Source) else None
-        if plan is None or (plan.catalog is not catalog and plan.catalog != catalog):
+        if (
+            plan is None
+            or (plan.catalog is not catalog and plan.catalog != catalog)
+            or (plan.functions and plan.functions.are_outdated())
+        ):
             return self._lifted(text, catalog, is_exact) or parsed_from(text)
         plan.catalog = catalog
         return plan
@@ -670,7 +683,11 @@ class Executor:
             return None
         key = "lifted", _key(lifted[0], is_exact)
         entry: _SharedEntry | None = self._cached(key)
-        if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
+        if (
+            entry is None
+            or (entry.catalog is not catalog and entry.catalog != catalog)
+            or (entry.functions and entry.functions.are_outdated())
+        ):
             self._cache(key, entry := _SharedEntry(catalog))
             # The first statement runs as written, so one whose constants never change is parsed only once.
             # The translator makes that choice for its own statements.
@@ -679,8 +696,9 @@ class Executor:
         entry.catalog = catalog
         if not entry.is_planned:
             with suppress(StatementError, RecursionError):
-                shared = plan_statement(
-                    PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact)
+                shared = entry.functions.run(
+                    plan_statement,
+                    PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact),
                 ).guard_names()
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
                 if isinstance(shared, CutPlan) or (isinstance(inner, RequestPlan) and inner.is_immediate):
@@ -779,9 +797,11 @@ class Executor:
             if plan.parsed.tree.key == "create table":  # Other DDL would release the snapshot at once.
                 _take_snapshot(run)
             with running_ddl(run, plan.parsed), _validating(plan, run.dispatcher):
-                return plan.run(run, params)
+                return plugins.Definitions().run(plan.run, run, params)
         _take_snapshot(run)
         with _validating(plan, run.dispatcher):
+            if plan.functions:  # It may plan some parts again.
+                return plan.functions.run(plan.run, run, params)
             return plan.run(run, params)
 
     def _query(

@@ -132,7 +132,7 @@ class _Inference:
         elif op in FUNCTIONS:
             kinds = FUNCTIONS[op].argument_types
         elif plugins.is_plugin(op):
-            kinds = plugins.current(op).argument_types
+            kinds = plugins.resolved(op).argument_types
         elif parts_of(call):
             kinds = (_INT,)
         for at, each in enumerate(args):

@@ -32,6 +32,7 @@ def own_functions():
     with ExitStack() as stack:
         for table in (OPERATORS, FUNCTIONS, FAMILY_OF, plugins.CURRENT):
             stack.enter_context(patch.dict(table))
+        stack.enter_context(patch.object(plugins, "EVER_DEFINED", set(plugins.EVER_DEFINED)))
         yield
 
 
@@ -264,8 +265,6 @@ def test_invalid_declarations_and_calls(store):
     ):
         with pytest.raises(PluginError, match=problem):
             create_function(*arguments)
-    with pytest.raises(PluginError, match="same types"):
-        create_function("twice", twice, ["int64"], "float64", replace=True)
     for call in ("twice(s)", "twice(n, n)", "twice(n) OVER ()"):
         with pytest.raises(StatementError, match="twice"):
             store.sql(f"SELECT {call} FROM t")

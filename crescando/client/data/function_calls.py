@@ -2,10 +2,13 @@
 
 A batch can hold the rows of several statements, and rows that a CASE or a filter discards later. So a batch
 that fails is split until the failing rows are known, and only a statement that needs one of them fails.
+
+The function owns the arguments of each call, and its results are copied, so it may change or keep both.
 """
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Any
@@ -41,7 +44,8 @@ class Body:
     """The user's code, with its calling convention."""
 
     name: str
-    function: Callable[..., Any]
+    function: weakref.ref[Callable[..., Any]]
+    """Weak, because the engines cache their plans long after a function has been replaced."""
     result: ColumnDef
     takes_arrow: bool
     accepts_null: bool
@@ -73,17 +77,18 @@ class Body:
         return constant_of(found)
 
     def array_of(self, column: Column) -> Any:
-        """Convert an argument to the kind of array that the function takes."""
+        """Convert an argument to a new array of the kind that the function takes."""
         if self.takes_arrow:
-            return result_array("argument", column)
+            # Arrow would share the memory of a stored column, which both sides can change.
+            own = Column(column.type, column.values.copy(), column.valid, column.dictionary)
+            return result_array("argument", own)
         return np.ma.asarray(numpy_array(column)) if self.accepts_null else numpy_array(column)
 
-    def call(self, arrays: Sequence[Any]) -> Column | str:
+    def call(self, function: Callable[..., Any], arrays: Sequence[Any]) -> Column | str:
         """Call the function once. Return its result, or a description of its failure."""
         n_rows = len(arrays[0])
         try:
-            # The function may change its arguments, which another attempt would need.
-            result = self.function(*(arrays if self.takes_arrow else [each.copy() for each in arrays]))
+            result = function(*arrays)
         except KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001  # Even SystemExit must not end a scan thread.
@@ -121,7 +126,10 @@ class _Batch:
     def results(self) -> Value:
         """Return a value or an error for each row."""
         WORK.calls += self._n_rows  # Its cost is unknown, and it may loop in Python.
-        self._attempt(range(self._n_rows), None)
+        if (function := self._body.function()) is None:
+            self._fail(range(self._n_rows), "has been replaced or dropped in the process that runs the store")
+        else:
+            self._attempt(function, range(self._n_rows))
         if not self._problems:
             return from_column(self._parts[0][1])
         values, lengths = [from_results([None], self._body.result.type)], [1]
@@ -137,31 +145,32 @@ class _Batch:
             found.valid = found.valid | (found.error > 0)
         return found
 
-    def _attempt(self, rows: range, arrays: Sequence[Any] | None) -> bool:
-        """Compute some rows, given their arguments if already converted. Return whether all succeeded."""
+    def _attempt(self, function: Callable[..., Any], rows: range) -> bool:
+        """Compute some rows. Return whether all succeeded."""
         guard.check()
         try:
-            arrays = arrays or [self._body.array_of(x.slice(rows.start, rows.stop)) for x in self._columns]
+            arrays = [self._body.array_of(x.slice(rows.start, rows.stop)) for x in self._columns]
         except (TypeMismatchError, ArithmeticError, ValueError) as error:
             outcome: Column | str = f"cannot receive an argument: {error}"
         else:
             # `Body.call` would take the guard's signals for failures. `from_column` claims the memory later.
-            outcome = guard.call_with(guard.IS_DIVISIBLE, False, guard.unguarded, self._body.call, arrays)
+            outcome = guard.call_with(
+                guard.IS_DIVISIBLE, False, guard.unguarded, self._body.call, function, arrays
+            )
         if isinstance(outcome, Column):
             self._parts.append((rows, outcome))
             return True
         # If each part succeeds, the function cannot handle arrays of this length, and no row is at fault.
-        if len(rows) == 1 or self._attempt_parts(rows, arrays):
+        if len(rows) == 1 or self._attempt_parts(function, rows):
             self._fail(rows, outcome)
         return False
 
-    def _attempt_parts(self, rows: range, arrays: Sequence[Any] | None) -> bool:
+    def _attempt_parts(self, function: Callable[..., Any], rows: range) -> bool:
         step, have_succeeded = 1, True
         while step * _PARTS < len(rows):
             step *= _PARTS
         for start in range(0, len(rows), step):
-            part = slice(start, start + step)
-            have_succeeded &= self._attempt(rows[part], arrays and [each[part] for each in arrays])
+            have_succeeded &= self._attempt(function, rows[start : start + step])
         return have_succeeded
 
     def _fail(self, rows: range, problem: str) -> None:

@@ -45,6 +45,7 @@ from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
+from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
     LOCKED,
@@ -197,20 +198,25 @@ class Party:
     """The id of the table whose lock it waits for, and the mode. `wait` names only what is in its way."""
 
 
-_dispatchers: WeakValueDictionary[int, Dispatcher] = WeakValueDictionary()
+_roots: WeakValueDictionary[int, Dispatcher] = WeakValueDictionary()
+"""The `Dispatcher.root` of each session whose cached plans may call a function plug-in."""
 
 
-def forget_plans() -> None:
-    """Invalidate the statement caches of all sessions in the process, after a function has been replaced.
+def evict_outdated_plans() -> None:
+    """Evict the plans of all sessions that keep a replaced or dropped function plug-in alive.
 
-    Clearing would not suffice: a statement that holds its own plan compares the identity of the cache.
+    This only frees memory, since each lookup checks the ``functions`` of the entry that it finds.
     """
-    dispatchers = [each for reference in _dispatchers.valuerefs() if (each := reference())]
-    successors = {id(each.statements): OrderedDict[Hashable, Any]() for each in dispatchers}
-    for each in dispatchers:
-        with each.lock:
-            each.statements = successors.get(id(each.statements), OrderedDict())
-            each.subsession_caches.clear()
+    evicted = []  # The application's finalizers must not run under a lock.
+    for reference in _roots.valuerefs():
+        # In a forked child, the lock of an inherited session may never be released.
+        if (root := reference()) is None or root._generation != _forks.generation:
+            continue
+        with root.lock:
+            for cache in (root.statements, *root.subsession_caches.values()):
+                for key, entry in list(dict.items(cache)):  # Lookups reorder the cache without the lock.
+                    if (functions := getattr(entry, "functions", None)) and functions.are_outdated():
+                        evicted.append(cache.pop(key))
 
 
 class Dispatcher:
@@ -252,7 +258,6 @@ class Dispatcher:
         """The statement cache. Lookups need no lock; add entries with `cache`."""
         self.taps: dict[str, Any] = {}
         """The `feeds.tap.Tap` of each table that has had a subscription."""
-        _dispatchers[id(self)] = self
 
     @property
     def home(self) -> Dispatcher:
@@ -390,6 +395,8 @@ class Dispatcher:
     def cache(self, key: Hashable, entry: object) -> None:
         """Add an entry to the statement cache, evicting the oldest if it is full."""
         refuse_reentry()
+        if plugins.EVER_DEFINED:
+            _roots[id(self.root)] = self.root
         with self.home.lock:
             self.statements[key] = entry
             if len(self.statements) > STATEMENTS_MAX:

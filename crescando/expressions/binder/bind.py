@@ -570,8 +570,8 @@ class Binder:
         return _apply(op, *terms)
 
     def _plugin_call(self, call: Call) -> Term:
-        """Bind the current definition of a function plug-in, with the arguments in their declared types."""
-        function, terms = plugins.current(call.op), []
+        """Bind a call of a function plug-in, with the arguments in their declared types."""
+        function, terms = plugins.resolved(call.op), []
         if len(call.args) != len(function.argument_types):
             raise TypeMismatchError(
                 f"wrong number of arguments for {plugins.name_of(call.op)}(): "

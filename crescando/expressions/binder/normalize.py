@@ -8,7 +8,7 @@ in the same order as those that extract them. An `Uncacheable` statement is boun
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from dataclasses import replace
 from types import NoneType
 from typing import Any
@@ -159,18 +159,22 @@ def _expression_key(expression: Any, constants: list[Value]) -> Hashable:
 
 def without_constants(template: Template, first: int) -> Template:
     """Return the template with placeholders, numbered from `first`, for the constants of `template_key`."""
-    counter = _ConstantReplacer(first)
+    return with_expressions(template, _ConstantReplacer(first).replace)
+
+
+def with_expressions(template: Template, convert: Callable[[Expr], Expr]) -> Template:
+    """Return the template with its expressions converted, in the order of `template_key`."""
     return replace(
         template,
-        outputs=tuple((name, counter.replace(term)) for name, term in template.outputs),
+        outputs=tuple((name, convert(term)) for name, term in template.outputs),
         aggregates=tuple(
-            (name, AggregateCall(each.function, None if each.term is None else counter.replace(each.term)))
+            (name, AggregateCall(each.function, None if each.term is None else convert(each.term)))
             for name, each in template.aggregates
         ),
-        assignments=tuple((name, counter.replace(term)) for name, term in template.assignments),
-        group_by=tuple((name, counter.replace(term)) for name, term in template.group_by),
-        limit=None if template.limit is None else counter.replace(template.limit),
-        where=None if template.where is None else counter.replace(template.where),
+        assignments=tuple((name, convert(term)) for name, term in template.assignments),
+        group_by=tuple((name, convert(term)) for name, term in template.group_by),
+        limit=None if template.limit is None else convert(template.limit),
+        where=None if template.where is None else convert(template.where),
     )
 
 

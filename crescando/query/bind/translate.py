@@ -94,6 +94,7 @@ class StatementTranslator(Translator):
     """Translates the scalar expressions of a statement. Subclasses resolve columns."""
 
     _misplaced_aggregate = "the aggregate {0}() is not allowed here"
+    _resolves_plugins = True
 
     def expression(self, node: Node) -> Expr:
         """Return a node as an expression, or raise `SqlError`."""

@@ -9,7 +9,7 @@ import json
 
 from crescando.catalog.names import CALLED_PLUGINS
 from crescando.catalog.sources import with_option
-from crescando.engine.functions import Function, plugins
+from crescando.engine.functions import plugins
 from crescando.query.logical.errors import ViewError
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node
@@ -21,8 +21,8 @@ class ViewFunctionError(ViewError):
 
 def with_signatures(view: TableSchema, query: Node) -> TableSchema:
     """Record the plug-ins of a view's query, which must have been bound so that they are imported."""
-    names = {each.this for each in query.walk() if each.key == "function" and each.this in plugins.CURRENT}
-    signatures = {name: _signature(plugins.CURRENT[name]) for name in sorted(names)}
+    names = {each.this for each in query.walk() if each.key == "function"} & plugins.EVER_DEFINED
+    signatures = {name: x.declared_types for name in sorted(names) if (x := plugins.named(name))}
     return with_option(view, CALLED_PLUGINS, json.dumps(signatures)) if signatures else view
 
 
@@ -38,15 +38,9 @@ def require_signatures(view: TableSchema) -> None:
                 "or by installing its package, or drop the view",
                 sqlstate="42883",
             )
-        if (actual := _signature(function)) != expected:
+        if (actual := function.declared_types) != expected:
             raise ViewFunctionError(
                 f"{subject}, but the function is now {actual}; restore its former types, "
                 "or drop the view and create it again",
                 sqlstate="42804",
             )
-
-
-def _signature(function: Function) -> str:
-    """Return the types of a function. The catalog stores this string, so its format must not change."""
-    [(arguments, result)] = function.signatures
-    return f"({', '.join(each.value for each in arguments)}) -> {result.value}"

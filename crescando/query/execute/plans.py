@@ -16,6 +16,7 @@ from crescando.client.execution.direct import Reads
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.prepared import shared_plan
+from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError, TableChangedError, counted
 from crescando.expressions.binder.normalize import Uncacheable
@@ -87,6 +88,8 @@ class SqlPlan:
         Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
     declined : tuple of str
         For EXPLAIN, why the planner has taken none of the paths that precede this one.
+    functions : Definitions
+        The function plug-ins that the statement calls, shared by all parts of its plan.
     """
 
     is_immediate = False
@@ -98,7 +101,7 @@ class SqlPlan:
 
     def __init__(self, context: PlanContext) -> None:
         self.catalog, self.is_exact = context.catalog, context.is_exact
-        self.keys = context.parsed.keys
+        self.keys, self.functions = context.parsed.keys, plugins.definitions()
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         """Send the statement without blocking and return its handle."""

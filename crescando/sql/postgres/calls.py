@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.engine.functions import Function, plugins
+from crescando.engine.functions import plugins
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES
@@ -152,7 +152,7 @@ class CallBinder(SourceCalls, ABC):
         index = self.inputs.derive(lambda _, session: entry.evaluate(session, strings))
         return replace(values.cast(Node("placeholder", -1, index), entry.result), name=name)
 
-    def _of_plugin(self, plugin: Function, node: Node) -> Value:
+    def _of_plugin(self, plugin: plugins.Definition, node: Node) -> Value:
         """Bind a function plug-in."""
         _check_plain(node)
         name, arguments, [signature] = node.this, self.listed(node.expressions), plugin.signatures
@@ -162,7 +162,10 @@ class CallBinder(SourceCalls, ABC):
         if len(given) != len(wanted) or not all(map(overloads.is_lenient, given, wanted)):
             raise functions.missing(name, arguments)
         nodes = [scalar(converted(*pair)).node for pair in zip(arguments, wanted, strict=True)]
-        return Value(function(name, *nodes), type_of(ColumnDef("", signature.result)), name)
+        call = function(name, *nodes)
+        call.value = plugin.declared_types  # The planner verifies them.
+        self.plugin_types.setdefault(name, plugin.declared_types)
+        return Value(call, type_of(ColumnDef("", signature.result)), name)
 
     def _counted_row(self, row: Value, *, is_distinct: bool) -> Value:
         """Return what to count for a table's row, which is NULL where an outer join found no match."""

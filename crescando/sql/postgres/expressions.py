@@ -92,6 +92,7 @@ class ScalarBinder(ABC):
         self.frame: InlinedCall | None = None
         """The call of a source's function whose body is being bound."""
         self.source_calls: set[Node] = set()
+        self.plugin_types: dict[str, str] = {}
         self._operands: list[Value] = []
         declared = {i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid and oid in BY_OID}
         declared |= declared_parameters(parameter_oids, self)

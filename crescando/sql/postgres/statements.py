@@ -12,6 +12,7 @@ from crescando.catalog.names import SCHEMA_ENTRY
 from crescando.catalog.source_objects import Caveats
 from crescando.catalog.sources import READERS_ZONE, gap_warnings
 from crescando.datatypes.collations import doubt_about
+from crescando.engine.functions import plugins
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.bound import Bound, Source
@@ -98,6 +99,8 @@ class Translated:
     """What a view of a source must record about its query."""
     watched: Sequence[TableSchema] = ()
     """The entries on whose `options` it depends: the `mirrors`, and for `warnings` what its views read."""
+    plugin_types: Mapping[str, str] = field(default_factory=dict)
+    """By name, the signatures of the function plug-ins that it calls."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -118,6 +121,8 @@ class Translated:
             current = schemas.get(entry.name)
             if current is not entry and (current is None or current.options != entry.options):
                 return False
+        if self.plugin_types and not plugins.have_types(self.plugin_types):
+            return False
         return schemas.keys().isdisjoint(self.absent)
 
     @property
@@ -142,6 +147,7 @@ class Translated:
             mirrors=self.mirrors,
             watched=self.watched,
             calls_source=self.calls_source,
+            plugin_types=self.plugin_types,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -309,6 +315,7 @@ class Statement:
             watched=watched,
             caveats=binder.source.caveats if binder.source else None,
             calls_source=bool(binder.source_calls),
+            plugin_types=binder.plugin_types,
         )
         return translated, None if self.kind == "ddl" else template
 

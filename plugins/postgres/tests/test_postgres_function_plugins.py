@@ -3,7 +3,8 @@
 import psycopg
 import pytest
 
-from crescando import create_function
+from crescando import create_function, drop_function
+from tests.client.test_function_lifetime import assert_freed, deploy
 from tests.client.test_scalar_functions import own_functions, positive
 
 
@@ -28,3 +29,23 @@ def test_queries_writes_and_errors(fresh_server):
                     assert cursor.fetchall() == [(factor,)]
             assert (cursor.description[0].name, cursor.description[0].type_display) == ("checked", "int4")
         assert "checked(" in run("SELECT definition FROM pg_views WHERE viewname = 'v'").fetchone()[0]
+
+
+def test_prepared_statements_after_a_change_of_types(fresh_server):
+    with psycopg.connect(fresh_server.url, autocommit=True) as connection, own_functions():
+        run, text = connection.execute, "SELECT (model(id) / 2)::text FROM t WHERE id = %s"
+        run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+        code = deploy(3)
+        run("PREPARE typed AS SELECT model(id) FROM t")
+        for _ in range(3):
+            assert run("EXECUTE typed").fetchall() == run("SELECT model(id) FROM t").fetchall() == [(3,)]
+            assert run(text, [1], prepare=True).fetchall() == [("1",)]
+        deploy(2.5)
+        assert run(text, [1], prepare=True).fetchall() == [("1.25",)]
+        assert run("SELECT model(id) FROM t").fetchall() == [(2.5,)]
+        assert_freed(code)
+        with pytest.raises(psycopg.errors.FeatureNotSupported, match="must not change result type"):
+            run("EXECUTE typed")
+        drop_function("model")
+        with pytest.raises(psycopg.errors.UndefinedFunction, match="model"):
+            run(text, [1], prepare=True)

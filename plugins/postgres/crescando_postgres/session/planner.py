@@ -141,18 +141,21 @@ class Planner:
         return _plan_of(text, schemas, found) if isinstance(found, Translated) else None
 
     def is_current(self, plan: Plan) -> bool:
-        """Return whether a plan was made for the known schemas and the session's zone and path."""
+        """Return whether a plan was made for the current schemas, functions, zone and path."""
         settings = self._settings
         return (
             plan.schemas is self._store.schemas()
             and plan.zone == settings.zone
             and plan.path == settings.path
+            and (not plan.translated.plugin_types or plan.translated.is_current(plan.schemas))
         )
 
     def prepared(self, text: str, declared: tuple[int, ...]) -> Plan | None:
         """Return the result of `prepare` if it is cached."""
         plan = self._shared.prepared.get((text, declared, self._settings.zone, self._settings.path))
-        return plan if plan is not None and plan.schemas is self._store.schemas() else None
+        if plan is None or plan.schemas is not self._store.schemas():
+            return None
+        return plan if not plan.translated.plugin_types or plan.translated.is_current(plan.schemas) else None
 
     async def prepare(self, text: str, declared: tuple[int, ...]) -> Plan:
         """Return a plan with the types of all parameters and fields. 0 declares no type."""
