@@ -110,7 +110,7 @@ def _origin(dispatcher: Dispatcher, build: Build, schema: TableSchema) -> _Origi
         template = functions.run(with_expressions, statement.template, with_resolved_plugins)
         statement = ResolvedStatement(template, statement.finish)
     if functions and statement.finish:  # It binds the clauses that the client evaluates.
-        statement = ResolvedStatement(statement.template, partial(functions.run, statement.finish))
+        statement = ResolvedStatement(statement.template, functions.bound_to(statement.finish))
     if schema.options and (finish := statement.finish) and (warnings := gap_warnings({}, [schema])):
         statement = ResolvedStatement(
             statement.template, lambda outcome: with_warnings(finish(outcome), warnings)

@@ -515,8 +515,9 @@ class Executor:
             return None
         direct, scan = begun
         if not scan._is_done:
+            resume = partial(CLOCK.get().run, self._resume, direct, text, params, planned_for)
             return DirectHandle(
-                dispatcher, scan, partial(CLOCK.get().run, self._resume, direct, text, params, planned_for)
+                dispatcher, scan, plan.functions.bound_to(resume) if plan.functions else resume
             )
         return None if scan._value is None else self._resume(direct, text, params, planned_for, scan._value)
 

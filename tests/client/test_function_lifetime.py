@@ -114,6 +114,17 @@ def test_a_running_statement_finishes_with_its_definition(store, execution):
         assert_freed(code)
 
 
+def test_an_unread_handle_keeps_its_definition(store):
+    store.sql("CREATE TABLE w (x float8)")
+    deploy(1)
+    handles = {sql: store.sql_nowait(sql) for sql in WRITES + QUERIES}
+    until(lambda: all(each.done() for each in handles.values()), "the statements are complete")
+    drop_function("model")
+    gc.collect()
+    for sql, handle in handles.items():
+        assert values_of(handle.result()) == {1}, sql
+
+
 def test_a_plan_that_is_cached_after_a_replacement_is_not_used(store):
     cache, table = Dispatcher.cache, store.table("t")
 
@@ -231,7 +242,12 @@ def test_a_commit_omits_a_function_that_was_dropped_meanwhile(store):
 
 
 def test_invalid_drops(package):
-    for name, problem in (("model", "not created"), ("abs", "not created"), ("pid", "package"), (abs, "name")):
+    for name, problem in (
+        ("model", "not created"),
+        ("abs", "not created"),
+        ("pid", "package"),
+        (abs, "name"),
+    ):
         with pytest.raises(PluginError, match=f"cannot be dropped: .*{problem}"):
             drop_function(name)
     drop_function("model", if_exists=True)

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, TypeVar
 
 from crescando import registry
@@ -62,6 +63,10 @@ class Definitions(dict[str, Definition]):
             return context.run(action, *arguments)
         finally:
             scope.clear()  # The callbacks of an event loop inherit the context, and outlive the action.
+
+    def bound_to(self, action: Callable[..., _T]) -> Callable[..., _T]:
+        """Return `action` for a later `run`. A handle that outlives its plan keeps the definitions by it."""
+        return partial(self.run, action)
 
     def are_outdated(self) -> bool:
         """Return whether one has been replaced or dropped, so that no statement may start with them."""

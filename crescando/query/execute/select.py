@@ -106,10 +106,11 @@ class AnalyticPlan(SqlPlan):
 
     def __init__(self, context: PlanContext, logical: Query, *, is_statement: bool) -> None:
         super().__init__(context)
+        functions = self.functions
 
         def rebind(catalog: Catalog) -> Query:
             if is_statement:
-                evaluate_once(query := bind(context.parsed, catalog))
+                evaluate_once(query := functions.run(bind, context.parsed, catalog))
                 return query
             if any(catalog.get(name) != context.catalog.get(name) for name in relation_names(logical)):
                 raise TableChangedError
@@ -193,10 +194,13 @@ class TableQuery(RequestPlan):
             finish = rows_answer(self._n_outputs, self._order, offset, limit)
             if self._late_keys.terms:
                 finish = partial(self._late_keys.finish, offset)
-            return partial(self._late.finish, finish, values) if self._late else finish
-        if self._groups.is_count and not offset and limit != 0:
-            return partial(count_row_answer, self._groups.names)
-        return partial(self._groups.finish, values, offset, limit)
+            if self._late:
+                finish = partial(self._late.finish, finish, values)
+        elif self._groups.is_count and not offset and limit != 0:
+            finish = partial(count_row_answer, self._groups.names)
+        else:
+            finish = partial(self._groups.finish, values, offset, limit)
+        return self.functions.bound_to(finish) if self.functions else finish
 
     def bind(self, params: Params | ParamValues) -> tuple[Request, Finish[Answer]]:
         """Return the request, and the function that builds its result."""
@@ -240,13 +244,16 @@ class TableQuery(RequestPlan):
         return started if isinstance(started, Answer) else run.track(started).result(run.left_s)
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
+        return self.functions.run(self._replanned, catalog).bind(inputs)
+
+    def _replanned(self, catalog: Catalog) -> TableQuery:
         context = self.context_for(catalog)
         normalize_forms(query := bind(context.parsed, catalog))
         rewritten = for_any_parameters(query) if obstacle_to_read(query) else None
         new = plan_read(context, query, rewritten.root if rewritten else query, is_lazy=False)
         # A view may now read another table. The dispatcher looks up the old one for a further resend.
         if isinstance(new, TableQuery) and self.schema.name in catalog:
-            return new.guard_names().bind(inputs)
+            return new.guard_names()
         raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:

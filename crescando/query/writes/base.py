@@ -263,11 +263,11 @@ class WritePlan(RequestPlan):
         empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
         for term in terms:
             RowEvaluator(names, empty, "RETURNING", values).compute(term)
-        return compute
+        return self.functions.bound_to(compute) if self.functions else compute
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
         """See `Rebindable.rebind`."""
-        new = self.replanned(catalog)
+        new = self.functions.run(self.replanned, catalog)
         # The handle already holds the returned columns and the conflict rule.
         if new._result_form() != self._result_form():
             raise TableChangedError
