@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from crescando.durability import format as stored
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import StringArray, shrink_offsets
+from crescando.engine.statement.functions import EAGER_COALESCE
 from crescando.engine.statement.load_steps import (
     Abort,
     Begin,
@@ -44,6 +45,9 @@ from crescando.types import ProcessId
 
 REPLAYER = ProcessId("client", "recovery")
 """The sender of replayed operations."""
+
+_LAZY_COALESCE = "lazy_coalesce"
+"""In the log, ``coalesce`` evaluates all arguments, so that replay rejects the rows that an old write did."""
 
 _NO_OFFSETS = bytes(8)
 _PACKERS = {np.dtype(f"<{code}"): struct.Struct(f"<{code}").pack for code in "?bhiqfd"}
@@ -113,9 +117,17 @@ def _stored_expression(expression: Term) -> stored.Expression:
         return stored.Expression(
             "$list" if expression.many else "$value", expression.type.value, expression.index
         )
+    operator = expression.op
+    if operator == "coalesce" and _has_computed_fallback(expression.args):
+        operator = _LAZY_COALESCE
     return stored.Expression(
-        expression.op, expression.type.value, 0, tuple(map(_stored_expression, expression.args))
+        operator, expression.type.value, 0, tuple(map(_stored_expression, expression.args))
     )
+
+
+def _has_computed_fallback(arguments: tuple[Term, ...]) -> bool:
+    """Return whether lazy and eager COALESCE can differ. Columns and constants cannot fail."""
+    return any(isinstance(each, Apply) for each in arguments[1:])
 
 
 def _shape(statement: stored.Statement) -> Shape:
@@ -137,7 +149,12 @@ def _engine_expression(expression: stored.Expression) -> Term:
         return ColumnRef(expression.index, kind)
     if expression.operator in ("$value", "$list"):
         return Parameter(expression.index, kind, expression.operator == "$list")
-    return Apply(expression.operator, tuple(map(_engine_expression, expression.arguments)), kind)
+    operator, arguments = expression.operator, tuple(map(_engine_expression, expression.arguments))
+    if operator == _LAZY_COALESCE:
+        operator = "coalesce"
+    elif operator == "coalesce" and _has_computed_fallback(arguments):
+        operator = EAGER_COALESCE
+    return Apply(operator, arguments, kind)
 
 
 def event_of(work: LoadWork) -> stored.LoadEvent:

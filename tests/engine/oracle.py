@@ -124,13 +124,22 @@ def compile_term(term: Term, places: dict[int, int]) -> Function:
     if op == "in":
         return membership(arguments, term.args[0].type, term.args[1].type)
     rule = scalar_rule(term)
-    if op in ("is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif"):
+    if op == "coalesce":
+        return lambda row, parameters: strict_about_errors(
+            rule, up_to_first_value([f(row, parameters) for f in arguments])
+        )
+    if op in ("is_null", "is_true", "is_false", "is_unknown", "nullif"):
         return lambda row, parameters: strict_about_errors(rule, [f(row, parameters) for f in arguments])
     if len(arguments) == 2:
         if isinstance(term.args[0], ColumnRef) and isinstance(term.args[1], Parameter):
             return column_and_parameter(rule, places[term.args[0].column], term.args[1].index)
         return pairwise(rule, *arguments)
     return lambda row, parameters: strict(rule, [f(row, parameters) for f in arguments])
+
+
+def up_to_first_value(values: list[Any]) -> list[Any]:
+    """Replace everything after the first value or error with NULL."""
+    return [each if all(x is None for x in values[:n]) else None for n, each in enumerate(values)]
 
 
 def first_error(values: Any) -> Err | None:

@@ -249,8 +249,12 @@ class TestError:
             assert self.truths(apply(op, self.error), 1)[0] == "error"
         ratio = apply("div", par(0, INT64), self.bench.col("x"))
         assert self.truths(apply("is_null", ratio), 1) == ["error", False, True]
-        first = apply("=", apply("coalesce", par(0, INT64), ratio), par(0, INT64))
-        assert self.truths(first, 1) == ["error", True, True]
+
+    def test_coalesce_stops_at_the_first_value_or_error(self) -> None:
+        one = par(0, INT64)
+        ratio = apply("div", one, self.bench.col("x"))
+        assert self.truths(apply("=", apply("coalesce", one, ratio), one), 1) == [True, True, True]
+        assert self.truths(apply("=", apply("coalesce", ratio, one), one), 1) == ["error", True, True]
 
     def test_case_meets_only_the_branch_it_takes(self) -> None:
         x = self.bench.col("x")

@@ -7,8 +7,8 @@ Long strings are evaluated in `batches`.
 A failure such as division by zero is a per-row value, so results do not depend on evaluation order:
 
 - AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, and OR the maximum in FALSE < ERROR < UNKNOWN < TRUE.
-- Any other operator yields ERROR if an argument does; CASE considers only the arguments that the row reaches.
-- COALESCE ignores an argument that calls a function plug-in in the rows that do not reach it (`selective`).
+- CASE and COALESCE consider only the arguments that the row reaches.
+- Any other operator yields ERROR if an argument does.
 - A strict operator yields NULL for a NULL argument, and can fail only on rows whose arguments are all known.
 
 `engine/scalar/` implements the same rules for single rows.
@@ -64,7 +64,7 @@ from crescando.engine.functions.plugins import calls_last, has_call
 from crescando.engine.functions.selective import on_rows
 from crescando.engine.functions.vectors import cached, completed, map_distinct, on_columns
 from crescando.engine.guard import IS_DIVISIBLE
-from crescando.engine.statement.functions import LOOKUP, Cause
+from crescando.engine.statement.functions import EAGER_COALESCE, LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
@@ -398,10 +398,23 @@ def _cast(term: Apply, values: list[Value]) -> Value:
 
 def _coalesce(term: Apply, frame: RowFrame) -> Value:
     undecided: Mask = np.ones(1, np.bool_)
-    error: Errors | None = None
     merger = _BranchMerger(term.type)
     for argument in term.args:
         value = _operand(argument, frame, undecided)
+        is_null: Mask = np.zeros(1, np.bool_) if value.valid is None else ~value.valid
+        if value.error is not None:
+            is_null = is_null & (value.error == 0)
+        merger.select(undecided & ~is_null, value)
+        undecided = undecided & is_null
+    return merger.value()
+
+
+def _eager_coalesce(term: Apply, frame: RowFrame) -> Value:
+    undecided: Mask = np.ones(1, np.bool_)
+    error: Errors | None = None
+    merger = _BranchMerger(term.type)
+    for argument in term.args:
+        value = evaluate(argument, frame)
         error = merge_errors(error, value.error)
         merger.select(undecided if value.valid is None else undecided & value.valid, value)
         undecided = np.zeros(1, np.bool_) if value.valid is None else undecided & ~value.valid
@@ -535,6 +548,7 @@ _SPECIAL: dict[str, Callable[[Apply, RowFrame], Value]] = {
     LOOKUP: _lookup,
     "case": _case,
     "coalesce": _coalesce,
+    EAGER_COALESCE: _eager_coalesce,
     "greatest": _extreme,
     "least": _extreme,
     **dict.fromkeys(wide.ROUNDINGS, _rounding),

@@ -25,7 +25,7 @@ from crescando.engine.functions.stored import BITS as BITS
 from crescando.engine.functions.stored import checked, day_of, fits, half_away, in_calendar
 from crescando.engine.functions.stored import exact_number as exact_number
 from crescando.engine.functions.stored import is_nan as is_nan
-from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.functions import EAGER_COALESCE, Cause
 from crescando.engine.statement.shape import Apply
 from crescando.schema import DataType
 
@@ -138,7 +138,7 @@ def operator_for(term: Apply) -> Operator:
         return lambda value: checked(-value, term.type)
     if op in ("greatest", "least"):
         return _extreme(max if op == "greatest" else min, kinds, term.type)
-    if op == "coalesce":
+    if op == EAGER_COALESCE:
         return _coalesce(kinds, term.type)
     if op == "nullif":
         return _nullif(kinds)

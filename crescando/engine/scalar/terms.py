@@ -3,7 +3,7 @@
 The logic is SQL's three-valued logic extended with ERROR. NULL is None, and an ERROR is its `Cause`.
 
 - AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, and OR the maximum in FALSE < ERROR < UNKNOWN < TRUE.
-- CASE evaluates only the arguments that the row reaches.
+- CASE and COALESCE evaluate only the arguments that the row reaches.
 - Any other operator yields the smallest cause if an argument is an ERROR. Otherwise a NULL argument yields
   NULL, except for `ACCEPTS_NULL`, `Function.accepts_null` and an empty IN list.
 """
@@ -16,7 +16,7 @@ from operator import itemgetter
 from typing import Any
 
 from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.plugins import calls_last, has_call
+from crescando.engine.functions.plugins import calls_last
 from crescando.engine.scalar.operators import (
     Operator,
     canonical,
@@ -26,7 +26,7 @@ from crescando.engine.scalar.operators import (
     to_common_type,
     to_number,
 )
-from crescando.engine.statement.functions import LOOKUP, Cause
+from crescando.engine.statement.functions import EAGER_COALESCE, LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import ColumnDef, DataType
 
@@ -37,7 +37,8 @@ Prepared = Callable[[Sequence[Any], Sequence[Any]], Any]
 """Evaluates an expression on one row and the parameters of one operation."""
 
 ACCEPTS_NULL = frozenset(
-    {"is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif", "greatest", "least", "row_hash"}
+    {"is_null", "is_true", "is_false", "is_unknown", "nullif", "greatest", "least", "row_hash"}
+    | {EAGER_COALESCE}
 )
 """Operators whose result need not be NULL where an argument is."""
 
@@ -76,7 +77,7 @@ def prepare_term(term: Term, column_index: Mapping[int, int]) -> Prepared:
     arguments = [prepare_term(argument, column_index) for argument in term.args]
     if term.op == "case":
         return _case(arguments, [argument.type for argument in term.args], term.type)
-    if term.op == "coalesce" and has_call(term.args):
+    if term.op == "coalesce":
         return _coalesce(term, arguments)
     return _strict(term, arguments)
 
@@ -154,15 +155,14 @@ def _junction(arguments: list[Prepared], *, dominant: bool) -> Prepared:
 
 
 def _coalesce(term: Apply, arguments: list[Prepared]) -> Prepared:
-    """Skip the arguments that call a function plug-in once an earlier one is not NULL."""
-    function, are_lazy = operator_for(term), [has_call([each]) for each in term.args]
+    branches = list(zip(arguments, (each.type for each in term.args), strict=True))
 
     def run(row: Sequence[Any], parameters: Sequence[Any]) -> Any:
-        values: list[Any] = []
-        for argument, is_lazy in zip(arguments, are_lazy, strict=True):
-            is_skipped = is_lazy and any(each is not None for each in values)
-            values.append(None if is_skipped else argument(row, parameters))
-        return smallest_cause(values) or function(*values)
+        for argument, source in branches:
+            value = argument(row, parameters)
+            if value is not None:
+                return value if type(value) is Cause else to_common_type(value, source, term.type)
+        return None
 
     return run
 

@@ -384,6 +384,9 @@ def _row_hash(op: str, types: Types) -> DataType:
     return DataType.INT64
 
 
+EAGER_COALESCE = "eager_coalesce"
+"""COALESCE that fails if any argument does, even an unneeded one. Only the replay of old logs uses it."""
+
 OPERATORS: dict[str, AllowedOperator] = {
     name: AllowedOperator(name, (least, most), typing)
     for names, least, most, typing in (
@@ -398,6 +401,7 @@ OPERATORS: dict[str, AllowedOperator] = {
         ("truediv", 2, 2, _true_division),
         ("neg", 1, 1, _negation),
         ("coalesce greatest least", 1, ARGUMENTS_MAX, _coalesce),
+        (EAGER_COALESCE, 1, ARGUMENTS_MAX, _coalesce),
         ("row_hash", 1, ARGUMENTS_MAX, _row_hash),
         ("nullif", 2, 2, _nullif),
         ("case", 3, ARGUMENTS_MAX, _case),

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from crescando.datatypes.arrays import array_type
 from crescando.engine.statement.functions import Cause
 from crescando.errors import ReadFailedError, RowsRejectedError
-from crescando.expressions.expression import Call, Expr, Literal, call, with_children
+from crescando.expressions.expression import Call, Expr, Literal, call
 from crescando.query.logical import plan
 from crescando.query.logical.writes import Assignment, Change
 from crescando.schema import DataType
@@ -54,15 +54,6 @@ def reporting(failure: Failure) -> Iterator[None]:
         raise failure.error from None
 
 
-def with_lazy_coalesce(term: Expr) -> Expr:
-    """Replace each COALESCE with CASE, since storage evaluates all its arguments."""
-    term = with_children(term, with_lazy_coalesce)
-    if not (isinstance(term, Call) and term.op == "coalesce" and len(term.args) > 1):
-        return term
-    *others, last = term.args
-    return Call("case", (*(x for each in others for x in (~each.is_null(), each)), last))
-
-
 def without_failed(change: Change, failures: Mapping[plan.Query, Failure]) -> Change:
     """Return a write in whose assignments and condition the subqueries that have failed are replaced."""
 
@@ -73,7 +64,7 @@ def without_failed(change: Change, failures: Mapping[plan.Query, Failure]) -> Ch
         return reference
 
     def converted(term: Expr) -> Expr:
-        return with_lazy_coalesce(plan.substituted(term, operand))
+        return plan.substituted(term, operand)
 
     assignments: list[Assignment] = []
     for columns, value in change.assignments:

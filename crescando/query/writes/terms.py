@@ -28,7 +28,7 @@ from crescando.query.logical.building import standalone
 from crescando.query.logical.writes import Assignment, Insert, Returning, Write, is_only_for_queries
 from crescando.query.typer.operators import GenericTyping
 from crescando.query.writes.conflict import Excluded
-from crescando.query.writes.failures import Failure, with_lazy_coalesce
+from crescando.query.writes.failures import Failure
 from crescando.query.writes.quantified import LeftOperand, quantified
 from crescando.query.writes.subqueries import subquery_keys
 from crescando.schema import ColumnDef, DataType
@@ -150,8 +150,7 @@ class RequestTerms(_Terms):
     def _converted(self, term: Expr, place: _Place) -> Expr:
         if self._results is not None:
             self._find_places(term, place)
-        converted = plan.substituted(term, self._replacement)
-        return with_lazy_coalesce(converted) if self.failure else converted
+        return plan.substituted(term, self._replacement)
 
     def _find_places(self, term: Expr, place: _Place) -> None:
         if isinstance(term, plan.Reference):
