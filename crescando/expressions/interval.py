@@ -27,6 +27,9 @@ UNITS = {
 }
 """For each unit, the operator that adds it and its length in that operator's steps."""
 
+STEP_US = {"add_months": 30.0 * DAY_US, "date_add": float(DAY_US), "add_micros": 1.0}
+"""The nominal length of each operator's step, in the order in which the parts of an interval are added."""
+
 _PART = re.compile(r"\s*+([-+]?\d{1,18}(?:\.\d{1,9})?)\s*+([A-Za-z]++)\s*+", re.ASCII)
 
 

@@ -10,6 +10,7 @@ from msgspec import Struct
 from crescando.errors import NotSupportedError, SqlError, counted
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import CLOCKS, Call, Expr, Literal, Ordering
+from crescando.query.bind.frames import classified
 from crescando.query.bind.refusals import routine_refusal, sequence_refusal
 from crescando.query.bind.scope import NameScope, find
 from crescando.query.bind.translate import StatementTranslator, is_constant_query, output_name
@@ -301,4 +302,4 @@ class ExpressionBinder(StatementTranslator):
     def _frame(self, node: Node) -> WindowFrame:
         ends = node.args["low"], node.args["high"]
         bounds = [(self.expression(each.this) if each.this else None, each.value.upper()) for each in ends]
-        return WindowFrame(node.value.upper(), bounds, node.text("exclude").upper())
+        return classified(WindowFrame(node.value.upper(), bounds, node.text("exclude").upper()))

@@ -14,13 +14,13 @@ from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.query.execute.analytic import Cancellation
+from crescando.query.execute.analytic.calendar_frames import has_calendar_frame
 from crescando.query.execute.analytic.compiler import CompiledQuery
 from crescando.query.execute.analytic.database import installed_database
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.query import run_interruptibly
 from crescando.query.execute.interpreter import DeclinedError, Interpreter, Steps, UnimplementedError
 from crescando.query.execute.interpreter.group_joins import group_join_of
-from crescando.query.execute.interpreter.range_frames import has_receding_bounds
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
@@ -139,12 +139,12 @@ def is_slow_in_duckdb(query: plan.Query, typing: Typing) -> bool:
     """Return whether the interpreter is worth reading whole tables again, although DuckDB could keep them.
 
     DuckDB calls back for the array of each row, and for each frame's sum of floats or numerics. It
-    computes the collation keys of all rows, and its frames can differ from PostgreSQL's.
+    computes the collation keys of all rows, and sorts twice for a frame that follows the calendar.
     """
     lists = (each for each in query.operands if isinstance(each, plan.Invocation) and each.name == "unnest")
     if any(walk.fields(each.arguments) for each in lists) or group_join_of(query):
         return True
-    if rarely_needed_keys(query) or any(map(has_receding_bounds, query.pipeline.calls)):
+    if rarely_needed_keys(query) or any(has_calendar_frame(each, typing) for each in query.pipeline.calls):
         return True
     sums = [each for each in query.pipeline.calls if each.window and each.signature.method == "sum"]
     return any(typing.call(each).result in (DataType.FLOAT64, VARDECIMAL) for each in sums)

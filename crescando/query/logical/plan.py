@@ -68,12 +68,29 @@ class Output(Struct, eq=False):
         return f"{self.name}@{id(self)}"
 
 
+_BOUNDS = "UNBOUNDED PRECEDING", "PRECEDING", "CURRENT ROW", "FOLLOWING", "UNBOUNDED FOLLOWING"
+
+
 class WindowFrame(NamedTuple):
     """The frame of a window. Each bound is an optional offset and its keywords."""
 
     unit: str
     bounds: Sequence[tuple[Expr | None, str]]
     exclusion: str
+    follows_calendar: bool = False
+    """Whether its offsets are the same for all rows, but have months or the days of a time zone.
+
+    A later row can then have an earlier bound: a month before both March 30, 23:00 and March 31, 01:00 is
+    February 28. As in PostgreSQL, such a frame never moves backward.
+    """
+    has_signed_offsets: bool = False
+    """Whether its offsets are the lengths of valid intervals in a time zone, which can be negative."""
+
+    @property
+    def has_valid_bounds(self) -> bool:
+        """Whether the keywords of its bounds are in a possible order."""
+        (_, start), (_, end) = self.bounds
+        return start in _BOUNDS[:-1] and end in _BOUNDS[max(_BOUNDS.index(start), 1) :]
 
 
 class Over(NamedTuple):

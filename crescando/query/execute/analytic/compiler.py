@@ -20,7 +20,9 @@ from crescando.engine.statement.functions import Cause
 from crescando.expressions.expression import Expr, Ordering
 from crescando.expressions.parameters import Value
 from crescando.query.execute.analytic import lateral, measuring, row_order
+from crescando.query.execute.analytic.calendar_frames import has_calendar_frame
 from crescando.query.execute.analytic.cancellation import Cancellation
+from crescando.query.execute.analytic.deferral import Deferral
 from crescando.query.execute.analytic.draws import is_random
 from crescando.query.execute.analytic.extracts import TableExtract
 from crescando.query.execute.analytic.fields import (
@@ -30,13 +32,17 @@ from crescando.query.execute.analytic.fields import (
     SortKey,
     order_by,
 )
+from crescando.query.execute.analytic.guards import has_window_guard
 from crescando.query.execute.analytic.row_order import Need
 from crescando.query.execute.analytic.scalars import CompileContext, ScalarCompiler
 from crescando.query.execute.analytic.tables import TableKey, table_extracts, table_key, used_columns
 from crescando.query.execute.analytic.terms import Bindings, bounded
+from crescando.query.execute.analytic.window_columns import WindowColumns
+from crescando.query.execute.analytic.window_input import WindowInput, group_items, own_aggregates
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import naming_errors, too_deep
 from crescando.query.logical.grouping import determined_fields
+from crescando.query.logical.laziness import has_subquery
 from crescando.query.logical.row_order import is_ordered, passes_order, sensitive_calls
 from crescando.query.logical.substitution import used_fields
 from crescando.query.logical.volatility import have_effects, subqueries_with_effects
@@ -90,7 +96,7 @@ class QueryCompiler:
     """Compiles one plan for one set of parameter values. If its views count as tables, it must not be run.
 
     `fragments` has the columns of the queries that storage runs. Their results are the first inputs.
-    For `uses_guards`, see `guards`, and for `earlier`, `Typing`.
+    With a `deferral`, it also uses `guards`. For `earlier`, see `Typing`.
     """
 
     def __init__(
@@ -99,13 +105,15 @@ class QueryCompiler:
         cancellation: Cancellation | None = None,
         fragments: Mapping[plan.Query, Sequence[TypedColumn]] | None = None,
         *,
-        uses_guards: bool = False,
+        deferral: Deferral | None = None,
         earlier: KeptTypes | None = None,
     ) -> None:
         self._cancellation = cancellation or Cancellation()
         self._typing = Typing(values, fragments, earlier)
         self.kept_types = self._typing.kept
-        self._context = CompileContext(self._typing, self._query, uses_guards=uses_guards)
+        self._context = CompileContext(
+            self._typing, self._query, Bindings(uses_guards=deferral is not None), deferral=deferral
+        )
         self._relations = (f"r{n}" for n in count())
         self._session: SystemSession | None = None
         self._recursion_depth = 0
@@ -300,11 +308,37 @@ class QueryCompiler:
         self._selects.append(query)
         source = self._joins(pipeline.source, input_need)
         self._selects.pop()
-        scalars, bindings = ScalarCompiler(self._context), self._context.bindings
-        scalars.names_lists = input_need is Need.KEYS and isinstance(pipeline.source, plan.OneRow)
+        scalars = ScalarCompiler(self._context)
         scalars.is_repeated = bool(query.outer or self._recursion_depth)
         if source.order:
             scalars.input_order = dict.fromkeys(sensitive_calls(query), source.order)
+        if self._needs_stages(query):
+            sql, fields, order = self._select_in_stages(query, source, scalars, need)
+        else:
+            scalars.names_lists = input_need is Need.KEYS and isinstance(pipeline.source, plan.OneRow)
+            sql, fields, order = self._single_select(query, source, scalars, need)
+        if scalars.has_checked_window_key:  # In all clauses, so that they still match GROUP BY.
+            sql = sql.replace(DUCKDB_FAILURE, _STABLE_FAILURE)
+        pairs = zip(fields, pipeline.outputs, strict=True) if query in self._context.effect_queries else ()
+        if effects := [field.sql for field, output in pairs if have_effects([output.term])]:
+            # DuckDB omits the calls of unused outputs. This condition uses them, and is always true.
+            used = f"length(CAST(hash({', '.join(effects)}) AS VARCHAR)) > 0"
+            return QuerySql(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
+        return QuerySql(sql, fields, order)
+
+    def _needs_stages(self, query: plan.Query) -> bool:
+        for key in query.pipeline.aggregate.terms() if query.pipeline.aggregate else ():
+            # `Bindings.grouped` cannot match such a key, because each copy of a subquery has other names.
+            if has_subquery(key) and self._typing.column(key).type.descriptor.canonical:
+                return True
+        if self._context.bindings.uses_guards and has_window_guard(query):
+            return True
+        return any(has_calendar_frame(each, self._typing) for each in query.pipeline.calls)
+
+    def _single_select(
+        self, query: plan.Query, source: FromItem, scalars: ScalarCompiler, need: Need
+    ) -> QuerySql:
+        pipeline, bindings = query.pipeline, self._context.bindings
         sql, fields = self._select_list(query, scalars)
         implied = _implied_order(query, source, scalars)
         sorted_by = implied if need is Need.SORTED or pipeline.sort or pipeline.limit else []
@@ -317,15 +351,50 @@ class QueryCompiler:
                 sql, fields = self._select_list(query, scalars)
                 rest = self._after_groups(query, scalars, sorted_by)
             hidden, order = self._hidden(self._exported_order(query, scalars, implied, need))
-        sql += hidden + rows + rest
-        if scalars.has_checked_window_key:  # In all clauses, so that they still match GROUP BY.
-            sql = sql.replace(DUCKDB_FAILURE, _STABLE_FAILURE)
-        pairs = zip(fields, pipeline.outputs, strict=True) if query in self._context.effect_queries else ()
-        if effects := [field.sql for field, output in pairs if have_effects([output.term])]:
-            # DuckDB omits the calls of unused outputs. This condition uses them, and is always true.
-            used = f"length(CAST(hash({', '.join(effects)}) AS VARCHAR)) > 0"
-            return QuerySql(f"SELECT * FROM ({sql}) WHERE {used}", fields, order=order)
-        return QuerySql(sql, fields, order)
+        return QuerySql(sql + hidden + rows + rest, fields, order)
+
+    def _select_in_stages(
+        self, query: plan.Query, source: FromItem, scalars: ScalarCompiler, need: Need
+    ) -> QuerySql:
+        """Compile the rows or groups as a subquery, so that `WindowColumns` can be added to them."""
+        lower = self._window_input(query, source, scalars)
+        scalars.window_columns = added = WindowColumns(lower.relation, self._column)
+        if source.order and not query.pipeline.aggregate:
+            keys = [each._replace(sql=lower.column(each.sql, "position")) for each in source.order]
+            scalars.input_order = dict.fromkeys(scalars.input_order, keys)
+            source = source._replace(order=keys)
+        with lower.reading(scalars):
+            sql, fields = self._select_list(query, scalars)
+            implied = _implied_order(query, source, scalars)
+            rest = _filter("QUALIFY", query.pipeline.window_filter, scalars) + self._tail(
+                query, scalars, implied
+            )
+            hidden, order = self._hidden(self._exported_order(query, scalars, implied, need))
+        rows = lower.query([sql, hidden, rest, *added.expressions()])
+        return QuerySql(f"{sql}{hidden} FROM {added.extended(rows)}{rest}", fields, order)
+
+    def _window_input(self, query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> WindowInput:
+        """Compile the clauses that precede the windows of a query."""
+        pipeline, bindings = query.pipeline, self._context.bindings
+        items, grouped = group_items(query), dict[str, str]()
+        keys = plan.group_keys(items)
+        scalars.select(pipeline.outputs, _constant_keys(query))  # Any clause can use their aliases.
+        scalars.outputs = values = [self._key_value(scalars, each) for each in keys]
+        clauses = self._rows(query, source, scalars)
+        if items:
+            clauses += f" GROUP BY {self._group(query, items, scalars, grouped)}"
+        with bindings.grouping(bindings.grouped | grouped):
+            if grouped:
+                scalars.select(pipeline.outputs, _constant_keys(query))
+            clauses += _filter("HAVING", pipeline.group_filter, scalars)
+            lower = WindowInput(self._context, next(self._relations), self._column, clauses)
+            for key, value in zip(keys, values, strict=True):
+                lower.add_key(key, value)
+            for call in own_aggregates(query):
+                lower.add_aggregate(call, scalars.value(plan.Reference(call, query.location)))
+            lower.add_fields(query)
+        scalars.unnested.clear()
+        return lower
 
     def _rows(self, query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> str:
         """Return the clauses FROM and WHERE."""
@@ -357,8 +426,8 @@ class QueryCompiler:
         return sql, fields
 
     def _after_groups(self, query: plan.Query, scalars: ScalarCompiler, implied: Sequence[SortKey]) -> str:
-        filters = {"HAVING": query.pipeline.group_filter, "QUALIFY": query.pipeline.window_filter}
-        sql = "".join(f" {word} {scalars.condition(x.condition)}" for word, x in filters.items() if x)
+        sql = _filter("HAVING", query.pipeline.group_filter, scalars)
+        sql += _filter("QUALIFY", query.pipeline.window_filter, scalars)
         return sql + self._tail(query, scalars, implied)
 
     def _key(self, scalars: ScalarCompiler, term: Expr) -> str:
@@ -454,7 +523,7 @@ class QueryCompiler:
     def _for_outer_rows(self, query: plan.Query) -> Iterator[None]:
         """With guards, restrict a lateral subquery to the keys of the outer rows; see `guards`."""
         fields = self._context.fields
-        used = walk.fields(query.outer) if self._context.uses_guards else ()
+        used = walk.fields(query.outer) if self._context.bindings.uses_guards else ()
         plain = {each: fields[each] for each in used}
         for each, value in plain.items():
             fields[each] = value._replace(sql=f"CASE WHEN {value.sql} IS NOT NULL THEN {value.sql} END")
@@ -547,6 +616,10 @@ class QueryCompiler:
         hidden, order = self._hidden(item.order)
         sql = f"(SELECT {outputs or 'TRUE'}{hidden} FROM {item.sql})"
         return self._aliased(sql, named, fields, order)
+
+
+def _filter(keyword: str, operator: plan.Filter | None, scalars: ScalarCompiler) -> str:
+    return f" {keyword} {scalars.condition(operator.condition)}" if operator else ""
 
 
 def _implied_order(query: plan.Query, source: FromItem, scalars: ScalarCompiler) -> list[SortKey]:

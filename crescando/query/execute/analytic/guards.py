@@ -22,6 +22,12 @@ def subquery_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Refe
     return {reference: guards or _for_outer_rows(reference) for reference, guards in found.items()}
 
 
+def has_window_guard(query: plan.Query) -> bool:
+    """Return whether a guard depends on a window function, which a subquery can read only as a column."""
+    guards = (x for term in query.terms() for each in _conditions(term, None).values() for x in each)
+    return any(isinstance(each, plan.Aggregation) and each.window for each in plan.operands(guards))
+
+
 def effect_guards(expression: Expr, row_filter: Expr | None) -> dict[plan.Reference, list[Expr]]:
     """Like `subquery_guards`, for correlated subqueries with effects. A guard would repeat any other."""
     return {

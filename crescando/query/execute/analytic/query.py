@@ -33,6 +33,7 @@ from crescando.protocol.requests import SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import CompiledQuery, QueryCompiler
 from crescando.query.execute.analytic.database import database
+from crescando.query.execute.analytic.deferral import Deferral
 from crescando.query.execute.analytic.extracts import (
     ExtractFetch,
     TableExtract,
@@ -99,16 +100,24 @@ def run_interruptibly(
 
 
 def _guarded_on_error(
-    use: Callable[[CompiledQuery], T], program: CompiledQuery, guarded: Callable[[], CompiledQuery]
+    use: Callable[[CompiledQuery], T],
+    program: CompiledQuery,
+    root: Query,
+    guarded: Callable[[Query, Deferral], CompiledQuery],
 ) -> T:
-    """Use a program. If a row fails, which a guard or limit might have excluded, use the one with guards."""
+    """Use a program. If a row fails, which a guard or limit might have excluded, use lazier ones."""
     try:
         return use(program)
     except ReadFailedError as error:
         if program.is_repeatable and (error.sqlstate or "").startswith(_ROW_ERRORS):
+            root, deferral = with_late_outputs(root), Deferral()
             with suppress(StatementError):  # DuckDB does not accept every guard inside a subquery.
-                if (second := guarded()).sql != program.sql:
-                    return use(second)
+                while (lazier := guarded(root, deferral)).sql != program.sql:
+                    try:
+                        return use(lazier)
+                    except ReadFailedError as later:
+                        if not deferral.restore(later):
+                            raise
         raise
 
 
@@ -213,9 +222,9 @@ class AnalyticQuery:
                 refreshing.result(seconds)
             return verified(dispatcher.catalog(), planned_for)
 
-        def guarded(programs: Programs) -> CompiledQuery:
-            compiler = QueryCompiler(values, cancellation, uses_guards=True)
-            return compiler.program(with_late_outputs(programs.root), programs.rewritten)
+        def guarded(programs: Programs, root: Query, deferral: Deferral) -> CompiledQuery:
+            compiler = QueryCompiler(values, cancellation, deferral=deferral)
+            return compiler.program(root, programs.rewritten)
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()
@@ -233,7 +242,7 @@ class AnalyticQuery:
                 self._programs = programs
             program = programs.get(values, cancellation)
             try:
-                return _guarded_on_error(use, program, partial(guarded, programs))
+                return _guarded_on_error(use, program, programs.root, partial(guarded, programs))
             except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:
                 known, catalog = catalog, current()
                 if catalog == known and not isinstance(error, SchemaChanged | TableChangedError):

@@ -19,16 +19,19 @@ from crescando.expressions.expression import (
     Ordering,
     references,
 )
-from crescando.expressions.interval import UNITS, parts_of, steps_of
+from crescando.expressions.interval import STEP_US, UNITS, parts_of, steps_of
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.analytic import lists, measuring, partition_sizes, routines
 from crescando.query.execute.analytic.aggregates import checked_sum, corrected, percentile_of, wide_sum
+from crescando.query.execute.analytic.calendar_frames import WindowChoice, has_calendar_frame, window_choices
+from crescando.query.execute.analytic.deferral import Deferral
 from crescando.query.execute.analytic.draws import Draws, is_random
 from crescando.query.execute.analytic.fields import CompiledField, QuerySql, SortKey, order_by
 from crescando.query.execute.analytic.guards import effect_guards, subquery_guards
 from crescando.query.execute.analytic.row_order import Need
 from crescando.query.execute.analytic.row_tests import row_test
 from crescando.query.execute.analytic.terms import Bindings, Callback, TermWriter, bounded, can_fail, sql_type
+from crescando.query.execute.analytic.window_columns import WindowColumns
 from crescando.query.logical import plan, walk
 from crescando.query.sequence_functions import (
     FUNCTIONS_KEY,
@@ -63,9 +66,11 @@ class CompileContext:
     draws: Draws = field(default_factory=Draws)
     fields: dict[plan.Field | plan.Output, CompiledField] = field(default_factory=dict)
     """The columns and outputs that have been compiled."""
+    precomputed: dict[plan.Operand, CompiledField] = field(default_factory=dict)
+    """The aggregates and group keys that are columns of a `WindowInput`."""
     effect_queries: set[plan.Query] = field(default_factory=set)
     """See `subqueries_with_effects`."""
-    uses_guards: bool = False
+    deferral: Deferral | None = None
     guards: dict[plan.Query, str] = field(default_factory=dict)
     """For each guarded subquery that is being compiled, the condition on the outer row."""
 
@@ -122,6 +127,8 @@ class ScalarCompiler:
         """Whether the query runs for each outer row or step of a recursion, with new partitions each time."""
         self.has_checked_window_key = False
         """Whether a key of a window checks for floating-point overflow."""
+        self.window_columns: WindowColumns | None = None
+        """Set if the query reads a `WindowInput`."""
         self._conjuncts: set[plan.Operand] = set()
         """The operands that are whole conjuncts of a condition."""
 
@@ -135,7 +142,8 @@ class ScalarCompiler:
         """
         self.outputs = []
         for each in outputs:
-            value = self.value(each.term)._replace(name=each.name)
+            value = self._context.precomputed.get(each) or self.value(each.term)
+            value = value._replace(name=each.name)
             if each in constant_keys:
                 value = value._replace(sql=f"coalesce({value.sql}, NULL)")
             self.outputs.append(value)
@@ -180,7 +188,7 @@ class ScalarCompiler:
     def _operands(self, term: Expr, row_filter: Expr | None = None) -> _Operands:
         """Compile the operands of an expression."""
         known: _Operands = {}
-        guards = subquery_guards(term, row_filter) if self._context.uses_guards else {}
+        guards = subquery_guards(term, row_filter) if self._context.bindings.uses_guards else {}
         if self._context.effect_queries and not guards:
             guards = effect_guards(term, row_filter)
 
@@ -206,7 +214,11 @@ class ScalarCompiler:
                 guard = f"CASE WHEN {sql} THEN {guard} END" if guard else sql
         if not guard:
             return self._operand(reference)
-        query = cast(plan.Subquery, reference.target).query
+        subquery = cast(plan.Subquery, reference.target)
+        if context.deferral and (replacement := context.deferral.replacement(subquery)):
+            result = self._typing.of(subquery)
+            return CompiledField.of(result, f"CAST({replacement} AS {sql_type(result.type)})")
+        query = subquery.query
         outer = {x.target: context.fields[x.target] for x in query.outer if isinstance(x.target, plan.Field)}
         for column, value in outer.items():
             masked = f"CASE WHEN {guard} THEN {context.grouped(value).sql} END"
@@ -222,9 +234,15 @@ class ScalarCompiler:
         match target := reference.target:
             case plan.Field() | plan.Output():
                 value = context.fields[target]
+            case plan.Aggregation() if target in context.precomputed:
+                value = context.precomputed[target]
+            case plan.Aggregation(window=plan.Over() as window):
+                value = self._window_call(target, window)
+                if self.window_columns and context.bindings.uses_guards:
+                    value = value._replace(sql=self.window_columns.result(value.sql))
             case plan.Aggregation():
                 fraction = self._group_fraction(target)
-                with context.bindings.grouping(context.bindings.grouped if target.window else {}):
+                with context.bindings.grouping({}):
                     value = self._call(target, fraction)
             case plan.Subquery():
                 value = self._quantified(target) if target.tested else self._subquery(target)
@@ -282,11 +300,12 @@ class ScalarCompiler:
             return self._context.grouped(inputs[0])
         # The copies of one sequence call are separate operands, but must draw once.
         distinct = {(each.name, each.sql): each for each in inputs}
+        volatile = [n for n, each in enumerate(inputs) if is_random(each.sql)]
 
         def write(written: list[str]) -> str:
             known = dict(zip(distinct, written, strict=True))
             columns = [known[each.name, each.sql] for each in inputs]
-            return TermWriter(self._context.bindings, columns, typed.constants).write(typed.term)
+            return TermWriter(self._context.bindings, columns, typed.constants, volatile).write(typed.term)
 
         return CompiledField.of(typed.column, self._context.draws.written(distinct.values(), write))
 
@@ -305,6 +324,8 @@ class ScalarCompiler:
         """Compile IN, ANY or ALL."""
         operator, operands = subquery.form, subquery.tested
         values = list(map(self.value, operands))
+        if guard := self._context.guards.get(subquery.query):
+            values = [each._replace(sql=f"CASE WHEN {guard} THEN {each.sql} END") for each in values]
         query = self._context.query(subquery.query, Need.NOTHING)
         left, kinds = [], []
         for value, (own, other) in zip(values, self._typing.comparison(subquery), strict=True):
@@ -328,12 +349,28 @@ class ScalarCompiler:
         """Compile the fraction of a percentile, unless it is constant. It is evaluated once per group."""
         if aggregate.signature.method != "percentile" or not plan.operands(aggregate.arguments[1:]):
             return ""
-        if aggregate.window or aggregate.is_distinct:  # DuckDB refuses these.
+        if aggregate.is_distinct:  # DuckDB refuses this.
             return ""
         fraction = self._context.coerced(self.value(aggregate.arguments[1]), _FLOAT)
         return self._context.bindings.call(Callback("percentile_fraction", (_FLOAT,), _FLOAT), [fraction])
 
-    def _call(self, aggregate: plan.Aggregation, fraction: str) -> CompiledField:
+    def _window_call(self, call: plan.Aggregation, window: plan.Over) -> CompiledField:
+        if not (self.window_columns and has_calendar_frame(call, self._typing)):
+            return self._call(call, over=self._window(window, order_by(self.input_order.get(call, ()))))
+        choices = self._calendar_windows(self.window_columns, window)
+        if len(choices) == 1:
+            return self._call(call, over=choices[0].window)
+        values = [self._call(call, over=each.window, is_copy=True) for each in choices]
+        branches = (f"WHEN {x.condition} THEN {y.sql}" for x, y in zip(choices, values, strict=True))
+        return values[0]._replace(sql=bounded(f"CASE {' '.join(branches)} END"))
+
+    def _shared(self, sql: str) -> str:
+        """Make the copies of a window function evaluate a volatile argument only once."""
+        return self.window_columns.input(sql) if self.window_columns and is_random(sql) else sql
+
+    def _call(
+        self, aggregate: plan.Aggregation, fraction: str = "", *, over: str = "", is_copy: bool = False
+    ) -> CompiledField:
         """Compile an aggregate or window function with its clauses. For `fraction`, see `_group_fraction`."""
         name, is_distinct, within, guard = aggregate.name, aggregate.is_distinct, aggregate.within, ""
         if aggregate.filter is not None:
@@ -341,6 +378,8 @@ class ScalarCompiler:
             guard = self._written(typed, self._operands(aggregate.filter)).sql
         _, kinds, result = self._typing.call(aggregate)
         args = self._arguments(aggregate, guard)
+        if is_copy:
+            guard, args = self._shared(guard), list(map(self._shared, args))
         signature, canonical = aggregate.signature, self._context.bindings.key
         if fraction and signature.is_ordered_set:
             order = self.order(within, lambda _: canonical(args[0], result))
@@ -369,7 +408,7 @@ class ScalarCompiler:
         row_filter = self._measuring_filter(aggregate, args, kinds, guard) or guard
         tail += row_filter and f" FILTER (WHERE {row_filter})"
         if aggregate.window:
-            tail += f" OVER ({self._window(aggregate.window, implied)})"
+            tail += f" OVER ({over})"
         if name == "array_agg":
             # DuckDB refuses DISTINCT with other sort keys; the callback then removes the duplicates.
             keys = [sort_key(each.term) for each in aggregate.order] or args
@@ -454,6 +493,32 @@ class ScalarCompiler:
         self.has_checked_window_key |= DUCKDB_FAILURE in sql
         return sql + implied_order + (self._frame(frame, key is not None) if frame else "")
 
+    def _calendar_windows(self, columns: WindowColumns, window: plan.Over) -> list[WindowChoice]:
+        frame = cast(plan.WindowFrame, window.frame)
+        offsets = [offset for offset, _ in frame.bounds]
+        has_mixed_signs = any(self._may_mix_signs(each) for each in offsets if each is not None)
+        return window_choices(
+            columns,
+            list(map(self._window_key, window.partition)),
+            self.sort_keys(window.order)[0],
+            frame,
+            [None if each is None else self._calendar_offset(each, frame) for each in offsets],
+            may_cross=frame.has_signed_offsets or has_mixed_signs,
+        )
+
+    def _may_mix_signs(self, interval: Expr) -> bool:
+        amounts = [constant_of(amount, self._typing.values) for _, amount in parts_of(interval)]
+        return len(amounts) > 1 and not all(isinstance(each, int) and each >= 0 for each in amounts)
+
+    def _calendar_offset(self, offset: Expr, frame: plan.WindowFrame) -> str:
+        """Compile an interval, whose nominal length must be neither NULL nor negative."""
+        sql = self._offset(offset, is_decimal=False)
+        if frame.has_signed_offsets:
+            return sql
+        length = " + ".join(f"CAST({n} AS DOUBLE) * {STEP_US[op]}" for op, n in self._steps(offset))
+        check = self._context.bindings.call(Callback("is_frame_size", (_FLOAT,), _BOOL), [length])
+        return f"(CASE WHEN {check} THEN {sql} END)"
+
     def _window_key(self, term: Expr) -> str:
         """Like `key`. DuckDB would restore a float column from its key, in which -0 has become 0."""
         sql = self.key(term)
@@ -479,15 +544,21 @@ class ScalarCompiler:
             if isinstance(constant, float):
                 expression = Literal(compared(DataType.decimal(DIGITS_MAX), constant))
             return self._plain_offset(expression, is_decimal)
+        parts = [f"{_INTERVALS[op]}({n})" for op, n in self._steps(expression)]
+        return f"({' + '.join(parts)})" if parts else self._plain_offset(expression, is_decimal)
+
+    def _steps(self, interval: Expr) -> list[tuple[str, str]]:
+        """Return the operator that adds each part of an interval, and the SQL of its number of steps."""
         parts = []
-        for unit, amount in parts_of(expression):
+        for unit, amount in parts_of(interval):
             op, factor = UNITS[unit]
-            if isinstance(amount, Call) and (computed := self.value(amount * factor)).type.is_integer:
-                parts.append(f"{_INTERVALS[op]}({computed.sql})")
+            is_computed = isinstance(amount, Call | plan.Reference)
+            if is_computed and (computed := self.value(amount * factor)).type.is_integer:
+                parts.append((op, computed.sql))
                 continue
             steps = steps_of(factor, unit, cast(Constant, constant_of(amount, self._typing.values)))
-            parts.append(f"{_INTERVALS[op]}({self._context.bindings.constant(_INT, steps)})")
-        return f"({' + '.join(parts)})" if parts else self._plain_offset(expression, is_decimal)
+            parts.append((op, self._context.bindings.constant(_INT, steps)))
+        return parts
 
     def _plain_offset(self, expression: Expr, is_decimal: bool) -> str:
         """Compile an offset. A number that all rows share must not be NULL, which DuckDB takes for zero."""

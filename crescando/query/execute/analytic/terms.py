@@ -21,6 +21,7 @@ from crescando.engine.expressions.wide_scalars import KEY_MAX, KEY_SCALE
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.engine.validate import columns_of
 from crescando.errors import StatementError
 from crescando.query.execute.analytic.lists import LIST_INPUTS
 from crescando.query.execute.analytic.measuring import marked
@@ -38,6 +39,9 @@ LIST_MAX = 32
 
 _JUNCTION_MAX = 128
 """A longer AND or OR is hidden from DuckDB's optimizer, which takes quadratic time for its operands."""
+
+_REPEATED_MAX = 512
+"""COALESCE repeats a longer argument only after an error, because nesting multiplies the copies."""
 
 _DIGESTS = "md5", "bytes_md5"
 """The native functions that return a string without copying their operands."""
@@ -120,7 +124,9 @@ def _is_constant(term: Term) -> bool:
 class Bindings:
     """The parameters and callbacks that a statement's SQL refers to."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, uses_guards: bool = False) -> None:
+        self.uses_guards = uses_guards
+        """Whether to prevent the errors of unneeded operands even where that is expensive; see `guards`."""
         self.values: dict[str, Any] = {}
         self.callbacks: set[Callback] = set()
         self.routines: dict[Routine, RoutineCall] = {}
@@ -208,12 +214,18 @@ def _bound(kind: DataType, stored: Any) -> Any:
 
 
 class TermWriter:
-    """Writes the terms of one binder, given the SQL of its columns and the values of its parameters."""
+    """Writes the terms of one binder, given the SQL of its columns and the values of its parameters.
 
-    def __init__(self, bindings: Bindings, columns: Sequence[str], stored: Sequence[Any]) -> None:
+    `volatile` has the positions of the columns whose SQL has another value each time it is evaluated.
+    """
+
+    def __init__(
+        self, bindings: Bindings, columns: Sequence[str], stored: Sequence[Any], volatile: Iterable[int] = ()
+    ) -> None:
         self._bindings = bindings
         self._columns = columns
         self._stored = stored
+        self._volatile = set(volatile)
 
     def write(self, term: Term, target: DataType | None = None) -> str:
         """Return a term's SQL, widened to `target` if given."""
@@ -269,7 +281,7 @@ class TermWriter:
 
         def chosen(values: list[str]) -> str:
             if term.op != "case":
-                return f"coalesce({', '.join(values)})"
+                return self._coalesce(term, values)
             pairs = zip(term.args[:-1:2], values, strict=False)
             return (
                 f"CASE {' '.join(f'WHEN {self.write(p)} THEN {x}' for p, x in pairs)} ELSE {values[-1]} END"
@@ -298,9 +310,10 @@ class TermWriter:
         if op in ("greatest", "least"):
             choices = [self.write(arg, kind) for arg in args]
             return marked(lambda operands: f"{op}({', '.join(operands)})", choices, [kind] * len(args))
-        if op in ("coalesce", "neg"):
-            listed = ", ".join(self.write(arg, kind) for arg in args)
-            return f"(- {listed})" if op == "neg" else f"{op}({listed})"
+        if op == "neg":
+            return f"(- {self.write(args[0], kind)})"
+        if op == "coalesce":
+            return self._coalesce(term, [self.write(arg, kind) for arg in args])
         if op == "case":
             pairs = zip(args[:-1:2], args[1::2], strict=True)
             branches = " ".join(f"WHEN {self.write(p)} THEN {self.write(x, kind)}" for p, x in pairs)
@@ -326,6 +339,25 @@ class TermWriter:
         if kind.is_textual and op not in _DIGESTS:
             return marked(call, written, [arg.type for arg in args])
         return call(written)
+
+    def _coalesce(self, term: Apply, values: Sequence[str]) -> str:
+        """Write COALESCE, given the SQL of its arguments.
+
+        DuckDB computes a repeated subexpression in advance for all rows, unless it is in a branch of CASE.
+        The later arguments therefore get a CASE, whose condition is redundant but must not be constant.
+        """
+        first = next((n for n, each in enumerate(term.args) if not _is_constant(each)), 0)
+        needed, later = values[: first + 1], values[first + 1 :]
+        if self._bindings.uses_guards:
+            is_guarded = not all(isinstance(each, Parameter) for each in term.args[first + 1 :])
+        else:
+            is_cheap = len(values[first]) <= _REPEATED_MAX and "SELECT " not in values[first]
+            is_guarded = is_cheap and any(map(can_fail, term.args[first + 1 :]))
+        if is_guarded:
+            is_stable = self._volatile.isdisjoint(columns_of(term.args[first]))
+            condition = f"({values[first]}) IS NULL" if is_stable else "random() >= 0"
+            later = [f"CASE WHEN {condition} THEN coalesce({', '.join(later)}) END"]
+        return f"coalesce({', '.join([*needed, *later])})"
 
     def _arithmetic(self, term: Apply) -> str | None:
         op, args, kind = term.op, term.args, term.type
@@ -405,6 +437,10 @@ class TermWriter:
         tested, listed = term.args
         assert isinstance(listed, Parameter)
         sql, values = self.write(tested, listed.type), self._stored[listed.index]
+        if values and self._bindings.uses_guards and can_fail(tested):
+            # DuckDB runs IN as a join, which evaluates the operand even in a branch that is not taken.
+            found = f"list_contains({self._bindings.constant(listed.type, values)}, {sql})"
+            return f"({found} OR NULL)" if None in values else found
         if not 0 < len(values) <= LIST_MAX:
             return f"({sql} IN (SELECT unnest({self._bindings.constant(listed.type, values)})))"
         return f"({sql} IN ({', '.join(self._bindings.constant(listed.type, each) for each in values)}))"

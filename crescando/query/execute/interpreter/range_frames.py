@@ -8,7 +8,7 @@ from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 from crescando.expressions.expression import Call, Expr
-from crescando.expressions.interval import DAY_US, UNITS, parts_of
+from crescando.expressions.interval import STEP_US, UNITS, parts_of
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.vectors import (
@@ -18,26 +18,11 @@ from crescando.query.execute.interpreter.vectors import (
     applied,
     converted,
 )
-from crescando.query.logical import plan, walk
 from crescando.schema import DataType
-
-_TIME_STEPS = {"add_months": 30.0 * DAY_US, "date_add": float(DAY_US), "add_micros": 1.0}
-"""The nominal microseconds of each part of an interval, in the order in which the parts are added."""
-
-
-def has_receding_bounds(call: plan.Aggregation) -> bool:
-    """Return whether a later row can have an earlier bound, because the length of its offset varies.
-
-    A month before both March 30, 23:00 and March 31, 01:00 is February 28. PostgreSQL never moves a frame
-    backward, whereas DuckDB does.
-    """
-    bounds = call.window.frame.bounds if call.window and call.window.frame else ()
-    parts = [part for offset, _ in bounds if offset is not None for part in parts_of(offset)]
-    return any(UNITS[unit][0] == "add_months" or walk.fields([amount]) for unit, amount in parts)
 
 
 def key_and_bound(
-    expressions: Expressions, key: Value, offset: Expr, rows: VectorRows, *, is_added: bool
+    expressions: Expressions, key: Value, offset: Expr, rows: VectorRows, *, is_added: bool, is_signed: bool
 ) -> tuple[Value, Value]:
     """Return a sort key, and that key plus or minus an offset, in one type. A NULL key has a NULL bound."""
     n_rows = rows.n_rows
@@ -45,9 +30,9 @@ def key_and_bound(
         key = converted(key, DataType.TIMESTAMP_NTZ, n_rows)
     if key.type.is_timestamp:
         bound, steps = key, _interval_steps(expressions, offset, rows)
-        if np.any(sum(amounts * _TIME_STEPS[op] for op, amounts in steps.items()) < 0):
+        if not is_signed and np.any(sum(amounts * STEP_US[op] for op, amounts in steps.items()) < 0):
             raise DeclinedError
-        for op in _TIME_STEPS:
+        for op in STEP_US:
             if op in steps:
                 amount = Value(DataType.INT64, steps[op] if is_added else -steps[op])
                 bound = applied(op, key.type, [bound, amount], n_rows)
@@ -83,7 +68,7 @@ def _size(expressions: Expressions, term: Expr, rows: VectorRows) -> Value:
 
 
 def _interval_steps(expressions: Expressions, offset: Expr, rows: VectorRows) -> dict[str, I64]:
-    """Return the amount for each of `_TIME_STEPS` in a sum of intervals."""
+    """Return the amount for each of `STEP_US` in a sum of intervals."""
     match offset:
         case Call(op="+", args=(a, b)):
             first, second = (_interval_steps(expressions, each, rows) for each in (a, b))

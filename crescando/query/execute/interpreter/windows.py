@@ -28,8 +28,6 @@ from crescando.query.logical import plan, walk
 from crescando.schema import DataType
 from crescando.sql.aggregates import SIGNATURES
 
-_BOUNDS = "UNBOUNDED PRECEDING", "PRECEDING", "CURRENT ROW", "FOLLOWING", "UNBOUNDED FOLLOWING"
-
 _Side = Literal["left", "right"]
 
 
@@ -130,30 +128,29 @@ class _Window:
 
     def _frames_of(self, frame: plan.WindowFrame) -> Ranges:
         (first, start), (last, end) = frame.bounds
-        is_valid = start in _BOUNDS[:-1] and end in _BOUNDS[max(_BOUNDS.index(start), 1) :]
-        if frame.exclusion or not is_valid or (frame.unit == "GROUPS" and not self._over.order):
+        if frame.exclusion or not frame.has_valid_bounds or (frame.unit == "GROUPS" and not self._over.order):
             raise UnimplementedError
         starts, stops = (
-            self._edges(frame.unit, first, start, "left"),
-            self._edges(frame.unit, last, end, "right"),
+            self._edges(frame, first, start, "left"),
+            self._edges(frame, last, end, "right"),
         )
         return Ranges(self.order, starts, np.maximum(stops, starts))
 
-    def _edges(self, unit: str, offset: Expr | None, bound: str, side: _Side) -> I64:
+    def _edges(self, frame: plan.WindowFrame, offset: Expr | None, bound: str, side: _Side) -> I64:
         """Return the position on the left of each frame's first row, or on the right of its last one."""
         partitions, sign = self._partitions, -1 if bound.endswith("PRECEDING") else 1
         if bound.startswith("UNBOUNDED"):
             return partitions.starts if sign < 0 else partitions.stops
-        if unit == "RANGE" and offset is not None:
-            return self._range_edges(offset, side, is_following=sign > 0)
+        if frame.unit == "RANGE" and offset is not None:
+            return self._range_edges(frame, offset, side, is_following=sign > 0)
         distance = 0 if offset is None else sign * self._expressions.row_count(offset)
-        if unit == "ROWS":
+        if frame.unit == "ROWS":
             edges = self._places + (distance + 1 if side == "right" else distance)
         else:
             edges = self._ranks.searchsorted(self._ranks + distance, side)
         return np.clip(edges, partitions.starts, partitions.stops)
 
-    def _range_edges(self, offset: Expr, side: _Side, *, is_following: bool) -> I64:
+    def _range_edges(self, frame: plan.WindowFrame, offset: Expr, side: _Side, *, is_following: bool) -> I64:
         """Rank the bounds together with the sort keys, so that one search serves all partitions."""
         if len(self._over.order) != 1:
             raise UnimplementedError
@@ -161,12 +158,14 @@ class _Window:
         if not n_rows:
             raise DeclinedError  # An invalid offset is an error even without rows.
         key, is_added = self._expressions.value(order.term, rows), is_following != order.is_descending
-        values = key_and_bound(self._expressions, key, offset, rows, is_added=is_added)
+        values = key_and_bound(
+            self._expressions, key, offset, rows, is_added=is_added, is_signed=frame.has_signed_offsets
+        )
         both = concatenated([each.take(self.order) for each in values], [n_rows, n_rows])
         keys = keys_of(both, is_descending=order.is_descending, are_nulls_first=order.are_nulls_first)
         _, ranks = numbered([np.tile(self._partitions.starts, 2), *keys], 2 * n_rows)
-        # A frame never moves backward; see `has_receding_bounds`.
-        return np.maximum.accumulate(ranks[:n_rows].searchsorted(ranks[n_rows:], side))
+        edges = ranks[:n_rows].searchsorted(ranks[n_rows:], side)
+        return np.maximum.accumulate(edges) if frame.follows_calendar else edges
 
 
 def _identity(over: plan.Over) -> Hashable:

@@ -250,5 +250,8 @@ def _distance(key: Value, amount: Node, *, is_later: bool) -> Node:
     """Return the microseconds from a row to its frame's bound, since a day can have 23 or 25 hours."""
     step = amount if is_later else function("negate_interval", amount)
     micros = function("shift_length", key.node, step, session_zone().node)
-    # An offset must not be NULL, even if the key is.
-    return function("greatest", micros if is_later else Node("neg", this=micros), literal(0))
+    found = parts(amount, merges_days=False)
+    is_positive = found is not None and all(x.key == "literal" and x.value >= 0 for x in found if x)
+    # An offset must not be NULL, even if the key is. `query.bind.frames` recognizes both forms.
+    length = micros if is_later else Node("neg", this=micros)
+    return function("greatest" if is_positive else "coalesce", length, literal(0))
