@@ -2,7 +2,8 @@
 
 These types refer to no engine, routing or wire type, so those can change without changing stored data.
 Changing a field, a tag or the meaning of an operator requires a new `VERSION`, a reader for the old one
-and a fixture in ``tests/durability/stores``.
+and a fixture in ``tests/durability/stores``. Readers skip unknown last fields, so adding one that does not
+affect replay needs neither.
 """
 
 from __future__ import annotations
@@ -379,11 +380,19 @@ class CounterChange(Struct, frozen=True, array_like=True, tag=4):
 Entry = Write | Chunk | Change | CounterChange
 
 
+class Progress(Struct, frozen=True, array_like=True):
+    """States that a log has its writes up to `position`, and all chunks of the open `complete_loads`."""
+
+    position: int
+    complete_loads: tuple[str, ...]
+
+
 class Record(Struct, frozen=True, array_like=True):
     """One group commit."""
 
     statements: list[Statement]
     entries: list[Entry]
+    progress: Progress | None = None
 
 
 class OpenLoad(Struct, frozen=True):
@@ -415,3 +424,5 @@ class Manifest(Struct, frozen=True):
     ranges: Ranges
     loads: tuple[OpenLoad, ...] = ()
     files: tuple[File, ...] = ()
+    complete_loads: tuple[str, ...] | None = None
+    """As in `Progress`; None if the writer does not log that."""

@@ -25,7 +25,15 @@ from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publi
 from crescando.engine.statement.operations import Entry, singles
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.roles.storage.bulk.migration_worker import TimeBudget, writes_of
-from crescando.roles.storage.persistence import Checkpoint, JournalStatus, JournalStep, LogConfig, Trim
+from crescando.roles.storage.persistence import (
+    Checkpoint,
+    Deferred,
+    JournalStatus,
+    JournalStep,
+    LogConfig,
+    Trim,
+)
+from crescando.routing.control import HaveLoad
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
 from crescando.scopes import merged
@@ -60,6 +68,8 @@ class DiskJournal:
         self._schemas: tuple[TableSchema, ...] = ()  # The catalog's tables, from which `_state` was made.
         self._keeps: Scope = ()  # The ranges whose writes this process receives.
         self._position = -1
+        self._complete_loads: tuple[str, ...] = ()
+        self._is_progress_due = False
         self._record = stored.Record([], [])
         self._shapes: dict[int, tuple[int, Shape]] = {}  # Index in `_record`, by ``id(shape)``.
         self._statements: dict[int, tuple[Shape, stored.Statement]] = {}
@@ -85,7 +95,7 @@ class DiskJournal:
         source, target = checkpoint_path(folder, old.number), checkpoint_path(self._folder, 1)
         for file in old.files:
             self._disk.link(f"{source}/{file.name}", f"{target}/{file.name}")
-        manifest = replace(old, number=1, position=position, state=self._state)
+        manifest = replace(old, number=1, position=position, state=self._state, complete_loads=())
         write_manifest(self._disk, self._folder, manifest)
         self._completed(manifest)
 
@@ -93,6 +103,9 @@ class DiskJournal:
         if isinstance(step, LogConfig):
             self._log_config(step)
             self.record(step.writes, ())
+        elif isinstance(step, Deferred) and isinstance(step.message, HaveLoad):
+            self._complete_loads += (str(step.message.load),)
+            self._is_progress_due = True
         elif isinstance(step, Checkpoint):
             self._flush()
             self._log.roll()
@@ -169,7 +182,7 @@ class DiskJournal:
     def _log_config(self, step: LogConfig) -> None:
         state, keeps = state_of(step.config, self._stored_tables(step.config)), step.config.wanted(self._me)
         if self._manifest is None:  # This process has just joined and holds nothing.
-            self._manifest = stored.Manifest(1, step.position, state, ())
+            self._manifest = stored.Manifest(1, step.position, state, (), complete_loads=())
             write_manifest(self._disk, self._folder, self._manifest)
         elif step.loads or (state, keeps) != (self._state, self._keeps):
             old = set(self._state.counters)
@@ -181,6 +194,10 @@ class DiskJournal:
             )
         self._state, self._keeps, self._position = state, keeps, step.position
         self._schemas = step.config.tables
+        self._is_progress_due |= step.is_sync
+        if self._complete_loads:
+            open_loads = {str(load.id) for load in step.config.loads.open}
+            self._complete_loads = tuple(load for load in self._complete_loads if load in open_loads)
 
     def _stored_tables(self, config: StoreConfig) -> tuple[stored.Table, ...]:
         """Convert the definitions that have changed; the others keep their identity."""
@@ -192,18 +209,26 @@ class DiskJournal:
 
     def _flush(self) -> int:
         record = self._record
-        if not record.entries:
+        if not (record.entries or self._is_progress_due):
             return 0
         self._record, self._shapes = stored.Record([], []), {}
         # A chunk whose bytes arrived late has an earlier position than its neighbours.
-        self._position = max(self._position, *map(_POSITION, record.entries))
-        n_bytes = self._log.append(record, sync=self._settings.sync == "fsync")
+        self._position = max((self._position, *map(_POSITION, record.entries)))
+        if self._is_progress_due:
+            self._is_progress_due = False
+            record = replace(record, progress=stored.Progress(self._position, self._complete_loads))
+        # Other processes act on the progress, so it is durable under either setting.
+        n_bytes = self._log.append(record, sync=self._settings.sync == "fsync" or record.progress is not None)
+        if not record.entries:
+            return 0  # Otherwise each checkpoint would cause another one.
         self._logged_bytes += n_bytes
         return n_bytes
 
     def _begin_checkpoint(self, engine: Engine, held: Scope) -> Iterator[None]:
         """Take a checkpoint's snapshot, and return the steps that write it."""
-        manifest = stored.Manifest(self._log.number, self._position, self._state, merged(held))
+        manifest = stored.Manifest(
+            self._log.number, self._position, self._state, merged(held), complete_loads=self._complete_loads
+        )
         self._logged_bytes, self._replay_s = 0, 0.0
         self._staged_bytes.clear()
         writer = CheckpointWriter(self._disk, self._folder, manifest)

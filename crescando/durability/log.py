@@ -19,8 +19,9 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from crescando.durability.disk import Disk, ReadableDisk, damaged
+from crescando.durability.disk import Disk, ReadableDisk
 from crescando.durability.format import Change, Entry, Record, Table
+from crescando.errors import DiskError
 
 SEGMENT_BYTES = 16 << 20
 """A segment is read into memory whole, so it ends at about this size."""
@@ -71,7 +72,7 @@ class _Definitions:
 
 def _converted(record: Record, convert: Callable[[Entry], Entry]) -> Record:
     has_change = Change in map(type, record.entries)
-    return Record(record.statements, list(map(convert, record.entries))) if has_change else record
+    return replace(record, entries=list(map(convert, record.entries))) if has_change else record
 
 
 class LogWriter:
@@ -112,17 +113,57 @@ class LogWriter:
         self._size += len(frame)
 
 
+class DamagedLogError(DiskError):
+    """A log segment is missing or corrupt."""
+
+
+class Segment:
+    """One file of a log. Iteration yields the records before `end`, the offset of the first other frame.
+
+    `is_closed` means that the log continues in the next segment. An invalid frame makes the segment corrupt
+    if a valid one follows, and torn otherwise.
+    """
+
+    def __init__(self, source: ReadableDisk, folder: str, number: int) -> None:
+        self.number, self.path = number, segment_path(folder, number)
+        self._data = data = source.read(self.path)
+        self.end = 0
+        while payload := _payload(data, self.end):
+            self.end += _HEADER.size + len(payload)
+        self.is_empty = not data
+        self.is_closed = payload is not None
+        self.is_corrupt = not self.is_closed and next(self._payloads_from(self.end), None) is not None
+        self.is_torn = self.end < len(data) and not (self.is_closed or self.is_corrupt)
+
+    def __iter__(self) -> Iterator[Record]:
+        data, offset, definitions = memoryview(self._data), 0, _Definitions()
+        while offset < self.end:
+            _, length, _, _ = _HEADER.unpack_from(data, offset)
+            offset += _HEADER.size + length
+            yield _converted(_DECODER.decode(data[offset - length : offset]), definitions.restored)
+
+    def valid_records(self) -> Iterator[Record]:
+        """Yield all valid records, even after an invalid one, without their unchanged table definitions."""
+        return (_DECODER.decode(payload) for payload in self._payloads_from(0) if payload)
+
+    def _payloads_from(self, offset: int) -> Iterator[memoryview]:
+        for found in re.compile(_MAGIC).finditer(self._data, offset):
+            if (payload := _payload(self._data, found.start())) is not None:
+                yield payload
+
+
 class LogReader:
-    """Iterates over the records from one segment on; afterwards `torn` describes a torn tail, if any.
+    """Iterates over the records from one segment on; afterwards `last` is the segment in which they end.
 
     Raises
     ------
-    DiskError
+    DamagedLogError
         If a segment is missing or corrupt.
     """
 
+    last: Segment
+
     def __init__(self, source: ReadableDisk, folder: str, first: int) -> None:
-        self.torn = ""
         self._source = source
         self._folder = folder
         self._first = first
@@ -131,22 +172,18 @@ class LogReader:
         source, number = self._source, self._first
         present = segments(source, self._folder)
         while True:
-            path = segment_path(self._folder, number)
+            path = source.describe(segment_path(self._folder, number))
             if number not in present:
-                raise damaged(source, path, "this log segment is missing")
-            data, offset, definitions = source.read(path), 0, _Definitions()
-            while payload := _payload(data, offset):
-                yield _converted(_DECODER.decode(payload), definitions.restored)
-                offset += _HEADER.size + len(payload)
-            if payload is None:
+                raise DamagedLogError(path, "this log segment is missing")
+            self.last = Segment(source, self._folder, number)
+            yield from self.last
+            if not self.last.is_closed:
                 break
             number += 1
+        # A crash while the log rolls over leaves an empty segment after the last one.
         later = (source.read(segment_path(self._folder, each)) for each in present if each > number)
-        starts = (found.start() for found in re.compile(_MAGIC).finditer(data, offset + 1))
-        if any(later) or any(_payload(data, start) is not None for start in starts):
-            raise damaged(source, path, f"the log is corrupt at offset {offset}")
-        if offset < len(data):
-            self.torn = f"{source.describe(path)}: discarding an incomplete record at offset {offset}"
+        if self.last.is_corrupt or any(later):
+            raise DamagedLogError(path, f"the log is corrupt at offset {self.last.end}")
 
 
 def _payload(data: bytes, offset: int) -> memoryview | None:

@@ -1,24 +1,31 @@
 """Rebuild any key range from the files that the storage processes wrote in one generation (`directory`).
 
-An operation is recovered if any process logged it. A range is restored from one replica's checkpoint and
-log, followed by the later operations in the other logs. A write that spans ranges is thus applied to
-all of them or none, even if the crash came before every owner had logged it. Recovery only reads.
+An operation is recovered if any process logged it. A range is restored from the checkpoint and log of its
+most advanced replica, followed by the later operations in the other logs. A write that spans ranges is thus
+applied to all of them or none, even if the crash came before every owner had logged it.
+
+Invariants:
+
+- A replica is used only if the other logs continue it without a gap (`gaps`).
+- The rows of a range do not depend on the process that restores it.
+- Recovery only reads.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import chain
 
 from crescando.durability import format as stored
-from crescando.durability.catalog import directory_of, schemas_of, scope_of, settled, with_counters
-from crescando.durability.checkpoint import MANIFEST, load_records, read_chunks, read_manifest
+from crescando.durability.catalog import directory_of, schemas_of, settled
+from crescando.durability.checkpoint import MANIFEST, load_records, read_chunks
 from crescando.durability.disk import TEMP_SUFFIX, ReadableDisk, damaged
 from crescando.durability.entries import step_of
-from crescando.durability.log import LogReader, segment_path, segments
-from crescando.durability.replay import Stream, batches, entries_of, merge_logs, reclaiming
+from crescando.durability.gaps import describe_gaps, find_gap, may_lack_chunks
+from crescando.durability.log import segment_path, segments
+from crescando.durability.replay import Stream, batches, merge_logs, reclaiming
+from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.roles.storage.bulk.migration_worker import TableChange
@@ -40,59 +47,6 @@ class MissingReplicaError(DiskError):
     nodes: tuple[str, ...] = ()
 
 
-@dataclass(slots=True)
-class StoredReplica:
-    """One storage process's directory; `position`, `state` and `scope` are as of the end of its log."""
-
-    source: ReadableDisk
-    folder: str
-    manifest: stored.Manifest
-    position: int
-    state: stored.State
-    scope: Scope
-    has_log: bool = False
-    torn_segment: str = ""
-    """The path of the segment that ends in an invalid record, if any."""
-
-    @classmethod
-    def read(cls, source: ReadableDisk, folder: str) -> StoredReplica:
-        """Read a directory's manifest and verify its log."""
-        manifest = read_manifest(source, folder)
-        replica = cls(source, folder, manifest, manifest.position, manifest.state, scope_of(manifest.ranges))
-        log = LogReader(source, folder, manifest.number)
-        for record in log:
-            replica.has_log = True
-            for entry in record.entries:
-                replica.position = max(replica.position, entry.position)
-                if isinstance(entry, stored.Change):
-                    replica.state = entry.state
-                    replica.scope = merged(common(replica.scope, scope_of(entry.keeps)))
-                elif isinstance(entry, stored.CounterChange):
-                    replica.state = with_counters(replica.state, entry.counters)
-        if log.torn:
-            _log.warning("%s", log.torn)
-            # A crash while the log rolls over leaves an empty segment after the torn one.
-            paths = (segment_path(folder, number) for number in reversed(segments(source, folder)))
-            replica.torn_segment = next(filter(source.read, paths))
-        return replica
-
-    @property
-    def name(self) -> str:
-        """The directory's name."""
-        return self.folder.rpartition("/")[2]
-
-    def since_checkpoint(self) -> Stream:
-        """Return the entries that the checkpoint does not contain."""
-        return entries_of(LogReader(self.source, self.folder, self.manifest.number))
-
-    def after(self, position: int) -> Stream:
-        """Return the retained entries above a position."""
-        first, present = self.manifest.number, segments(self.source, self.folder)
-        while first - 1 in present and position < self.manifest.position:
-            first -= 1
-        return entries_of(LogReader(self.source, self.folder, first), position)
-
-
 class Recovery:
     """The content of one generation, across one or more data directories; generation 0 is empty.
 
@@ -106,11 +60,13 @@ class Recovery:
         The configuration at that position, without the locks and hidden tables of unfinished DDL.
     missing : tuple of str
         The nodes that were members at that position and whose directories were not found.
+    damage : list of DiskError
+        The damage in the logs of members, whose rows come from other replicas.
 
     Raises
     ------
     DiskError
-        If a file is damaged, or no up-to-date replica holds some key range.
+        If a manifest is damaged, or some key range has no complete replica.
     """
 
     def __init__(self, sources: Sequence[ReadableDisk], generation: int, *, partial: bool = False) -> None:
@@ -118,23 +74,40 @@ class Recovery:
         root = generation_path(generation)
         folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
         found = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
+        found.sort(key=lambda each: (-each.position, each.name))  # The same order on every node.
         self._replicas = [each for each in found if not _has_joined_unseen(each, found)]
-        latest = max(self._replicas, key=lambda replica: replica.position, default=None)
-        self.position = -1 if latest is None else latest.position
-        self.state = stored.State() if latest is None else settled(latest.state)
-        self._current = [replica for replica in self._replicas if replica.name in self.state.members]
-        held = merged(each for replica in self._current for each in replica.scope)
-        present = {replica.name for replica in self._current if replica.scope}
-        lacks_table = any(map(present.isdisjoint, filter(None, self.state.holders.values())))
-        absent = [name for name in self.state.members if all(name != x.name for x in self._current)]
+        self.position = max((each.position for each in self._replicas), default=-1)
+        self.state = settled(_final_state(self._replicas))
+        members = [each for each in self._replicas if each.name in self.state.members]
+        absent = [name for name in self.state.members if all(name != x.name for x in members)]
         self.missing = tuple(sorted({name.rpartition(".")[0] for name in absent}))
-        if generation and not partial and (lacks_table or subtract([FULL_RING], held)):
+        self.damage = [each.damage for each in members if each.damage is not None]
+        gaps = {each: gap for each in members if (gap := find_gap(each, found))}
+        self._complete = [each for each in members if each not in gaps]
+        lost_ranges = subtract([FULL_RING], merged(x for replica in self._complete for x in replica.scope))
+        present = {replica.name for replica in self._complete if replica.scope}
+        lost_holders = {
+            x for names in self.state.holders.values() if present.isdisjoint(names) for x in names
+        }
+        if fatal := [
+            gap for x, gap in gaps.items() if x.name in lost_holders or common(lost_ranges, x.scope)
+        ]:
+            raise DiskError(sources[0].describe(root), describe_gaps(fatal))
+        if generation and not partial and (lost_holders or lost_ranges):
             names = absent if self.state.members else [x.rpartition("/")[2] for _, x in folders] or ["*"]
+            if not names:
+                files = ", ".join(x.source.describe(f"{x.folder}/{MANIFEST}") for x in members)
+                raise damaged(
+                    sources[0], root, f"some rows are in no checkpoint, so one of {files} is outdated"
+                )
             files = ", ".join(f"{name}/{MANIFEST}" for name in names)
             cause = damaged(sources[0], root, f"some rows have no replica left (missing: {files})")
             error = MissingReplicaError(cause.path, cause.problem)
             error.nodes = self.missing
             raise error
+        for replica, gap in gaps.items():
+            if replica.scope:
+                _log.warning("%s; recovering its rows from other replicas", gap.description)
 
     def torn_segments(self, source: ReadableDisk) -> list[str]:
         """Return the log segments in one source whose last record was skipped."""
@@ -144,12 +117,8 @@ class Recovery:
         self, me: ProcessId, ranges: Scope, engine: Engine, scratch: Callable[[], Engine]
     ) -> StoredReplica | None:
         """Fill an empty engine; return the replica whose checkpoint holds exactly these rows, if any."""
-        missing, reusable, is_first = list(ranges), None, True
-        for replica in self._preferred(me):
-            part = tuple(common(missing, replica.scope))
-            if not part:
-                continue
-            missing = subtract(missing, part)
+        reusable, is_first = None, True
+        for replica, part in self._parts(me, ranges).items():
             target = engine if is_first else scratch()
             _rebuild(target, replica, part, self._tail(replica), self.state)
             if is_first:
@@ -170,7 +139,7 @@ class Recovery:
     ) -> None:
         """Fill an empty engine with some tables of a store whose routing plug-in places whole tables."""
         self._create_tables(engine, (FULL_RING,))
-        for replica in self._preferred(me):
+        for replica in sorted(self._complete, key=lambda each: (-each.position, not _is_local(each, me))):
             held = {table for table in tables if replica.name in self.state.holders[table]}
             if held:
                 tables, source = tables - held, scratch()
@@ -184,21 +153,40 @@ class Recovery:
         for schema in schemas_of(self.state).values():
             engine.create_table(schema)
 
-    def _preferred(self, me: ProcessId) -> list[StoredReplica]:
-        """Return the replicas to read from: the local one first, unless the logs may not complete it."""
-        node = directory_of(me).rpartition(".")[0]
-        replicas = sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node)
-        found = {each.name for each in self._replicas}
-        if all(found.issuperset(each.state.members) for each in replicas):
-            return replicas
-        # The writes in a range that a missing process has sent may be only in the receiver's checkpoint.
-        return sorted(replicas, key=lambda each: -each.position)
+    def _parts(self, me: ProcessId, ranges: Scope) -> dict[StoredReplica, Scope]:
+        """Assign each range to its most advanced replica, or to a local one that yields the same rows."""
+        local = [x for x in self._complete if _is_local(x, me) and not may_lack_chunks(x, self._replicas)]
+        parts: dict[StoredReplica, Scope] = {}
+        missing = list(ranges)
+        for best in self._complete:
+            # From its checkpoint on, the log of `best` has every write to its ranges.
+            equivalent = [each for each in local if each.position >= best.manifest.position]
+            for replica in (*equivalent, best):
+                if part := common(common(missing, best.scope), replica.scope):
+                    parts[replica] = tuple(common(ranges, merged((*parts.get(replica, ()), *part))))
+                    missing = subtract(missing, part)
+        return parts
 
     def _tail(self, replica: StoredReplica) -> Stream:
         """Return what other processes logged after the end of a replica's log."""
         return merge_logs(
             [x.after(replica.position) for x in self._replicas if x.position > replica.position]
         )
+
+
+def _is_local(replica: StoredReplica, me: ProcessId) -> bool:
+    return replica.name.rpartition(".")[0] == directory_of(me).rpartition(".")[0]
+
+
+def _final_state(replicas: Sequence[StoredReplica]) -> stored.State:
+    """Return the state at the end of all logs, which are sorted by descending position."""
+    if not replicas:
+        return stored.State()
+    latest, *others = replicas
+    if latest.damage is None or not others:
+        return latest.state
+    # Only the other logs have the changes in the damaged part.
+    return latest.advanced(_final_state(others), others[0].position)
 
 
 def _copy(source: Engine, scope: Scope, target: Engine) -> None:

@@ -13,9 +13,8 @@ from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of
 from crescando.durability.checkpoint import CheckpointWriter
 from crescando.durability.disk import MemoryDisk, ReadableDisk
-from crescando.durability.entries import Replayed
 from crescando.durability.log import LogWriter
-from crescando.durability.recovery import Recovery, StoredReplica, generation_path
+from crescando.durability.recovery import Recovery, generation_path
 from crescando.engine.base import Engine
 from crescando.types import ProcessId, Scope
 
@@ -39,9 +38,3 @@ class Salvage(Recovery):
 
     def __init__(self, sources: Sequence[ReadableDisk]) -> None:
         super().__init__(sources, 0)
-
-    def _preferred(self, me: ProcessId) -> list[StoredReplica]:
-        return sorted(super()._preferred(me), key=lambda replica: -replica.position)
-
-    def _tail(self, replica: StoredReplica) -> list[Replayed]:
-        return []  # There are no logs.

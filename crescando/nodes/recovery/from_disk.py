@@ -170,6 +170,12 @@ class DiskRecovery:
                 f"the files of {', '.join(lost)} are missing, and may hold later writes; mount every data "
                 f"directory and start again, or give those writes up: crescando up --without {','.join(lost)}"
             )
+        # A damaged log may have been the only record that the other replicas were expelled.
+        if recovery.damage and not census.confirms(self._start, recovery.state, recovery.position):
+            raise self._refusal(
+                f"{'; '.join(map(str, recovery.damage))}; the other replicas may lack later writes; put the "
+                "complete files back, or give those writes up: start the cluster --without that node"
+            )
         if recovery.missing:
             _log.warning(
                 "recovering without the files of %s; any write that only those files hold is missing",

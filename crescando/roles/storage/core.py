@@ -78,7 +78,7 @@ from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResul
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.catalog import difference
-from crescando.routing.control import CloseLoad, Follow, Pin, Publish, Votes, decode_control
+from crescando.routing.control import CloseLoad, Follow, Pin, Publish, Sync, Votes, decode_control
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Lease, Pulse, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
@@ -701,7 +701,7 @@ class Storage:
         if self.persistence is not None:
             loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
             foreign = [each for each in writes if not self.config.stores(self.me, each.shape.table)]
-            self.waiting.put(LogConfig(at, self.config, loads, foreign), at, 0)
+            self.waiting.put(LogConfig(at, self.config, loads, foreign, isinstance(body, Sync)), at, 0)
         if previous is None:
             self.staging.begin(self.config)
         elif not isinstance(body, Publish):

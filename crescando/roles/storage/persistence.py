@@ -42,6 +42,8 @@ class LogConfig:
     loads: tuple[LoadWork, ...]
     writes: Sequence[Entry] = ()
     """Its writes to tables that this process does not store, which are logged without being executed."""
+    is_sync: bool = False
+    """Whether it is a `Sync`, whose position is logged although it has no effect."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,64 @@
+"""Decide whether the other logs continue a stored replica without a gap.
+
+A log that was cut looks like that of a slow process, so the evidence comes from the other logs. A crash alone
+leaves no gap after the log of a range's owner, because of these invariants of `roles.storage.persistence`:
+
+- A process trims its log only after every member has logged a later position.
+- A load commits only after every owner has logged that it has all chunks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from crescando.durability.stored_replica import StoredReplica
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """Why a replica cannot be used. `description` names the files."""
+
+    description: str
+    blocker: str = ""
+    """Another, damaged directory without which the replica could be used."""
+
+
+def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | None:
+    """Return what separates a replica from the end of the other logs, or None if nothing does."""
+    if replica.damage is not None:
+        return Gap(str(replica.damage))
+    end = f"{replica.last_segment} ends at position {replica.position}"
+    ahead = [other for other in found if other.horizon > replica.position]
+    # Without `Progress`, the log of a process that received no writes also ends early.
+    if replica.logs_progress:
+        for other in ahead:
+            if other.logs_progress and other.damage is None:
+                folder = other.source.describe(other.folder)
+                return Gap(f"{end}, but the log in {folder} begins after position {other.horizon}")
+        # Under a routing plug-in, a load concerns only the holders of its table.
+        if replica.state.routing is None and may_lack_chunks(replica, found):
+            return Gap(f"{end}, before the last rows of a committed load")
+    for other in ahead:
+        if other.damage is not None:
+            return Gap(
+                f"{end}, before a gap in another log ({other.damage})", other.source.describe(other.folder)
+            )
+    return None
+
+
+def may_lack_chunks(replica: StoredReplica, found: Sequence[StoredReplica]) -> bool:
+    """Return whether a load commits after the end of a replica's log, in which it is not complete."""
+    return any(
+        position > replica.position and load not in replica.complete_loads
+        for other in found
+        for load, position in other.commits.items()
+    )
+
+
+def describe_gaps(gaps: Sequence[Gap]) -> str:
+    """Return the problem and its remedy, for rows whose replicas all have gaps."""
+    remedy = "put the complete files back, or restore a backup"
+    if blockers := sorted({gap.blocker for gap in gaps if gap.blocker}):
+        remedy += f", or move {' and '.join(blockers)} away to give up the writes that are only there"
+    return f"some rows have no complete replica: {'; '.join(gap.description for gap in gaps)}; {remedy}"
