@@ -34,8 +34,7 @@ def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | No
     if replica.logs_progress:
         for other in ahead:
             if other.logs_progress and other.damage is None:
-                folder = other.source.describe(other.folder)
-                return Gap(f"{end}, but the log in {folder} begins after position {other.horizon}")
+                return Gap(f"{end}, but {other.first_segment} continues only from position {other.horizon}")
         # Under a routing plug-in, a load concerns only the holders of its table.
         if replica.state.routing is None and may_lack_chunks(replica, found):
             return Gap(f"{end}, before the last rows of a committed load")

@@ -65,6 +65,11 @@ class StoredReplica:
         return self.folder.rpartition("/")[2]
 
     @property
+    def first_segment(self) -> str:
+        """The file with the first entries above the horizon, as error messages show it."""
+        return self.source.describe(segment_path(self.folder, self._first))
+
+    @property
     def last_segment(self) -> str:
         """The file in which the log ends, as error messages show it."""
         return self.source.describe(segment_path(self.folder, self._last))

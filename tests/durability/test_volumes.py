@@ -43,6 +43,28 @@ def test_cluster_starts_without_a_host_and_keeps_its_files_when_it_returns(tmp_p
             hosts.verify()
 
 
+def test_missing_log_prevents_a_start_only_if_the_other_replica_may_be_outdated(tmp_path):
+    def delete_logs():
+        for path in list((hosts.data / "s2").rglob("log-*")):
+            path.unlink()
+
+    with Hosts(tmp_path, storages=2, replication=2) as hosts:
+        assert hosts.start() is None
+        hosts.write()
+        hosts.kill()
+        delete_logs()
+        assert hosts.start() is None
+        assert hosts.served() == hosts.acknowledged
+
+        hosts.kill("s1")
+        hosts.write()
+        hosts.kill()
+        delete_logs()
+        refusal = hosts.start()
+        assert "this log segment is missing" in refusal
+        assert "--without" in refusal
+
+
 @full_only
 def test_missing_key_range_is_refused_with_its_cause(tmp_path):
     with Hosts(tmp_path, storages=2, replication=1) as hosts:

@@ -99,7 +99,7 @@ def run_restart_seed(seed: int, *, engine: Callable[[], Engine]) -> Verdict:
     world.save_outage()
     log, violations = reference_log(world), []
     for outage in world.outages:
-        for absent in _hosts(outage):
+        for absent in hosts_of(outage):
             subject = f"after a power failure at {outage.time_s:.3f} s, without {absent}"
             violations += [f"{x}, {subject}" for x in _check_absence(world, log, outage, absent, engine)]
     return Verdict(seed, violations, faults, dict(world.counted))
@@ -108,15 +108,15 @@ def run_restart_seed(seed: int, *, engine: Callable[[], Engine]) -> Verdict:
 def _check_absence(
     world: ResizedCluster, log: ReferenceLog, outage: Outage, absent: str, engine: Callable[[], Engine]
 ) -> Iterator[str]:
-    disks = {host: _disk_of(world.spec, host, outage) for host in _hosts(outage)}
+    disks = {host: disk_of(world.spec, host, outage) for host in hosts_of(outage)}
     present = {host: disk for host, disk in disks.items() if host != absent}
     if not present:
         return
     position = Recovery(list(present.values()), 1, partial=True).position
     before = build_timeline(log, world.first_config).at(position)
-    expected = _expected_rows(world, log, present, before, position)
+    expected = expected_rows(world, log, present, before, position)
     try:
-        after = _restart(world.spec, present, "second", engine)
+        after = restart(world.spec, present, "second", engine)
     except MissingReplicaError:
         world.count("refused")
         if all(any(owner.node != absent for owner in each.owners) for each in before.replica_sets()):
@@ -126,16 +126,16 @@ def _check_absence(
     yield from _problems(world, before, after, present, expected, engine)
     if after.ring.replication < before.ring.promised or world.disk_rng.random() < 0.2:
         world.count("returns")
-        again = _restart(world.spec, disks, "third", engine)
+        again = restart(world.spec, disks, "third", engine)
         for problem in _problems(world, after, again, disks, expected, engine):
             yield f"{problem} once the host is back"
 
 
-def _hosts(outage: Outage) -> list[str]:
+def hosts_of(outage: Outage) -> list[str]:
     return sorted({path.split("/")[1].removesuffix(".1") for path in outage.files if "/" in path})
 
 
-def _expected_rows(
+def expected_rows(
     world: ResizedCluster, log: ReferenceLog, disks: Disks, config: Rubberband, position: int
 ) -> set[Row]:
     """Return each row as its most advanced replica has it, with the later writes that any host has logged."""
@@ -164,14 +164,14 @@ def _expected_rows(
     return rows
 
 
-def _disk_of(spec: ClusterSpec, host: str, outage: Outage) -> SimulatedDisk:
+def disk_of(spec: ClusterSpec, host: str, outage: Outage) -> SimulatedDisk:
     disk = SimulatedDisk()
     DataDirectory(disk, spec.durability, "node").commit("simulated", 1, "first")
     disk.durable |= {path: data for path, data in outage.files.items() if f"/{host}.1/" in path}
     return disk
 
 
-def _restart(spec: ClusterSpec, disks: Disks, start: str, engine: Callable[[], Engine]) -> Rubberband:
+def restart(spec: ClusterSpec, disks: Disks, start: str, engine: Callable[[], Engine]) -> Rubberband:
     """Take the steps of `nodes.recovery.startup` on every host, and return the first Config."""
     directories = {host: DataDirectory(disk, spec.durability, "node") for host, disk in disks.items()}
     generation = max(each.marker.generation for each in directories.values())
@@ -200,7 +200,7 @@ def _problems(
 ) -> Iterator[str]:
     """Compare what the disks hold after a restart with what the previous ring promised."""
     promised, n_members = before.ring.promised, len(before.ring.processes)
-    copies = Counter(row for disk in disks.values() for row in _stored_rows(world, disk, engine))
+    copies = Counter(row for disk in disks.values() for row in stored_rows(world, disk, engine))
     if set(copies) != expected:
         yield "durability: wrong rows"
     if wrong := set(copies.values()) - {min(promised, len(disks))}:
@@ -211,7 +211,7 @@ def _problems(
         yield f"members: {n_members} became {len(after.ring.processes)} on {len(disks)} hosts"
 
 
-def _stored_rows(world: ResizedCluster, disk: SimulatedDisk, engine: Callable[[], Engine]) -> tuple[Row, ...]:
+def stored_rows(world: ResizedCluster, disk: SimulatedDisk, engine: Callable[[], Engine]) -> tuple[Row, ...]:
     marker = read_marker(disk)
     assert marker is not None
     recovery, target = Recovery([disk], marker.generation, partial=True), engine()
