@@ -212,6 +212,7 @@ class Cluster(Administration):
             tls,
             self.components,
             lifetime,
+            self._assembly.spec.client,
         )
         url = server.start(address)
         self._server = server

@@ -41,6 +41,7 @@ from crescando.errors import (
     SpecError,
 )
 from crescando.nodes.address_book import AddressBook
+from crescando.nodes.client_limits import remote_limits
 from crescando.nodes.credentials import client_credentials
 from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.protocol.discovery import (
@@ -54,12 +55,10 @@ from crescando.protocol.discovery import (
     is_transient,
     node_of,
 )
-from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
-from crescando.roles.limits import ClientLimits
 from crescando.routing.ecast.application import Application
 from crescando.routing.roster import Roster, Standing, newest
 from crescando.routing.store import StoreConfig, decode_config
@@ -208,7 +207,7 @@ class RemoteCluster(Administration):
 
     def _make_core(self, kind: type[C]) -> C:
         me, described = self._next_process(), self._description
-        limits = ClientLimits(request_bytes=described.request_bytes or REQUEST_BYTES_MAX)
+        limits = remote_limits(described)
         multicast = partial(Application, epoch=described.roster.epoch if described.roster else 0)
         return make_client(kind, me, decode_config(described.config), described.routers, limits, multicast)
 

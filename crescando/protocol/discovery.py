@@ -85,6 +85,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
         The latest one that the node knows; None in an embedded store.
     record
         The node's own name, address and labels.
+    client_limits
+        The settings of `ClientLimits` that differ from their defaults.
     """
 
     version: str
@@ -104,6 +106,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     set_aside: tuple[str, ...] = ()
     roster: Roster | None = None
     record: NodeRecord | None = None
+    client_limits: dict[str, int | float] = {}
 
 
 NO_LEADER = "no router leads"

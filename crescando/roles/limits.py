@@ -27,7 +27,7 @@ class ClientLimits:
         Maximum size of one submission. A single larger request may exceed it.
     request_bytes : int
         Maximum size of one request. A larger insert is split; a request that cannot be split is
-        refused. Remote clients use the cluster's limit.
+        refused. For remote clients, the default and maximum is ``network.client_bytes_max`` less 32 MiB.
     open_submissions : int
         Maximum number of submissions that are not yet stable (confirmed by all recipients). Further
         operations wait and are batched into the next submission.

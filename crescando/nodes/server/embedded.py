@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from crescando.composition.components import Components
 from crescando.composition.hosting import Processes
 from crescando.errors import CredentialsError, SpecError
+from crescando.nodes.client_limits import changed_limits
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.protocol import codec as wire
 from crescando.protocol.discovery import (
@@ -28,7 +29,7 @@ from crescando.protocol.discovery import (
 )
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
-from crescando.spec import ClusterSpec
+from crescando.spec import ClientLimits, ClusterSpec
 from crescando.transport.addresses import parse_address
 from crescando.transport.base import NetworkTransport
 from crescando.transport.credentials import FileCredentials
@@ -55,6 +56,8 @@ class EmbeddedServer:
         The store's plug-ins; the built-in ones by default.
     lifetime : timedelta, optional
         The validity period of an issued certificate, instead of the CA's default.
+    client_limits : ClientLimits, optional
+        The limits that remote clients adopt.
     """
 
     def __init__(
@@ -66,7 +69,9 @@ class EmbeddedServer:
         tls: Path | str,
         components: Components | None = None,
         lifetime: timedelta | None = None,
+        client_limits: ClientLimits | None = None,
     ) -> None:
+        self._client_limits = changed_limits(client_limits or ClientLimits())
         self._lifetime = lifetime
         self._components = components or Components.of(ClusterSpec())
         self._encode, self._decoder = self._components.codec
@@ -137,7 +142,7 @@ class EmbeddedServer:
         # A transport plug-in was given the default limits.
         limits = getattr(self._remote, "limits", SocketLimits())
         described = describe_processes(self._processes, self._routers(), addresses, limits.request_bytes)
-        return replace(described, plugins=self._components.plugins)
+        return replace(described, plugins=self._components.plugins, client_limits=self._client_limits)
 
     def _credentials_for(self, processes: Iterable[ProcessId]) -> FileCredentials:
         if not self._tls.is_dir():

@@ -36,6 +36,7 @@ from crescando.engine.base import Engine
 from crescando.engine.parallel import SERIAL
 from crescando.errors import CrescandoError, DeadlineError, DiskError, PluginError, SpecError
 from crescando.nodes.address_book import addresses_of
+from crescando.nodes.client_limits import changed_limits
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.monitor.endpoints import MonitoringServer
@@ -486,6 +487,7 @@ class Node:
             set_aside=self._set_aside,
             roster=self._neighbours.roster or self._startup.poller.roster,
             record=record_of(self.file, self._entry),
+            client_limits=changed_limits(self.file.spec.client),
         )
 
 
