@@ -95,13 +95,13 @@ class Recovery:
             raise DiskError(sources[0].describe(root), describe_gaps(fatal))
         if generation and not partial and (lost_holders or lost_ranges):
             names = absent if self.state.members else [x.rpartition("/")[2] for _, x in folders] or ["*"]
+            causes = [f"missing: {', '.join(f'{name}/{MANIFEST}' for name in names)}"] if names else []
+            # A directory from a snapshot lacks the ranges that its process has received since.
+            if behind := [f"{x.name}/{MANIFEST}" for x in members if x.position < self.position]:
+                causes.append(f"possibly outdated: {', '.join(behind)}")
+            cause = damaged(sources[0], root, f"some rows have no replica left ({'; '.join(causes)})")
             if not names:
-                files = ", ".join(x.source.describe(f"{x.folder}/{MANIFEST}") for x in members)
-                raise damaged(
-                    sources[0], root, f"some rows are in no checkpoint, so one of {files} is outdated"
-                )
-            files = ", ".join(f"{name}/{MANIFEST}" for name in names)
-            cause = damaged(sources[0], root, f"some rows have no replica left (missing: {files})")
+                raise cause
             error = MissingReplicaError(cause.path, cause.problem)
             error.nodes = self.missing
             raise error
