@@ -880,6 +880,17 @@ class LoadLostError(OperationError):
         return f"{self.reason}; no rows were published: run the load again"
 
 
+class GlobalKeyError(ConstraintError):
+    """The `RowsRejectedError` of a duplicate ``global_key``. Programs may catch it as `ConstraintError`."""
+
+    applied: Applied = "partial"
+    kind = "unique"
+    __str__ = RowsRejectedError.__str__
+
+    def __init__(self, affected: int, rejected: int, key: tuple[object, ...], cause: str) -> None:
+        RowsRejectedError.__init__(self, affected, rejected, key, cause, _VIOLATIONS[self.kind])
+
+
 class LoadConflictError(OperationError):
     """A load with the rule ``"fail"`` contains existing or repeated keys.
 
@@ -912,6 +923,23 @@ class LoadConflictError(OperationError):
             f"(smallest: {shown}); nothing was loaded: remove the duplicates, or use the rule 'keep' or "
             "'replace'"
         )
+
+
+class GlobalKeyConflictError(LoadConflictError, ConstraintError):
+    """The `LoadConflictError` of a ``global_key``. Programs may catch either base class."""
+
+    def __init__(
+        self,
+        table: str,
+        n_conflicts: int,
+        keys: tuple[tuple[object, ...], ...],
+        constraint: str,
+        columns: tuple[str, ...],
+    ) -> None:
+        ConstraintError.__init__(self, "unique", table, constraint, columns, keys[0], "already exists")
+        self.args = table, n_conflicts, keys, constraint, columns
+        self.n_conflicts, self.keys = n_conflicts, keys
+        self.add_note(f"The violated constraint is {constraint!r}.")
 
 
 class MoveDroppedError(OperationError):

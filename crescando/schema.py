@@ -292,8 +292,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         The column that determines where a row is stored. Rows with NULL in it are stored together. A table
         without a primary key may pass an empty string; its rows are then distributed at random.
     primary_key : tuple of str
-        NOT NULL columns that identify a row, including the partition key. If empty, rows have only a
-        hidden key.
+        NOT NULL columns that identify a row, including the partition key. If empty, storage gives the rows
+        a hidden key.
     partition : HashPartition, RangePartition, ReferencePartition or CustomPartition
         How partition keys map to ring positions; see `select_partition`.
     id : int
@@ -333,8 +333,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     acls : tuple
         Set by ``GRANT``: the kind and the name of a part, and its access control list.
     global_key : tuple of str
-        Replaces a `primary_key` that would lack the partition key. Equal keys do not meet in one partition
-        then, so it is enforced like a `Unique` constraint.
+        Replaces a `primary_key` that would lack the partition key. It has the same meaning, but equal keys
+        do not meet in one partition, so clients enforce it. See `declared_key`.
     """
 
     name: str
@@ -392,14 +392,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self, primary_key=key, global_key=())
 
     def require_primary_key(self, verb: str) -> None:
-        """Raise `StatementError` unless storage can find the row that a new one replaces."""
-        if self.global_key:
-            raise StatementError(
-                f"cannot {verb} by the primary key of table {self.name!r}, which lacks the partition key "
-                f"{self.partition_key!r}; use SQL, such as INSERT ... ON CONFLICT, or partition the table "
-                f"by {self.global_key[0]!r}"
-            )
-        if not self.primary_key:
+        """Raise `StatementError` unless the table has a `declared_key`."""
+        if not self.declared_key:
             raise StatementError(f"table {self.name!r} has no primary key to {verb} by; use insert")
 
     @property
@@ -471,17 +465,32 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return frozenset({self.partition_key, *self.primary_key} - {""})
 
     @property
+    def naming_columns(self) -> frozenset[str]:
+        """The columns by which a write names a row: `declared_key`, or else the partition key."""
+        return frozenset(self.global_key) or self.key_columns
+
+    @property
     def required_keys(self) -> frozenset[str]:
-        """The `key_columns` that every new row must supply: all but a nullable partition key."""
-        if not self.primary_key and self.partition_key and self.column(self.partition_key).nullable:
+        """The `naming_columns` that every written row must supply: all but a nullable partition key."""
+        if not self.declared_key and self.partition_key and self.column(self.partition_key).nullable:
             return frozenset()
-        return self.key_columns
+        return self.naming_columns
+
+    @property
+    def enforces_global_key(self) -> bool:
+        """Whether it has a `global_key` that neither a source nor a running schema change keeps unique."""
+        return bool(self.global_key) and not (self.followed or self.is_hidden)
+
+    @property
+    def enforced_beyond_key(self) -> tuple[Constraint, ...]:
+        """The enforced constraints other than the primary key. They do not depend on the placement."""
+        return tuple(each for each in self.constraints if each.is_enforced)
 
     @property
     def enforced(self) -> tuple[Constraint, ...]:
-        """The constraints that are enforced, including a `global_key` that no source enforces."""
+        """The constraints that clients enforce, which include a `global_key`."""
         found = tuple(each for each in self.constraints if each.is_enforced)
-        if self.global_key and not self.followed:
+        if self.global_key and self.enforces_global_key:
             return Unique(self.global_key, self.key_name), *found
         return found
 
@@ -514,7 +523,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_constrained(self) -> bool:
         """Whether it has an enforced constraint or is referenced by one, which makes every write atomic."""
-        return self.has_rules and bool(self.referenced_by or self.enforced)
+        return self.has_rules and bool(self.referenced_by or self.enforced_beyond_key)
 
     @property
     def key_name(self) -> str:

@@ -25,12 +25,20 @@ class LoadRules:
         The table's constraints that the written values can violate.
     references : tuple of Reference
         The foreign keys whose referenced values the load can remove or change.
+    global_key : tuple of int
+        The column ids of the table's, by which the client must match the rows.
     """
 
     constraints: tuple[Constraint, ...]
     references: tuple[Reference, ...]
+    global_key: tuple[int, ...] = ()
 
     def __bool__(self) -> bool:
+        return bool(self.constraints or self.references or self.global_key)
+
+    @property
+    def has_constraints(self) -> bool:
+        """Whether there is more than the primary key to observe."""
         return bool(self.constraints or self.references)
 
     @property
@@ -42,14 +50,20 @@ class LoadRules:
 
 def load_rules(table: TableSchema, write: str, rule: str, columns: Collection[str]) -> LoadRules:
     """Return the rules of a load that stages these columns."""
+    key = tuple(table.column(name).id for name in table.global_key) if table.enforces_global_key else ()
     if write == "overwrite":
-        return LoadRules(table.enforced, table.referenced_by)
+        return LoadRules(table.enforced_beyond_key, table.referenced_by, key)
     if write == "delete":
-        return LoadRules((), table.referenced_by)
+        return LoadRules((), table.referenced_by, key)
     # The columns that can change in an existing row.
     changed = set(columns if write != "insert" else table.column_names if rule == "replace" else ())
-    changed -= set(table.primary_key)
+    changed -= set(table.declared_key)
     return LoadRules(
-        tuple(each for each in table.enforced if write != "update" or changed.intersection(each.columns)),
+        tuple(
+            each
+            for each in table.enforced_beyond_key
+            if write != "update" or changed.intersection(each.columns)
+        ),
         tuple(each for each in table.referenced_by if changed.intersection(each.key.references)),
+        key,
     )

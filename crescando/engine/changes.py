@@ -31,8 +31,8 @@ _N_HEADER = 4
 class Events:
     """Row changes as columns: four integers, then the table's columns before and after the change.
 
-    The integers are `position`, `purged`, the flags that `has` tests, and `anchor`. The events of one row are
-    in log order. Before an insert and after a delete, only the primary key is defined.
+    The integers are `position`, `purged`, the flags that `has` tests, and `anchor`. The events of one key and
+    anchor are in log order. No value is defined before an insert, and only the key after a delete.
     """
 
     columns: tuple[Column, ...]
@@ -92,7 +92,7 @@ class Events:
     def row_numbers(self, schema: TableSchema) -> I64:
         """Return an integer per event that is equal for events with the same primary key."""
         after = self.image(HAS_AFTER)
-        return key_numbers([after[schema.column_names.index(name)] for name in schema.primary_key])
+        return key_numbers([after[schema.column_names.index(name)] for name in schema.unique_key])
 
 
 def take_rows(column: Column, rows: I64) -> Column:

@@ -337,9 +337,9 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
     missing = schema.required_keys - supplied
     if missing:
         raise StatementError(f"key column {min(missing)!r} of {name} is missing")
-    if not schema.primary_key and write not in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
+    if not schema.declared_key and write not in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
         raise StatementError(f"{name} has no primary key, which {write.value} requires")
-    if write is LoadWrite.DELETE and supplied != schema.key_columns:
+    if write is LoadWrite.DELETE and supplied != schema.key_columns.union(schema.global_key):
         raise StatementError(f"a bulk delete from {name} takes only key columns; remove the others")
     if write is LoadWrite.UPDATE and supplied == schema.key_columns:
         raise StatementError(f"a bulk update of {name} requires at least one non-key column")

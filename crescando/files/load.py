@@ -433,7 +433,7 @@ class _Loader:
                 and arrays[column.name].null_count
             ):
                 line = int(lines[as_numpy(arrays[column.name].is_null()).argmax()])
-                reason = "a key" if column.name in schema.key_columns else "NOT NULL"
+                reason = "a key" if column.name in schema.naming_columns else "NOT NULL"
                 raise FileError(
                     f"the value is missing, but the column is {reason}; add it",
                     line,
@@ -505,7 +505,7 @@ class _Loader:
     def _duplicate(self, schema: TableSchema, conflict: LoadConflictError) -> FileError:
         if not conflict.keys:
             return FileError(str(conflict), sqlstate="23505")
-        key = dict(zip(schema.primary_key, conflict.keys[0], strict=True))
+        key = dict(zip(schema.declared_key, conflict.keys[0], strict=True))
         lines = self._lines_with(schema, key, 2)
         where = f"already in table {schema.name!r}"
         if len(lines) > 1:

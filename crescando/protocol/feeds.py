@@ -33,7 +33,8 @@ class Changed(msgspec.Struct, frozen=True, array_like=True, tag="changed"):
 
 def row_layout(schema: TableSchema) -> tuple[object, ...]:
     """Return what the rows of a feed depend on. A feed continues across versions for which it is equal."""
-    return schema.id, [(column.id, column.name, column.type.value) for column in schema.columns]
+    columns = [(column.id, column.name, column.type.value) for column in schema.columns]
+    return schema.id, columns, schema.unique_key
 
 
 encode_cut = msgspec.msgpack.Encoder().encode

@@ -226,7 +226,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(f"a job name must have 1 to {NAME_MAX} characters")
         if not 0 < body.lease_ms <= LEASE_MS_MAX:
             raise Refusal(f"a lease must last 1 to {LEASE_MS_MAX} ms")
-        if body.write != "insert" and not table.primary_key and body.write != "overwrite":
+        if body.write != "insert" and not table.declared_key and body.write != "overwrite":
             raise Refusal(f"table {table.name!r} has no primary key to {body.write} by")
         _check_columns(body.columns, table)
         n_left = sum(not _is_superseded(load, body) for load in self.open)
@@ -357,7 +357,9 @@ def _survives(load: Load, old: TableSchema, new: TableSchema) -> bool:
     if rules != _rules_of(load, new):
         return False
     # Validation finds columns by name.
-    if rules and (old.name != new.name or any(_is_renamed(each, new) for each in old.columns)):
+    if rules.has_constraints and (
+        old.name != new.name or any(_is_renamed(each, new) for each in old.columns)
+    ):
         return False
     # Keys stay reserved only under the lock: they would make the next validated load lose single rows.
     if rules and load.is_sealed and old.locked_by != new.locked_by:

@@ -35,7 +35,7 @@ def change_schema(table: TableSchema, columns: Sequence[str] | None) -> StructTy
         If `columns` omits part of the primary key, or a column has a reserved name.
     """
     schema = spark_schema(table, columns)
-    for key in table.primary_key:
+    for key in table.unique_key:
         if key not in schema.names:
             raise SpecError(
                 f"a stream of table {table.name!r} identifies rows by column {key!r}: add it to the "

@@ -205,12 +205,12 @@ class ChangeStream:
                 f"without a schema, and restart the query (the stream has {self._schema.simpleString()}; "
                 f"the table yields {current})"
             )
-        if self._key not in (None, table.primary_key):
+        if self._key not in (None, table.unique_key):
             raise SpecError(
-                f"the primary key of table {table.name!r} changed from {self._key} to {table.primary_key}: "
+                f"the primary key of table {table.name!r} changed from {self._key} to {table.unique_key}: "
                 "adapt the sink and restart the query"
             )
-        self._key = table.primary_key
+        self._key = table.unique_key
 
     @contextmanager
     def _explained(self) -> Iterator[None]:

@@ -151,7 +151,7 @@ def lookup_udf(
         struct.add(name, field.dataType)
     finder = _Finder(options, Matcher(keys, tuple(names), isolation, options.timeout_s), arrow_schema(struct))
     is_struct = not isinstance(columns, str)
-    is_unique = bool(schema.primary_key) and set(schema.primary_key) <= set(keys)
+    is_unique = bool(schema.unique_key) and set(schema.unique_key) <= set(keys)
     match = struct if is_struct else struct[0].dataType
     task = partial(_udf_task, finder, schema, is_struct=is_struct, is_unique=is_unique)
     # Spark would interpret the annotations of a function.

@@ -101,7 +101,7 @@ class TableSource:
         self._n_rows = sum(each.n_rows[0] for each in self._ranges)
         self._conditions = []
         if (parsed := parse_where(where)) is not None:
-            row_key = self._table.primary_key or self._table.column_names
+            row_key = self._table.unique_key or self._table.column_names
             self._conditions.append(with_fixed_draws(parsed, snapshot.seed, row_key))
 
     def check(self, filters: Sequence[Fragment]) -> None:
@@ -177,7 +177,7 @@ class TableSource:
         if selection.limit is None:
             return None
         order = [Ordering(x.value.expression, x.is_descending, x.are_nulls_first) for x in selection.order]
-        return order + [col(name).asc() for name in self._table.primary_key] or None
+        return order + [col(name).asc() for name in self._table.unique_key] or None
 
 
 class QuerySource:

@@ -316,11 +316,9 @@ def check_write(
         If a column is missing, unused, duplicated or of an incompatible type.
     """
     names = columns_of(table, frame.fieldNames(), "the DataFrame")
-    keys = table.primary_key
+    keys = table.declared_key
     optional = {each.name for each in table.columns if each.default or each.identity or each.generated}
-    if write in ("upsert", "update", "delete") and not table.primary_key:
-        if table.global_key:
-            table.require_primary_key(write)
+    if write in ("upsert", "update", "delete") and not table.declared_key:
         raise TypeMismatchError(
             f"table {table.name!r} has no primary key, which {write} requires; use insert or overwrite"
         )

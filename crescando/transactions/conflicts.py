@@ -99,7 +99,7 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
     proposed = [_proposed(layout, each, keys) if each.shape.columns else [] for each in writes]
     wanted = _by_key([row for rows in proposed for row in rows], keys)
     probes = {
-        at: probe_of(overlay, names) for at, names in enumerate(keys) if names != layout.schema.primary_key
+        at: probe_of(overlay, names) for at, names in enumerate(keys) if names != layout.schema.declared_key
     }
     # DO UPDATE locks the existing rows, even those that its condition skips.
     lock = overlay.lock_rows_with if has_update(writes) else overlay.lock
@@ -137,7 +137,7 @@ def _existing(overlay: Overlay, keys: Sequence[Values]) -> Steps[dict[Values, Va
 
 def _make_room(overlay: Overlay, insert: Request, keys: _Keys) -> Steps[Request]:
     """Delete the rows that an insert replaces, and return it without those that it replaces itself."""
-    layout, primary = overlay.layout, overlay.layout.schema.primary_key
+    layout, primary = overlay.layout, overlay.layout.schema.declared_key
     rows, later, kept = _proposed(layout, insert, keys), set[tuple[int, Values]](), []
     for number in reversed(range(len(rows))):
         if later.isdisjoint(rows[number]):

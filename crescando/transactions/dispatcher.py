@@ -461,7 +461,7 @@ class TransactionDispatcher(Dispatcher):
     def read_locked(self, request: Request, strength: LockStrength) -> StatementFlight | None:
         """Queue a read of one row that locks it; return None if it needs the general way."""
         schema = request.schema
-        if schema is None or not (self.mode.locks and self.mode.is_read_committed and schema.primary_key):
+        if schema is None or not (self.mode.locks and self.mode.is_read_committed and schema.declared_key):
             return None
         if strength is LockStrength.KEY_SHARE or not layout_of(self, schema).names_one_row(request):
             return None
@@ -597,14 +597,17 @@ class TransactionDispatcher(Dispatcher):
         return self._enqueue(steps, False)
 
     def write_steps(
-        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, has_keys: bool
+        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, has_keys: bool, is_partial: bool
     ) -> Steps[list[WriteOutcome]]:
         """Execute the writes of requests on one table, for a caller that has this transaction to itself.
 
         Unlike `send`, this raises `SchemaChanged` instead of rebinding. Unless it `has_keys`, the values
-        in its identity columns have been generated.
+        in its identity columns have been generated. See also `Overlay.is_partial`.
         """
         self.has_written = True
+        if is_partial:
+            overlay = self._work.overlay_for(parts[0][0])
+            overlay.is_partial = bool(overlay.layout.key_indices)
         if self._locker is not None and len(parts) == len(parts[0]) == 1:
             outcome = yield from self._runner.on_row(parts[0][0], is_alone=True, has_keys=has_keys)
             if type(outcome) is not Request:

@@ -24,7 +24,7 @@ from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
-from crescando.errors import RowsRejectedError, TransactionTooLargeError
+from crescando.errors import GlobalKeyError, RowsRejectedError, TransactionTooLargeError
 from crescando.expressions.values.fitting import fitted_column, fitted_value
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
@@ -255,7 +255,7 @@ class Enforcement:
             changes, schema = _net(rows), overlay.layout.schema
             # A row that REPLACE overwrites within its statement must satisfy the checks too.
             _verify_checks(overlay, changes if is_batch else [(old, new) for _, old, new in rows])
-            for each in schema.enforced:
+            for each in schema.enforced_beyond_key:
                 if isinstance(each, Unique):
                     new_values = _new_values(overlay, each.key, changes)
                     is_deferred = self.deferred.applies_to(schema.name, each) and not _is_referenced(
@@ -370,8 +370,8 @@ def _collecting(overlay: Overlay, steps: Steps[T]) -> Steps[tuple[T, list[RowCha
     except RowsRejectedError as error:
         schema = overlay.layout.schema
         repeated = [key for key, _, after in changes if after is Cause.DUPLICATE_KEY]
-        if repeated and type(error) is RowsRejectedError:
-            raise duplicate(schema, Unique(schema.primary_key, schema.key_name), repeated[0]) from None
+        if repeated and type(error) in (RowsRejectedError, GlobalKeyError):
+            raise duplicate(schema, Unique(schema.declared_key, schema.key_name), repeated[0]) from None
         raise
     finally:
         overlay.changes = None

@@ -55,7 +55,7 @@ class _Analysis:
         self._constants: list[tuple[Term, ColumnDef | None]] = []
         terms = conjuncts(shape.where)
         fixed = {self._columns[each].name for each in fixed_columns(shape.where)}
-        self.is_by_key = bool(schema.primary_key) and fixed.issuperset(schema.primary_key)
+        self.is_by_key = bool(schema.declared_key) and fixed.issuperset(schema.declared_key)
         self._is_safe = all(is_total(term, self._constants) for term in terms) and all(
             self._fits(each.term, self._columns[each.column]) for each in shape.assignments
         )
@@ -124,4 +124,4 @@ def is_all_or_nothing(dispatcher: Dispatcher, request: Request) -> bool:
         return False
     # Even an upsert can reject a row, if a sealed load has reserved its key.
     assert request.schema is not None
-    return not request.schema.primary_key or sum(map(rows_of, inserts)) <= 1
+    return not request.schema.declared_key or sum(map(rows_of, inserts)) <= 1

@@ -79,15 +79,17 @@ class TableLayout:
         self.ids = tuple(column.id for column in schema.columns)
         self.types = tuple(column.type for column in schema.columns)
         self.indices = {column: index for index, column in enumerate(self.ids)}
-        self.key_indices = [schema.column_names.index(name) for name in schema.primary_key]
+        self.key_indices = [schema.column_names.index(name) for name in schema.declared_key]
         self.identity = identity_columns(schema)
-        self.placing_indices = frozenset(self.indices_of(schema.key_columns))
+        self.placing_indices = frozenset(self.indices_of(schema.key_columns)).union(self.key_indices)
+        """The columns that change only by deleting a row and inserting it again."""
         self._partition = schema.column_names.index(schema.partition_key) if schema.partition_key else 0
         self._constrained = frozenset(
             schema.column(name).id
             for names in (
                 schema.key_columns,
-                *(x.columns for x in schema.enforced if not isinstance(x, Check)),
+                schema.global_key,
+                *(x.columns for x in schema.enforced_beyond_key if not isinstance(x, Check)),
             )
             for name in names
         )
@@ -109,9 +111,11 @@ class TableLayout:
         self.row_statements: dict[int, Any] = {}
         """The plans of `row_statements`, by the identity of their shapes."""
         self._lock_namers: dict[Key, Callable[[Values], Name]] = {}
-        self.checks = [BoundCheck(each, schema) for each in schema.enforced if row_condition(each)]
+        self.checks = [BoundCheck(each, schema) for each in schema.enforced_beyond_key if row_condition(each)]
         self._computed = {
-            x: ComputedKey(x, schema) for x in schema.enforced if isinstance(x, Unique) and x.key is x
+            x: ComputedKey(x, schema)
+            for x in schema.enforced_beyond_key
+            if isinstance(x, Unique) and x.key is x
         }
 
     def shape(self, kind: Kind, where: Term | None = None, **clauses: Any) -> Shape:
@@ -158,7 +162,9 @@ class TableLayout:
     @cached_property
     def unique_keys(self) -> dict[tuple[str, ...], Callable[[Values], Values]]:
         """The `projector` of each unique constraint that a foreign key could reference."""
-        keys = [x.columns for x in self.schema.enforced if isinstance(x, Unique) and x.is_on_columns]
+        keys = [
+            x.columns for x in self.schema.enforced_beyond_key if isinstance(x, Unique) and x.is_on_columns
+        ]
         return {each: projector(self, self.indices_of(each)) for each in keys}
 
     def strength_of(self, before: Values | None, after: Values | None) -> LockStrength:
@@ -303,7 +309,7 @@ class TableLayout:
             and each.is_on_columns
             and not each.is_deferrable
             and fixed.issuperset(self.ids[x] for x in self.indices_of(each.columns))
-            for each in self.schema.enforced
+            for each in self.schema.enforced_beyond_key
         )
 
     def noop_write(self) -> Request:
@@ -336,8 +342,11 @@ class TableLayout:
     def replace(self, rows: Mapping[Values, Values | None], seed: int) -> list[Request]:
         """Return the requests that give keys these rows, where None deletes one."""
         deleted, kept = [key for key, row in rows.items() if row is None], list(filter(None, rows.values()))
+        kind = Kind.UPSERT
+        if self.schema.global_key:  # Storage cannot upsert, since the old row may be in another partition.
+            deleted, kind = list(rows), Kind.INSERT
         writes = [self.delete(*self.key_predicate(deleted, seed))] if deleted else []
-        return writes + ([self.write(Kind.UPSERT, kept)] if kept else [])
+        return writes + ([self.write(kind, kept)] if kept else [])
 
     def delete(self, where: Term | None, parameters: Values) -> Request:
         """Return a request that deletes the matching rows."""
@@ -358,7 +367,7 @@ def layout_of(dispatcher: Dispatcher, schema: TableSchema) -> TableLayout:
 
 def identity_columns(schema: TableSchema) -> tuple[str, ...]:
     """Return the columns that identify a row for its lock: the primary key, or else all."""
-    return schema.primary_key or schema.column_names
+    return schema.declared_key or schema.column_names
 
 
 def lock_order(identity: Values) -> list[tuple[bool, Any]]:

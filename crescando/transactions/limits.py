@@ -33,9 +33,9 @@ class LimitedShape:
     """
 
     def __init__(self, shape: Shape, schema: TableSchema) -> None:
-        self.shape, self._is_keyed = shape, bool(schema.primary_key)
+        self.shape, self._is_keyed = shape, bool(schema.declared_key)
         terms = [each.term for each in shape.projections]
-        primary = [ColumnRef(x.id, x.type) for x in map(schema.column, schema.primary_key)]
+        primary = [ColumnRef(x.id, x.type) for x in map(schema.column, schema.declared_key)]
         hidden = [each for each in primary if each not in terms]
         added = (Projection(f"\0{index}", each) for index, each in enumerate(hidden))
         self._widened = replace(shape, projections=(*shape.projections, *added), names=-1)

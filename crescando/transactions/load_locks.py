@@ -78,7 +78,7 @@ class LoadLocks:
         if not self._is_active:
             return
         self._plan = plan = part._plan
-        keys = [plan.table.primary_key, *(x.columns for x in plan.uniques)]
+        keys = [plan.table.declared_key, *(x.columns for x in plan.uniques)]
         keys += (each.columns for each in plan.foreign_keys)
         # An expression can be constant, but some column must supply the number of rows.
         kept = {name for key in keys for name in key}.intersection(plan.staged) or plan.staged[:1]
@@ -87,7 +87,7 @@ class LoadLocks:
         def keep(columns: tuple[Column, ...]) -> None:
             parts.append({name: x for name, x in zip(plan.staged, columns, strict=True) if name in kept})
 
-        if plan.table.primary_key or plan.uniques or plan.foreign_keys:
+        if plan.table.declared_key or plan.uniques or plan.foreign_keys:
             part._buffer.on_rows = keep
 
     def lock_rows(self) -> None:
@@ -134,10 +134,10 @@ class LoadLocks:
 
     def _claims(self, tables: Mapping[str, TableSchema]) -> Iterator[_Claim]:
         plan, table = self._plan, self._plan.table
-        if table.primary_key:
+        if table.declared_key:
             # An upsert that can change a referenced value must also wait for FOR KEY SHARE.
             strength = LockStrength.UPDATE if plan.rules.references else LockStrength.NO_KEY_UPDATE
-            yield _Claim(table.primary_key, table, table.primary_key, strength)
+            yield _Claim(table.declared_key, table, table.declared_key, strength)
         for unique in plan.uniques:
             yield _Claim(unique.key, table, unique.key, LockStrength.NO_KEY_UPDATE)
         for key in plan.foreign_keys:
@@ -156,7 +156,7 @@ class LoadLocks:
         for values in self._values(claim.key) if held else ():
             if (name := name_of(values)) in held:
                 busy[name] = values
-        is_new_key = claim.strength is not LockStrength.KEY_SHARE and claim.key == claim.table.primary_key
+        is_new_key = claim.strength is not LockStrength.KEY_SHARE and claim.key == claim.table.declared_key
         if not (is_new_key and self._plan.write == "insert"):
             return list(busy)
         # An insert does not wait for an existing row that is only locked.

@@ -95,9 +95,12 @@ class Overlay:
         The `probes.Probe` of each combination of columns that has needed one.
     n_fetches : int
         Increases whenever `unfetched` begins to exclude other rows.
+    is_partial : bool
+        Whether a write reports its rejected rows and applies the others, as storage does. It needs a key.
     """
 
     n_fetches = 0
+    is_partial = False
 
     def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
         self.layout, self.reads, self.locker = layout, reads, locker
@@ -484,6 +487,12 @@ class Overlay:
                 kept = [(key, row, row) for key, row in old.items() if key not in written]
                 yield from self._replace_rows(request, [*selected, *kept])
                 return result
+        if self.is_partial and any(type(after) is Cause for _, _, after in changes):
+            accepted = {key: after for key, _, after in changes if type(after) is not Cause}
+            for key, after in accepted.items():
+                self.set_row(key, after)
+            self.log += layout.replace(accepted, self.reads.seed())
+            return self._write_result(shape, changes)
         if any(layout.indices[each.column] in layout.placing_indices for each in shape.assignments):
             return (yield from self._move(request, changes))
         for key, _, after in changes:
@@ -568,22 +577,25 @@ class Overlay:
         if self.changes is not None:
             self.changes += changes
         rejected = [
-            Rejection(key if schema.primary_key else (), after.message)
+            Rejection(key if schema.declared_key else (), after.message)
             for key, _, after in changes
             if type(after) is Cause
         ]
+        first = None
         if rejected:
             first = min(rejected, key=rank_of)
-            error = rows_rejected(schema, shape, 0, len(rejected), key_of(schema, first), first.cause)
-            error.applied = "no"
-            raise error
+            if not self.is_partial:
+                error = rows_rejected(schema, shape, 0, len(rejected), key_of(schema, first), first.cause)
+                error.applied = "no"
+                raise error
+            changes = [each for each in changes if type(each[2]) is not Cause]
         if not shape.returning:
-            return Count(FULL_RING, len(changes), 0)
+            return Count(FULL_RING, len(changes), len(rejected), first)
         outputs = [(1 if each.is_before else 2, indices[each.column.column]) for each in shape.returning]
         entries: list[Any] = changes
         rows = [[change[side] and change[side][index] for side, index in outputs] for change in entries]
         returned = columns_of([each.column.type for each in shape.returning], rows)
-        return Count(FULL_RING, len(changes), 0, None, returned)
+        return Count(FULL_RING, len(changes), len(rejected), first, returned)
 
 
 class KeyedOverlay(Overlay):
@@ -711,16 +723,22 @@ class KeyedOverlay(Overlay):
             if type(after) is tuple:
                 self.set_row(key, after)
         result = self._write_result(shape, changes)
-        if changes:
-            is_all = len(changes) == len(rows)
-            self.log.append(request if is_all else layout.write(Kind.INSERT, [x for _, _, x in changes]))
+        is_upsert = shape.kind is Kind.UPSERT
+        if rows and result.affected == len(rows) and not (is_upsert and layout.schema.global_key):
+            self.log.append(request)
+        elif result.affected:
+            accepted = {key: after for key, _, after in changes if type(after) is tuple}
+            if is_upsert:
+                self.log += layout.replace(accepted, self.reads.seed())
+            else:
+                self.log.append(layout.write(Kind.INSERT, list(accepted.values())))
         return result
 
     def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
         rows = [after for _, _, after in changes]
         keys = list(map(self.layout.key_of, rows))
         if keys == [key for key, _, _ in changes]:
-            self.log.append(self.layout.write(Kind.UPSERT, rows))
+            self.log += self.layout.replace(dict(zip(keys, rows, strict=True)), self.reads.seed())
         else:
             if unknown := [key for key in dict.fromkeys(keys) if key not in self._base]:
                 found = yield from self._finish_lookup(self._start_lookup(unknown))

@@ -57,9 +57,9 @@ class _Index(NamedTuple):
 class _Statement:
     def __init__(self, layout: TableLayout, shape: Shape) -> None:
         self._layout, self._shape, schema = layout, shape, layout.schema
-        self._name = layout.lock_namer(schema.primary_key)
+        self._name = layout.lock_namer(schema.declared_key)
         assigned = {schema.columns[layout.indices[each.column]].name for each in shape.assignments}
-        affected = [x for x in schema.enforced if not assigned or assigned.intersection(x.columns)]
+        affected = [x for x in schema.enforced_beyond_key if not assigned or assigned.intersection(x.columns)]
         self._checks = [each for each in layout.checks if each.check in affected]
         self._unique = [
             _Index.of(projector(layout, layout.parts_of(each.key)), layout, each.key)
@@ -72,7 +72,7 @@ class _Statement:
             if isinstance(each, ForeignKey)
         ]
         self._parents: dict[int, tuple[TableLayout, _Index]] = {}
-        self._is_referenced = any({*x.key.references} != {*schema.primary_key} for x in schema.referenced_by)
+        self._is_referenced = any({*x.key.references} != {*schema.declared_key} for x in schema.referenced_by)
         """Whether a unique value may be referenced."""
         self._has_constraints = bool(affected)
         self._returned = [
@@ -118,7 +118,7 @@ class _Statement:
 
     def _has_parent(self, at: int, values: Values, tables: Tables) -> Steps[bool]:
         key, project = self._foreign[at]
-        if (schema := tables.catalog().get(key.table)) is None or not schema.primary_key:
+        if (schema := tables.catalog().get(key.table)) is None or not schema.declared_key:
             return False
         parent: Any = tables.overlay_of(schema)
         if at not in self._parents or (found := self._parents[at])[0] is not parent.layout:
@@ -136,10 +136,10 @@ class _Statement:
         parent.is_used = True
         if not stored or parent.is_written(row_key := hashable(stored[0][len(values) :])):
             return False
-        if key.references == schema.primary_key:
+        if key.references == schema.declared_key:
             return True
         return bool(
-            parent.locker.try_acquire(parent.layout.lock_namer(schema.primary_key)(row_key), _KEY_SHARE)
+            parent.locker.try_acquire(parent.layout.lock_namer(schema.declared_key)(row_key), _KEY_SHARE)
         )
 
     def _counts(self, before: Values | None, after: Values | None) -> tuple[Count]:
@@ -316,7 +316,9 @@ def _planned(layout: TableLayout, shape: Shape) -> ByKey | Insert | None:
         return None
     if shape.kind is Kind.INSERT:
         is_complete = all(each.nullable or each.id in shape.columns for each in schema.columns)
-        can_probe = schema.primary_key or not any(isinstance(each, Unique) for each in schema.enforced)
+        can_probe = schema.declared_key or not any(
+            isinstance(each, Unique) for each in schema.enforced_beyond_key
+        )
         return Insert(layout, shape) if is_complete and can_probe else None
     moves = any(layout.indices[each.column] in layout.placing_indices for each in shape.assignments)
     is_plain = not (moves or (shape.kind is Kind.DELETE and schema.referenced_by))

@@ -177,7 +177,7 @@ class StatementRunner:
         try:
             if overlay is not None and self._work.overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
-            if parts[0][0].shape.columns and not schema.primary_key:
+            if parts[0][0].shape.columns and not schema.declared_key:
                 yield from self._work.confirm(schema)
             return (yield from self.run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:

@@ -116,15 +116,15 @@ class Workspace:
                 self.fatal = schema_conflict([overlay.layout.schema], {schema.name: schema})
                 raise self.fatal
             layout, locker = layout_of(self.home, schema), self.locker
-            if locker is not None and schema.primary_key and self.mode.is_read_committed:
+            if locker is not None and schema.declared_key and self.mode.is_read_committed:
                 overlay = LockingOverlay(layout, self.sender, locker, self.rounds)
                 overlay.has_stored_rows = not self._is_empty(schema)
             elif locker is not None and self.mode.is_read_committed:
                 overlay = KeylessLockingOverlay(layout, self.sender, locker, self.rounds.trails)
             else:
-                kind = KeyedOverlay if schema.primary_key else KeylessOverlay
+                kind = KeyedOverlay if schema.declared_key else KeylessOverlay
                 overlay = kind(layout, ReadSet(self.sender), locker)
-            overlay.has_all_rows = self._is_empty(schema) and not schema.primary_key
+            overlay.has_all_rows = self._is_empty(schema) and not schema.declared_key
             self.overlays[schema.name] = overlay
         return overlay
 

@@ -43,7 +43,7 @@ class Mirror:
         self.batches.append(batch)
         if batch.is_snapshot:
             self.rows.clear()
-        if self.table.schema.primary_key:
+        if self.table.schema.declared_key:
             keys = [row[0] for row in (*batch.removed, *batch.upserts)]
             assert len(set(keys)) == len(keys)
             self.rows = Counter(row for row in self.rows if row[0] not in keys)

@@ -9,6 +9,7 @@ import pytest
 import crescando
 from crescando.errors import ConstraintError
 from tests.durability import sample
+from tests.placement.test_global_keys import load
 
 
 def write(store):
@@ -24,6 +25,10 @@ def check(store):
     assert store.sql("SELECT id FROM events WHERE tenant = 5").rows() == [(1,)]
     with pytest.raises(ConstraintError, match="events_pkey"):
         store.sql("INSERT INTO events VALUES (4, 6)")
+    for tenant in 9, 5:
+        store.table("events").upsert([(1, 8)]).result()
+        assert load(store, "events", {"id": [1], "tenant": [tenant]}, write="upsert").updated == 1
+        assert store.sql("SELECT tenant FROM events WHERE id = 1").rows() == [(tenant,)]
 
 
 @pytest.mark.parametrize("storages", [1, 3])

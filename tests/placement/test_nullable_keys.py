@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 import crescando
-from crescando.errors import ConstraintError, CrescandoError, StatementError
+from crescando.errors import ConstraintError, CrescandoError
 from tests.scale import quick_cases
 
 CHANGES = [
@@ -100,8 +100,6 @@ def test_loads_observe_the_key(store):
     load({"id": [3, 4], "tenant": [None, 7]})
     with pytest.raises(ConstraintError, match="t_pkey"):
         load({"id": [1], "tenant": [5]})
-    with pytest.raises(StatementError, match="lacks the partition key 'tenant'; use SQL"):
-        store.table("t").upsert({"id": [1], "tenant": [5]})
     assert store.sql("SELECT * FROM t ORDER BY id").rows() == [(1, None), (2, None), (3, None), (4, 7)]
 
 

@@ -203,6 +203,7 @@ def total(store):
         ("INSERT INTO t (id, n) VALUES (50, 1), (51, 1)", (), 1),
     ],
 )
+@pytest.mark.own_placement("counts commits", under="tenant")
 def test_only_statements_that_can_fail_half_way_send_a_commit(store, commits, sql, params, n_commits):
     store.sql_nowait(sql, params).result()
     assert len(commits) == n_commits

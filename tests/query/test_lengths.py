@@ -106,6 +106,7 @@ def test_cached_plans_check_each_value(store):
             write(1_000, "long")
 
 
+@pytest.mark.own_placement("asserts that writes need no guards", under="tenant")
 def test_length_alone_needs_no_guards(store, monkeypatch):
     assert not store.table("t").schema.has_rules
     monkeypatch.setattr(AtomicWrite, "__init__", None)
@@ -236,6 +237,7 @@ def check_migrated(store):
     assert rows(store, "names") == [("anna", lengths.TOKEN)]
 
 
+@pytest.mark.own_placement("asserts that writes need no guards", under="tenant")
 def test_length_checks_of_format_3_become_lengths(tmp_path):
     shutil.copytree(STORES / "format-3-lengths", tmp_path / "db")
     for _ in range(2):

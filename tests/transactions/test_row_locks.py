@@ -117,6 +117,7 @@ def test_a_round_without_checks_is_noticed(store, monkeypatch):
 INCREMENT = "UPDATE accounts SET euro = euro + 1 WHERE id = 0"
 
 
+@pytest.mark.own_placement("a change of the partition key waits for its row", under="tenant")
 def test_the_updates_of_one_row_share_a_round(store, monkeypatch):
     async def main():
         transactions = [store.begin(locks=True) for _ in range(5)]
@@ -177,6 +178,7 @@ def after_a_lender(store, monkeypatch, statements, interfere=None):
         ([INCREMENT, "INSERT INTO cards VALUES (2, 1, NULL)"], (True, ConstraintError)),
     ],
 )
+@pytest.mark.own_placement("a change of the partition key waits for its row", under="tenant")
 def test_a_borrower_learns_nothing_before_the_lender_has_committed(store, monkeypatch, statements, expected):
     assert after_a_lender(store, monkeypatch, statements) == expected
 
@@ -185,12 +187,14 @@ def test_a_borrower_learns_nothing_before_the_lender_has_committed(store, monkey
     ("query", "expected", "euro"),
     [([], (False, 1), 101), (["SELECT euro FROM accounts WHERE id = 0"], (True, ConflictError), 100)],
 )
+@pytest.mark.own_placement("a change of the partition key waits for its row", under="tenant")
 def test_a_borrower_keeps_nothing_of_a_lender_that_fails(store, monkeypatch, query, expected, euro):
     interfere = "UPDATE accounts SET euro = 7 WHERE id = 1"
     assert after_a_lender(store, monkeypatch, [INCREMENT, *query], interfere) == expected
     assert balances(store)[:2] == [euro, 7]
 
 
+@pytest.mark.own_placement("a change of the partition key reads its row", under="tenant")
 def test_increments_commute_with_those_of_other_clients(store):
     with store.begin(locks=True) as tx:
         tx.sql("UPDATE accounts SET euro = euro + 1 WHERE id = 0")

@@ -42,8 +42,8 @@ LEASE_S = 600.0
 def create_copy(change: SchemaChange, old: TableSchema, new: TableSchema) -> TableSchema:
     """Create an empty hidden table with the columns and keys of `new`, and none of its rules."""
     columns = tuple(ColumnDef(each.name, each.type, each.nullable, each.id) for each in new.columns)
-    copy = TableSchema(f"{HIDDEN}{old.id}", columns, new.partition_key, new.primary_key, new.partition)
-    return change.result(change.backend.create_table(copy))
+    copy = TableSchema(f"{HIDDEN}{old.id}", columns, new.partition_key, partition=new.partition)
+    return change.result(change.backend.create_table(copy.keyed_by(new.declared_key)))
 
 
 def rooms(change: SchemaChange) -> dict[ProcessId, int]:

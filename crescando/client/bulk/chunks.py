@@ -74,14 +74,18 @@ class ChunkBuffer:
 
     def append(self, columns: tuple[Column, ...], boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
         """Like `add`, for the result of `arrange`."""
-        if self.on_rows is not None:
-            self.on_rows(columns)
+        self.report(columns)
         self._buffered.append(columns)
         self._n_rows += len(columns[0])
         self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in columns)
         if self._n_rows < BUFFER_ROWS and self._n_bytes < BUFFER_BYTES:
             return iter(())
         return self.flush(boundaries)
+
+    def report(self, columns: tuple[Column, ...]) -> None:
+        """Pass rows to `on_rows`."""
+        if self.on_rows is not None:
+            self.on_rows(columns)
 
     def flush(self, boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
         """Empty the buffer and yield its rows as chunks. Nothing happens until the first is requested."""

@@ -54,7 +54,7 @@ def completed_rows(
         for each, values in zip(rows.definitions, rows.columns, strict=True)
         if plan.is_whole_rows or each.name in given or each.name in plan.filled
     }
-    if plan.marks and given.issuperset((*table.primary_key, *plan.coalesced)):
+    if plan.marks and given.issuperset((*table.declared_key, *plan.coalesced)):
         columns |= yield from _stored_values(dispatcher, plan, Rows(columns))
     backend, current = dispatcher.backend, dispatcher.home.current_values
     for column in map(table.column, plan.defaulted):
@@ -75,7 +75,7 @@ def completed_rows(
 
 def _stored_values(dispatcher: Dispatcher, plan: LoadPlan, rows: Rows) -> Steps[dict[str, Column]]:
     """Return the marks, and the columns in which existing rows get their stored values."""
-    key, n = plan.table.primary_key, len(rows)
+    key, n = plan.table.declared_key, len(rows)
     kept, columns = dict.fromkeys(plan.preserved, np.ones(n, np.bool_)), {}
     for name in plan.coalesced:
         valid = rows.columns[name].valid

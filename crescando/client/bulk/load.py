@@ -13,10 +13,12 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
 from types import TracebackType
 from typing import Literal, Self
 
@@ -25,6 +27,7 @@ from crescando.catalog.load_rules import LOAD_LOCKED
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.counters import LoadCounters
 from crescando.client.bulk.defaults import completed_rows, supplied_by
+from crescando.client.bulk.global_keys import require_new_keys, resolve
 from crescando.client.bulk.pin import TABLE_DROPPED
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
@@ -38,16 +41,16 @@ from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
-from crescando.engine.statement.load_steps import ATTEMPT_MAX, LoadCount
+from crescando.engine.digest import digest_columns
+from crescando.engine.statement.load_steps import ATTEMPT_MAX, REMOVALS, LoadCount
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Column, Kind, Shape
-from crescando.engine.write_results import Rejection
+from crescando.engine.write_results import Count, Rejection
 from crescando.errors import (
     LOAD_GONE,
     LOAD_PARTLY,
     ClosedError,
     ConflictError,
-    ConstraintError,
     CrescandoError,
     InvariantError,
     LoadConflictError,
@@ -78,8 +81,19 @@ _NO_SUCH_LOCK = -1
 
 Winners = tuple[tuple[int, int, int, int], ...]
 
-_Commit = Callable[[int], Steps[LoadOutcome]]
-"""Commits a load, given the version of its table if that is locked, or else 0."""
+
+@dataclass(frozen=True, slots=True)
+class _Commit:
+    """The attempts that a commit publishes, and the log position of their last chunk.
+
+    `counts` replace those of storage, if the driver has matched the rows by a global key.
+    """
+
+    winners: Winners
+    staged_at: int
+    counters: LoadCounters
+    counts: tuple[Count, ...] | None = None
+
 
 KEEP_ALIVE_S = 1.0
 """Interval at which a wait for a chunk checks whether the lease is due."""
@@ -122,6 +136,7 @@ class Load:
         self._schema = schema
         self._mutex = threading.Lock()
         self._pendings: dict[tuple[str, int], Pending] = {}
+        self._own_parts: dict[tuple[int, bytes], PartReceipt] = {}
         self._outcome: LoadOutcome | None = None
         self._rejected: RowsRejectedError | None = None
         self._aborting: Future[None] | None = None
@@ -177,10 +192,10 @@ class Load:
         counters = LoadCounters(
             self._dispatcher.unordered, self._schema, given, may_skip=self.ticket.rule == "keep"
         )
-        commit = partial(self._commit_steps, winners, staged_at, counters=counters)
-        steps = partial(commit, self._locked_version)
+        commit = _Commit(winners, staged_at, counters)
+        steps = partial(self._commit_steps, winners, staged_at, self._locked_version, counters)
         if self._plan.needs_lock and not self._locked_version and not self.ticket.is_committed:
-            steps = partial(_result_of, self._start(self._validated_steps(commit, staged_at, evidence)))
+            steps = partial(_result_of, self._start(self._validated_steps(commit, evidence)))
         elif counters.are_needed:
             steps = partial(_result_of, self._start(steps()))
         handle = StepsHandle(self._dispatcher, steps, self._label("commit"))
@@ -332,20 +347,18 @@ class Load:
         self._dispatcher.spawn(run(), "crescando-commit")
         return done
 
-    def _validated_steps(
-        self, commit: _Commit, staged_at: int, evidence: Sequence[tuple[bytes, ...]]
-    ) -> Steps[LoadOutcome]:
+    def _validated_steps(self, commit: _Commit, evidence: Sequence[tuple[bytes, ...]]) -> Steps[LoadOutcome]:
         """Lock the tables, validate, commit and unlock; start over if the lock is lost."""
         # Follow the session's earlier writes, but overtake later ones, which may be waiting for this lock.
-        dispatcher, names = self._dispatcher.unordered, sorted({self.ticket.table, *self._plan.rules.related})
+        dispatcher = self._dispatcher.unordered
         if self._dispatcher is not dispatcher:
             yield dispatcher.order.barrier()
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)
-            tables = yield from lock_steps(dispatcher, lambda known: [x for x in names if x in known])
+            tables = yield from lock_steps(dispatcher, self._plan.locked_tables)
             try:
-                outcome = yield from self._locked_steps(commit, staged_at, evidence, tables)
+                outcome = yield from self._locked_steps(commit, evidence, tables)
             except Exception as error:
                 yield from unlock_steps(dispatcher, tables)
                 if not _needs_lock(error):
@@ -355,31 +368,68 @@ class Load:
                 return outcome
 
     def _locked_steps(
-        self, commit: _Commit, staged_at: int, evidence: Sequence[tuple[bytes, ...]], tables: Locked
+        self, commit: _Commit, evidence: Sequence[tuple[bytes, ...]], tables: Locked
     ) -> Steps[LoadOutcome]:
         # A step that cannot take effect reveals whether the load is still open. If it was committed before,
         # validation would find its own rows and report them as duplicates.
         try:
-            yield from self._run_step("publish", (), staged_at, _NO_SUCH_LOCK)
+            yield from self._run_step("publish", (), commit.staged_at, _NO_SUCH_LOCK)
         except RefusedError as error:
             if not _needs_lock(error):
                 raise
         else:
             return self._set_outcome(REPEAT)
-        table = tables.get(self.ticket.table)
+        table = next((each for each in tables.values() if each.id == self.ticket.table_id), None)
         try:
-            if table is None or table.id != self.ticket.table_id:
+            if table is None or (self._plan.marks and table.name != self.ticket.table):
                 raise TableGoneError(f"table {self.ticket.table!r} was renamed")
-            yield from Validation(self._dispatcher.unordered, self._plan, tables).steps(evidence)
-        except (ConstraintError, ConflictError, TableGoneError):
+            loaded = yield from Validation(self._dispatcher.unordered, self._plan, tables).steps(evidence)
+            if self._plan.is_resolved:
+                commit = yield from self._resolved(commit, table, loaded)
+            elif self._plan.rules.global_key:
+                yield from require_new_keys(self._dispatcher.unordered, self._plan, table, loaded)
+        except (RowsRejectedError, ConflictError, LoadGoneError):
             with suppress(OperationError):
                 # If the abort fails, the lease will end the load.
                 yield from self._abort_steps()
             raise
-        return (yield from commit(table.version))
+        steps = self._commit_steps(
+            commit.winners, commit.staged_at, table.version, commit.counters, commit.counts
+        )
+        return (yield from steps)
+
+    def _resolved(self, commit: _Commit, table: TableSchema, loaded: Rows) -> Steps[_Commit]:
+        """Stage what storage needs in order to apply the load by a global key."""
+        resolution = yield from resolve(self._dispatcher.unordered, self._plan, table, loaded)
+        receipts = [(yield from self._stage(REMOVALS, resolution.removals))]
+        of_workers = commit.winners
+        if self._plan.is_staged_by_driver:
+            receipts.append((yield from self._stage(0, resolution.rows)))
+            of_workers = ()
+        winners, staged_at = self._winners(receipts)
+        return replace(
+            commit,
+            winners=(*of_workers, *winners),
+            staged_at=max(commit.staged_at, staged_at),
+            counts=resolution.counts,
+        )
+
+    def _stage(self, partition: int, rows: Rows) -> Steps[PartReceipt]:
+        """Stage rows of the driver's own, unless an earlier attempt to commit has: it closed the load."""
+        columns = tuple(rows.only(self._plan.stored).columns.values())
+        content = partition, digest_columns(columns)
+        if content not in self._own_parts:
+            part = StagedPart(self._dispatcher.unordered, self.ticket, self._schema, partition, 0)
+            self._own_parts[content] = yield from part._stage_all(columns)
+        return self._own_parts[content]
 
     def _commit_steps(
-        self, winners: Winners, staged_at: int, locked_version: int, counters: LoadCounters | None = None
+        self,
+        winners: Winners,
+        staged_at: int,
+        locked_version: int,
+        counters: LoadCounters | None = None,
+        counts: tuple[Count, ...] | None = None,
     ) -> Steps[LoadOutcome]:
         """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""
         if self.ticket.is_committed:
@@ -403,10 +453,8 @@ class Load:
             publish = self._run_step("publish", (), staged_at, locked_version)
         else:
             publish = self._run_step("commit", winners, staged_at, locked_version)
-        is_sent, counters = (
-            False,
-            counters or LoadCounters(self._dispatcher, self._schema, (), may_skip=False),
-        )
+        counters = counters or LoadCounters(self._dispatcher, self._schema, (), may_skip=False)
+        is_sent = False
         try:
             yield from counters.claim()
             is_sent = True
@@ -417,12 +465,19 @@ class Load:
         if published is None:
             yield from counters.abandon(may_be_stored=False)
             return self._set_outcome(REPEAT)
+        stored = published
+        if counts is not None:
+            overwritten = [
+                x for x in stored.counts if ticket.write == "overwrite" and x.step == LoadCount.DELETED
+            ]
+            published = WriteOutcome(stored.position, (*counts, *overwritten))
         outcome = _outcome_of(published)
         yield from counters.settle(
             is_complete=not (outcome.kept or any(x.rejected for x in published.counts))
         )
         self._set_outcome(outcome)
-        self._rejected = _rejection_error(published, outcome, ticket, n_staged, self._schema)
+        _check_counts(stored, ticket, n_staged)
+        self._rejected = _rejection_error(published, ticket, self._schema)
         if self._rejected is not None:
             raise self._rejected
         return outcome
@@ -571,9 +626,12 @@ class StagedPart:
         if self._evidence is None:
             self._unsent = self._buffer.add(rows, borders, nan_is_null)
         else:
-            self._unsent = self._buffer.append(
-                self._checked(self._evidence, rows, timeout_s, nan_is_null), borders
-            )
+            columns = self._checked(self._evidence, rows, timeout_s, nan_is_null)
+            if self._plan.is_staged_by_driver:
+                self._n_rows += len(columns[0])
+                self._buffer.report(columns)
+            else:
+                self._unsent = self._buffer.append(columns, borders)
             self._failure = ""
         self._send_nowait()
 
@@ -629,6 +687,20 @@ class StagedPart:
         self._send_all(timeout_s)
         while self._in_flight:
             self._await_oldest(timeout_s)
+        return self._finished()
+
+    def _stage_all(self, columns: tuple[Column, ...]) -> Steps[PartReceipt]:
+        """Stage rows with the columns `LoadPlan.stored` and finish, without blocking the thread."""
+        buffer = ChunkBuffer(self._plan.table, self._plan.stored, self.ticket.write)
+        borders = self._dispatcher.backend.borders()
+        self._unsent = chain(buffer.append(columns, borders), buffer.flush(borders))
+        while not self._send_nowait() or self._in_flight:
+            _, _, oldest = self._in_flight[0]
+            yield oldest.outcome
+            self._accept_oldest()
+        return self._finished()
+
+    def _finished(self) -> PartReceipt:
         self._receipt = PartReceipt(
             self.ticket.load,
             self.partition,
@@ -692,7 +764,7 @@ class StagedPart:
                 # An error waits for the next call, since `write` has already accepted its rows.
                 if not first.outcome.done() or first.exception() is not None:
                     return False
-                self._await_oldest(None)
+                self._accept_oldest()
             else:
                 self._send(self._next)
 
@@ -741,7 +813,7 @@ class StagedPart:
 
     def _await_oldest(self, timeout_s: float | None) -> None:
         """Wait until the oldest chunk in flight is staged."""
-        n_bytes, _, pending = self._in_flight[0]
+        _, _, pending = self._in_flight[0]
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         deadline = Deadline(seconds)
         # On a slow link, one chunk can take longer than the lease.
@@ -749,6 +821,11 @@ class StagedPart:
             self._keep_alive()
         if not block_all((pending.outcome,), deadline.left_s()):
             raise timeout_error(f"a chunk of {self!r}", seconds)
+        self._accept_oldest()
+
+    def _accept_oldest(self) -> None:
+        """Account for the oldest chunk in flight, which has an outcome, or raise its error."""
+        n_bytes, _, pending = self._in_flight[0]
         self._is_refused = isinstance(pending.exception(), MemoryFullError)
         with _translate_gone():
             outcome: WriteOutcome = pending.result()
@@ -816,19 +893,28 @@ def _outcome_of(published: WriteOutcome) -> LoadOutcome:
     )
 
 
-def _rejection_error(
-    published: WriteOutcome, outcome: LoadOutcome, ticket: LoadTicket, n_staged: int, schema: TableSchema
-) -> RowsRejectedError | None:
-    """Check a commit's counts against the receipts; return the error for its rejected rows, if any."""
-    n_rejected = sum(count.rejected for count in published.counts)
+def _totals(published: WriteOutcome, ticket: LoadTicket) -> tuple[int, int]:
+    """Return how many of its rows a commit has applied and rejected."""
+    outcome = _outcome_of(published)
     # Each staged row is counted once. The rows that an overwrite deletes were not staged.
     n_applied = outcome.inserted + outcome.replaced + outcome.kept + outcome.updated + outcome.missing
     n_applied += outcome.deleted if ticket.write == "delete" else 0
-    if n_applied + n_rejected != n_staged:
+    return n_applied, sum(count.rejected for count in published.counts)
+
+
+def _check_counts(published: WriteOutcome, ticket: LoadTicket, n_staged: int) -> None:
+    if (n_reported := sum(_totals(published, ticket))) != n_staged:
         raise InvariantError(
             f"the commit of load {ticket.load} at {published.position} reported a row count of "
-            f"{n_applied + n_rejected:,}, but its receipts total {n_staged:,}"
+            f"{n_reported:,}, but its receipts total {n_staged:,}"
         )
+
+
+def _rejection_error(
+    published: WriteOutcome, ticket: LoadTicket, schema: TableSchema
+) -> RowsRejectedError | None:
+    """Return the error for the rows that a commit has rejected, if any."""
+    n_applied, n_rejected = _totals(published, ticket)
     if not n_rejected:
         return None
     first = min((count.rejection for count in published.counts if count.rejection is not None), key=rank_of)

@@ -13,7 +13,7 @@ import msgspec
 
 from crescando.client.bulk.validation import LoadPlan
 from crescando.client.data.sources import is_generated
-from crescando.engine.statement.load_steps import PARTITION_MAX
+from crescando.engine.statement.load_steps import PARTITION_MAX, REMOVALS
 from crescando.errors import StatementError
 from crescando.protocol.requests import DIGEST_BYTES, LOAD_REPEAT, LoadBegin
 from crescando.schema import TableSchema
@@ -220,12 +220,12 @@ def make_begin(
     if write not in ("insert", "overwrite"):
         schema.require_primary_key(write)
     names = _columns_of(schema, write, columns)
-    if write == "update" and set(names) == schema.key_columns:
+    if write == "update" and set(names) == schema.naming_columns:
         raise StatementError(f"an update of table {schema.name!r} needs a column besides the key; add one")
     plan = LoadPlan(schema, write, rule, names)
     plan.check_actions()
     plan.check_generated()
-    ids = tuple(schema.column(name).id for name in plan.staged)
+    ids = tuple(schema.column(name).id for name in plan.stored)
     begin = LoadBegin(
         schema.id,
         schema.version,
@@ -299,7 +299,7 @@ def check_ticket(ticket: object, schema: TableSchema, partition: object, attempt
     if not isinstance(ticket, LoadTicket):
         raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
     for name, value, limit in (
-        ("partition", partition, PARTITION_MAX),
+        ("partition", partition, REMOVALS - 1 if schema.global_key else PARTITION_MAX),
         ("attempt", attempt, ATTEMPT_NUMBER_MAX),
     ):
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= limit:

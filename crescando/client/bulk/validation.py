@@ -58,7 +58,11 @@ class LoadPlan:
     formulas : list of Formula
         Those of the generated columns that are staged. They replace any values that the rows have.
     staged : tuple of str
-        The columns of every chunk, in table order.
+        The columns that the workers supply, in table order.
+    stored : tuple of str
+        The columns of every chunk. With a global key, these can be more; see `global_keys`.
+    is_resolved : bool
+        Whether the driver matches the rows by a global key, rather than only refusing duplicates.
     is_by_key : bool
         Whether primary keys decide which staged rows are written, and which stored rows they replace.
     groups : list of tuple of str
@@ -76,7 +80,7 @@ class LoadPlan:
         )
         self.filled = tuple(name for name in self.defaulted if name not in columns)
         self.preserved = self.filled if write == "upsert" else ()
-        changed = set(columns) - set(table.primary_key)
+        changed = set(columns) - set(table.declared_key)
         self.coalesced = tuple(
             x.name for x in table.columns if ignore_nulls and x.name in changed and not x.generated
         )
@@ -94,6 +98,8 @@ class LoadPlan:
         staged = {*columns, *self.filled, *(each.column.name for each in self.formulas)}
         self.staged = tuple(name for name in table.column_names if name in staged)
         self.rules = rules = load_rules(table, write, rule, self.staged)
+        self.is_resolved = bool(rules.global_key) and (write, rule) != ("insert", "fail")
+        self.stored = self._resolved_columns() if self.is_resolved else self.staged
         known = set(table.column_names if self.is_whole_rows else self.staged)
         checks = [each for each in rules.constraints if row_condition(each)]
         self.worker_checks = [each for each in checks if known.issuperset(each.columns)]
@@ -112,13 +118,33 @@ class LoadPlan:
         for key in (*self.foreign_keys, *(x.key for x in rules.references if x.table == table.name)):
             if key.table == table.name:
                 needed.update(key.columns, key.references)
-        has_work = bool(needed or self.foreign_keys or (rules and self.required))
-        self.is_by_key = has_work and bool(table.primary_key) and (write, rule) != ("insert", "fail")
+        has_work = bool(needed or self.foreign_keys or (rules.has_constraints and self.required))
+        self.is_by_key = has_work and bool(table.declared_key) and (write, rule) != ("insert", "fail")
         if self.is_by_key:
-            needed = needed.union(table.primary_key, *(each.columns for each in self.foreign_keys))
+            needed = needed.union(table.declared_key, *(each.columns for each in self.foreign_keys))
         self.needed = tuple(name for name in table.column_names if name in needed)
-        self.groups = [tuple(name for name in self.needed if name in known) + self.marks]
+        self.validated = tuple(name for name in self.needed if name in known) + self.marks
+        matched = table.global_key if rules.global_key else ()
+        if self.is_resolved:
+            matched = self.staged if self.is_staged_by_driver else (*matched, table.partition_key)
+        self.groups = [tuple(dict.fromkeys((*self.validated, *matched)))]
         self.groups += () if self.is_by_key else (each.columns for each in self.foreign_keys)
+
+    def _resolved_columns(self) -> tuple[str, ...]:
+        table = self.table
+        if not self.is_whole_rows and table.partition_key in self.staged:
+            return table.column_names  # A row that moves takes all its values along.
+        return tuple(name for name in table.column_names if name in (*self.staged, table.partition_key))
+
+    @property
+    def is_staged_by_driver(self) -> bool:
+        """Whether the workers put their rows into the evidence instead of staging them."""
+        return self.stored != self.staged
+
+    def locked_tables(self, catalog: Mapping[str, TableSchema]) -> list[str]:
+        """Return the tables whose locks the routers require; they judge by the columns of the chunks."""
+        related = load_rules(self.table, self.write, self.rule, self.stored).related
+        return sorted(name for name, each in catalog.items() if name in related or each.id == self.table.id)
 
     @property
     def needs_lock(self) -> bool:
@@ -148,7 +174,7 @@ class LoadPlan:
                 continue
             if self.write in ("delete", "overwrite"):
                 actions["DELETE"] = key.on_delete
-            if self.write != "delete" and set(key.references) != set(self.table.primary_key):
+            if self.write != "delete" and set(key.references) != set(self.table.declared_key):
                 actions["UPDATE"] = key.on_update
             for event, action in actions.items():
                 if action in ("cascade", "set null", "set default"):
@@ -184,7 +210,7 @@ class Evidence:
         """Raise `ConstraintError` if a row violates a CHECK constraint; otherwise record the rows."""
         plan = self._plan
         used = [name for names in (*plan.groups, *(x.columns for x in plan.worker_checks)) for name in names]
-        rows = _with_nulls(plan.table, staged, used)
+        rows = with_nulls(plan.table, staged, used)
         for check in self._checks:
             _check_rows(plan.table, check, rows)
         added = [
@@ -214,17 +240,20 @@ class Validation:
 
     def __init__(self, dispatcher: Dispatcher, plan: LoadPlan, tables: Mapping[str, TableSchema]) -> None:
         self._dispatcher, self._plan, self._tables = dispatcher, plan, tables
-        self._table = tables[plan.table.name]
+        self._table = next(each for each in tables.values() if each.id == plan.table.id)
         self._written = self._replaced = Rows.empty(plan.table, plan.needed)
         """The needed columns of the rows that the commit writes, and of those that it changes or deletes."""
 
-    def steps(self, evidence: Sequence[tuple[bytes, ...]]) -> Steps[None]:
-        """Raise `ConstraintError` if the commit would violate a constraint. `evidence` is by partition."""
+    def steps(self, evidence: Sequence[tuple[bytes, ...]]) -> Steps[Rows]:
+        """Raise `ConstraintError` if the commit would violate a constraint. `evidence` is by partition.
+
+        Return the first part of the evidence, which has all rows.
+        """
         plan, table = self._plan, self._table
-        staged, *referencing = (
+        loaded, *referencing = (
             self._decode(names, [each[index] for each in evidence]) for index, names in enumerate(plan.groups)
         )
-        self._written = staged
+        self._written = staged = loaded.only(plan.validated)
         if plan.is_by_key:
             yield from self._apply(staged)
             referencing = [self._written.only(key.columns) for key in plan.foreign_keys]
@@ -236,6 +265,7 @@ class Validation:
             yield from self._check_foreign_key(key, values.without_nulls().distinct())
         for reference in plan.rules.references:
             yield from self._check_reference(reference)
+        return loaded
 
     def _decode(self, names: Sequence[str], encoded: Iterable[bytes]) -> Rows:
         marks = [name for name in self._plan.marks if name in names]
@@ -251,7 +281,7 @@ class Validation:
 
     def _apply(self, staged: Rows) -> Steps[None]:
         """Derive the written and replaced rows as the engine will; see `engine.scan.bulk.publish`."""
-        plan, key = self._plan, self._table.primary_key
+        plan, key = self._plan, self._table.declared_key
         first, groups = staged.only(key).groups()
         if len(first) < len(staged):
             if plan.rule != "keep":
@@ -283,11 +313,11 @@ class Validation:
             cause = "in a new row, because the load omits the column"
             table = self._table.name
             raise ConstraintError("not null", table, f"{table}_{name}_not_null", (name,), (None,), cause)
-        self._written = Rows.join([changed, _with_nulls(self._table, new, plan.needed)])
+        self._written = Rows.join([changed, with_nulls(self._table, new, plan.needed)])
 
     def _check_preserved(self, old: Rows, changed: Rows, new: Rows) -> None:
         """Verify what the workers of an upsert assumed about the stored rows; see `LoadPlan.preserved`."""
-        names = (*self._table.primary_key, *self._plan.preserved)
+        names = (*self._table.declared_key, *self._plan.preserved)
         is_stale = not changed.columns[EXISTED].values.all() or new.columns[EXISTED].values.any()
         if is_stale or (changed.only(names).find_in(old.only(names)) < 0).any():
             raise ConflictError(
@@ -298,7 +328,7 @@ class Validation:
 
     def _check_coalesced(self, name: str, old: Rows, changed: Rows, new: Rows) -> None:
         """Verify that the values which the workers staged in place of NULLs are still the stored ones."""
-        names, is_kept = (*self._table.primary_key, name), changed.columns[WAS_NULL + name].values
+        names, is_kept = (*self._table.declared_key, name), changed.columns[WAS_NULL + name].values
         was_deleted = (new.columns[EXISTED].values & new.columns[WAS_NULL + name].values).any()
         if (
             was_deleted
@@ -327,7 +357,7 @@ class Validation:
                     self._dispatcher, table, names, values, is_distinct=is_distinct, key=computed
                 )
             )
-        key = table.primary_key
+        key = table.declared_key
         rows = yield from stored_rows(self._dispatcher, table, (*names, *key), values, key=computed)
         return rows.keep(rows.only(key).find_in(self._replaced.only(key)) < 0).only(names)
 
@@ -378,7 +408,7 @@ def _key_values(rows: Rows, computed: ComputedKey | None) -> Rows:
     return Rows({str(at): each for at, each in enumerate(computed.of_columns(rows.columns))})
 
 
-def _with_nulls(table: TableSchema, rows: Rows, names: Iterable[str]) -> Rows:
+def with_nulls(table: TableSchema, rows: Rows, names: Iterable[str]) -> Rows:
     """Add a column of NULLs for each of `names` that the rows lack."""
     missing = {name: ColumnDef(name, table.column(name).type) for name in names if name not in rows.columns}
     return Rows({**rows.columns, **{name: null_column(each, len(rows)) for name, each in missing.items()}})

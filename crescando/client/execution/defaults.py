@@ -153,7 +153,7 @@ def with_defaults(
         elif name in omitted and name in given and column.identity is None:
             both = concatenate([given[name], _default(column, now, n)])
             given[name] = check_nullable(take(both, np.arange(n) + n * omitted[name]), column)
-        elif name not in given and is_generated(column) and (name in schema.key_columns or not keys_only):
+        elif name not in given and is_generated(column) and (name in schema.naming_columns or not keys_only):
             given[name] = placeholders(column, n) if column.identity else default_column(column, n, now)
             omitted[name] = np.ones(n, np.bool_)
         if name in omitted and name in given:
@@ -174,7 +174,7 @@ def _omissions(schema: TableSchema, rows: TypedRows, column: ColumnDef, keys_onl
     """Mark the rows that take a column's default."""
     if any(each.name == column.name for each in rows.definitions):
         return rows.omitted.get(column.name)
-    return None if keys_only and column.name not in schema.key_columns else np.ones(rows.n_rows, np.bool_)
+    return None if keys_only and column.name not in schema.naming_columns else np.ones(rows.n_rows, np.bool_)
 
 
 def omitted_counts(schema: TableSchema, rows: TypedRows, *, keys_only: bool = False) -> dict[ColumnDef, int]:

@@ -99,7 +99,7 @@ def with_generated_rows(schema: TableSchema, rows: TypedRows, *, is_upsert: bool
         name, missing = each.column.name, [x.name for x in each.inputs if x.name not in given]
         if not (is_upsert and missing):
             given[name] = each.of_columns(given, rows.n_rows)
-        elif name in schema.key_columns:
+        elif name in schema.naming_columns:
             problem = f"key column {name!r} is generated from column {missing[0]!r}; add that to the rows"
             raise TypeMismatchError(problem, sqlstate="23502", column=missing[0])
         if each.column not in rows.definitions:

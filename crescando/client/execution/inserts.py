@@ -110,7 +110,12 @@ def submit_rows(
         _InsertSource(kind, (schema,), intake.definitions, returned, by_position, intake.omitted),
         requests[0].shape,
     )
-    if key is not None and key not in dispatcher.statements and not carries_positions(schema):
+    if (
+        key is not None
+        and key not in dispatcher.statements
+        and not carries_positions(schema)
+        and any(each.name == schema.partition_key for each in intake.definitions)
+    ):
         # The column names are now known to be valid.
         dispatcher.cache(key, RowPlan(source, shape, bytes_max))
     operations = dispatcher.send(requests, [source] * len(requests), [each.parameters for each in requests])

@@ -118,7 +118,7 @@ def rank_of(rejection: Rejection) -> tuple[tuple[int, Any], ...]:
 
 def key_of(schema: TableSchema, rejection: Rejection) -> tuple[object, ...]:
     """Return a rejected key as Python values."""
-    if not schema.primary_key:
+    if len(schema.declared_key) != len(rejection.key):  # It is a hidden key.
         return tuple(rejection.key)
-    kinds = [schema.column(name).type for name in schema.primary_key]
+    kinds = [schema.column(name).type for name in schema.declared_key]
     return tuple(python_value(kind, value) for kind, value in zip(kinds, rejection.key, strict=True))

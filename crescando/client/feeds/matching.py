@@ -62,6 +62,19 @@ class TableChanges:
         """An id per event, equal for events with the same primary key."""
         return self.events.row_numbers(self.schema)
 
+    @cached_property
+    def ranks(self) -> I64:
+        """The order of the events of one write.
+
+        If the write moves a row, the events of the key range in which it ends follow those of the others.
+        """
+        events, ranks = self.events, np.arange(len(self.events))
+        if self.schema.unique_key == self.schema.primary_key:
+            return ranks
+        last, groups = factorise([self.key_ids, events.position, events.anchor.view(np.int64)])
+        np.maximum.at(last, groups, ranks)
+        return np.where(self.after.exists[last[groups]], ranks + len(events), ranks)
+
 
 class SubscriptionGroup:
     """Subscriptions with the same predicate shape and delivery mode.
@@ -95,7 +108,7 @@ class SubscriptionGroup:
         self, changes: TableChanges, since: I64
     ) -> tuple[list[tuple[Subscription, Delta]], list[Subscription]]:
         """Return each member's changes after its position in `since`, and the members to resynchronise."""
-        events, is_keyed = changes.events, bool(changes.schema.primary_key)
+        events, is_keyed = changes.events, bool(changes.schema.unique_key)
         upserts, failed = self._matching(changes.after, events, since)
         removed, _ = self._matching(changes.before, events, since)
         resync = set(failed.tolist())
@@ -110,7 +123,7 @@ class SubscriptionGroup:
             removed = np.append(removed[0], subs[is_unsure]), np.append(removed[1], evts[is_unsure])
         subs, evts = np.append(removed[0], upserts[0]), np.append(removed[1], upserts[1])
         is_upsert = np.arange(len(subs)) >= len(removed[0])
-        order = np.lexsort((is_upsert, evts, events.position[evts], subs))
+        order = np.lexsort((is_upsert, changes.ranks[evts], events.position[evts], subs))
         # Keep only the last change per member and key, or per member, key and write.
         if is_keyed and len(order):
             order = order[::-1]
@@ -163,9 +176,10 @@ class SubscriptionGroup:
     ) -> Iterator[tuple[int, Delta]]:
         """Yield each member's delta, as slices of one shared block of upserts and one of removals."""
         schema, sides = changes.schema, []
+        removed_rows = changes.after if schema.unique_key else changes.before
         for names, side_rows, (subs, evts) in (
             (schema.column_names, changes.after, upserts),
-            (schema.primary_key or schema.column_names, changes.before, removed),
+            (schema.unique_key or schema.column_names, removed_rows, removed),
         ):
             block = ResultBlock(
                 names, tuple(take(side_rows.columns[schema.column(name).id], evts) for name in names)

@@ -121,7 +121,7 @@ class Subscription:
     @property
     def is_per_write(self) -> bool:
         """Whether each write is delivered as its own batch, so that deltas cannot be merged."""
-        return self.keeps_all or not self.schema.primary_key
+        return self.keeps_all or not self.schema.unique_key
 
     def update_prefix(self) -> None:
         """Compute the token prefix, which identifies the table, its columns and the predicate."""
@@ -155,7 +155,7 @@ class Subscription:
     def start(self, snapshot: Answer, lease: bytes) -> None:
         """Replace all unread batches with a snapshot."""
         self.position, self.lease, self.is_started = snapshot.position, lease, True
-        names = self.schema.primary_key or snapshot.names
+        names = self.schema.unique_key or snapshot.names
         nothing = np.zeros(0, np.int64)
         none = [take(snapshot._columns[snapshot.names.index(name)], nothing) for name in names]
         removed, token = Answer.of(snapshot.position, names, none), self._token_at(lease, snapshot.position)
@@ -239,7 +239,7 @@ class Subscription:
             )
         else:
             self._n_bytes -= delta.n_bytes + _OVERHEAD_BYTES
-        if not self.schema.primary_key and all(map(len, heads)):
+        if not self.schema.unique_key and all(map(len, heads)):
             heads = _net_changes(*heads)
         return self._batch(delta, position, *heads) if any(map(len, heads)) else None
 

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self
 
+from msgspec.structs import replace
+
 from crescando.engine.base import TransferChunk
 from crescando.engine.columns.system_columns import (
     HIDDEN_ORDINAL,
@@ -24,6 +26,7 @@ from crescando.engine.load_executor import LoadExecutor, StepCounts
 from crescando.engine.load_state import pack_attempt, pack_row
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
+    REMOVALS,
     Begin,
     Commit,
     LoadCount,
@@ -238,6 +241,7 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
             key = self._key(table, values, row_id) or (position, row)
             cause = table.value_error(values)
             if cause is not None:
+                key = table.declared_key(KvRow(table.values_of(values), key, ring_position))
                 counts.reject(
                     LoadCount.STAGED, self._range_index_of(row_id), reported_key(table.schema, key), cause
                 )
@@ -257,9 +261,35 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
         if begin.write is LoadWrite.OVERWRITE:
             for ring_position in table.clear():
                 counts.add(LoadCount.DELETED, self._range_index_of((0, 0, ring_position)))
+        if table.schema.global_key and isinstance(work, Commit):
+            self._match_global_keys(table, staged, counts)
+            if begin.write is LoadWrite.UPDATE:
+                begin = replace(begin, write=LoadWrite.UPSERT)
         for row_id in sorted(staged.rows):
             self._commit_row(table, begin, staged, row_id, counts)
         del self._staged[begin.load]
+
+    def _match_global_keys(self, table: KvTable, staged: KvStagedRows, counts: _KvStepCounts) -> None:
+        """Apply the partition `REMOVALS`, and give one hidden key to the rows with one key and position."""
+        ids = [table.schema.column(name).id for name in table.schema.global_key]
+        identities = {
+            row_id: hashable_key((*(row[each] for each in ids), row_id[2]))
+            for row_id, row in sorted(staged.rows.items())
+        }
+        removed = {each for row_id, each in identities.items() if row_id[0] >= pack_attempt(REMOVALS, 0)}
+        hidden_keys: dict[Key, Key] = {}
+        for stored in list(table.rows_in(self._ranges)):
+            identity = hashable_key((*table.declared_key(stored), stored.position))
+            if identity in removed:
+                table.remove(stored.key)
+            else:
+                hidden_keys[identity] = stored.key
+        for row_id, identity in identities.items():
+            if identity in removed:
+                counts.add(LoadCount.MISSING, self._range_index_of(row_id))
+                del staged.rows[row_id]
+            else:
+                staged.hidden_keys[row_id] = hidden_keys.setdefault(identity, staged.hidden_keys[row_id])
 
     def _seal(self, begin: Begin, work: Seal, counts: _KvStepCounts) -> None:
         table, staged = self._tables[begin.table], self._staged[begin.load]

@@ -171,6 +171,7 @@ class KvTable:
         self._column_index = {column.id: index for index, column in enumerate(schema.columns)}
         self._key_ids = tuple(schema.column(name).id for name in schema.primary_key)
         self._key_indexes = tuple(self._column_index[column_id] for column_id in self._key_ids)
+        self._global_indexes = tuple(map(schema.column_names.index, schema.global_key))
         self._by_position = carries_positions(schema)
         self._partition = schema.column_names.index(schema.partition_key) if schema.partition_key else None
 
@@ -220,14 +221,16 @@ class KvTable:
             if not in_scope(row.position, operation.scope):
                 continue
             if type(truth) is Cause:
-                failures.append((sort_key(row.key), truth, row.key))
+                key = self.declared_key(row)
+                failures.append((sort_key(key), truth, key))
                 continue
             values = [None if output is None else output(row.values) for output in compiled]
             cause = smallest_cause(values)
             if cause is None:
                 outputs.append((row.position, values))
             else:
-                failures.append((sort_key(row.key), cause, row.key))
+                key = self.declared_key(row)
+                failures.append((sort_key(key), cause, key))
         if not failures:
             return outputs
         _, cause, key = min(failures, key=lambda failure: failure[:2])
@@ -243,7 +246,9 @@ class KvTable:
                 cause = truth if type(truth) is Cause else None
                 if cause is None:
                     del self._rows[hashable_key(row.key)]
-                result.add(self._range_index_of(row.position), row.key, cause, before=row.values)
+                result.add(
+                    self._range_index_of(row.position), self.declared_key(row), cause, before=row.values
+                )
         else:
             self._update(plan, operation, result)
         return result
@@ -256,6 +261,12 @@ class KvTable:
         test = compile_term(where, self._column_index, operation.parameters)
         tested = ((row, test(row.values)) for row in self._candidates(plan, operation))
         return [(row, truth) for row, truth in tested if truth is True or type(truth) is Cause]
+
+    def declared_key(self, row: KvRow) -> Key:
+        """Return a row's global key, if the table has one, or else the key under which it is stored."""
+        if not self._global_indexes:
+            return row.key
+        return tuple(row.values[index] for index in self._global_indexes)
 
     def storage_key(self, key: Key, position: int) -> Key:
         """Return the key under which a row with this primary key is stored.
@@ -312,7 +323,7 @@ class KvTable:
                 if cause is None:
                     indexes = (index for index, *_ in assignments)
                     after = self._store(row, _replaced(before, zip(indexes, values, strict=True)))
-            result.add(self._range_index_of(row.position), row.key, cause, before, after)
+            result.add(self._range_index_of(row.position), self.declared_key(row), cause, before, after)
 
     def _insert(self, operation: Operation, result: KvWriteResult) -> None:
         supplied: dict[int, Column] = dict(zip(operation.shape.columns, operation.parameters, strict=False))
@@ -343,6 +354,8 @@ class KvTable:
                     cause = Cause.DUPLICATE_KEY
                 else:
                     values = self.put(existing, {i: values[self._column_index[i]] for i in supplied})
+            if cause is not None:
+                key = self.declared_key(KvRow(values, key, position))
             result.add(range_index, key, cause, None if existing is None else existing.values, values)
 
     def _value_error(self, values: list[Any], supplied: Iterable[int]) -> Cause | None:

@@ -107,7 +107,7 @@ class Cycle:
         if self._slots is not None and self._slots.located is not None:
             located = located | dict.fromkeys(self._inserts, self._slots.located)
         self._extents = BatchExtents(zone_map, groups, n_operations, located)
-        families = Families(groups, n_operations, table.key_ids, evaluator, self._extents)
+        families = Families(groups, n_operations, table.declared_ids, evaluator, self._extents)
         self._context = ScanContext(
             groups, self._matcher, self._coverage, families, self._slots, self._extents
         )
@@ -283,7 +283,7 @@ class Cycle:
         writer = RowWriter(self._table, images, self._tally, self._evaluator, recorder)
         for rows in self._inserts.values():
             bad = rows.error.nonzero()[0]
-            keys = [rows.values[key].take(bad) for key in self._table.key_ids]
+            keys = [rows.values[key].take(bad) for key in self._table.declared_ids]
             order = rows.group.order[rows.operation[bad]]
             self._tally.rejected(order, rows.range_index[bad], keys, rows.error[bad])
         replay = WriteReplay(

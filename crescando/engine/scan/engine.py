@@ -889,7 +889,7 @@ class ScanEngine(OldEngineMethods):
             empty_tally = WriteTally(n_operations, ())
             for group in groups:
                 if group.plan.is_read:
-                    builder.add_reads(Collector(group, table.key_ids, self._evaluator), self._workers)
+                    builder.add_reads(Collector(group, table.declared_ids, self._evaluator), self._workers)
                 else:
                     builder.add_writes(group, empty_tally)
             return

@@ -28,6 +28,14 @@ NO_EPOCH = -1
 
 PARTITION_MAX = (1 << 20) - 1
 
+REMOVALS = PARTITION_MAX
+"""The partition whose rows remove others, in a table with a global key and a load that is not sealed.
+
+The commit of such a load identifies a row by its key and its ring position. It first drops the stored and the
+staged rows that a row of this partition identifies, and counts the staged ones, including that, as `MISSING`.
+An update then acts as an upsert, because a row that changes its partition is new there.
+"""
+
 ATTEMPT_MAX = (1 << 42) - 1
 """Large enough that randomly chosen attempt numbers do not collide in practice."""
 

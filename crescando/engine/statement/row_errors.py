@@ -8,6 +8,7 @@ from crescando.engine.statement.functions import BY_MESSAGE, Cause
 from crescando.engine.statement.plugin_failures import PLUGIN_FAILURE
 from crescando.engine.statement.shape import Apply, Shape
 from crescando.errors import (
+    GlobalKeyError,
     PluginError,
     QueryMemoryError,
     ReadFailedError,
@@ -67,6 +68,11 @@ def rows_rejected(
         computed = {x.column for x in shape.assignments if isinstance(x.term, Apply)} if shape else ()
         if limited := [each for each in limited if each.id in computed] or limited:
             return too_long(schema.name, limited, (), ValueTooLongError)
+    if schema.global_key and cause == Cause.DUPLICATE_KEY.message:
+        error = GlobalKeyError(affected, rejected, key, cause)
+        error.table, error.constraint, error.columns = schema.name, schema.key_name, schema.global_key
+        error.add_note(f"The violated constraint is {schema.key_name!r}.")
+        return error
     return RowsRejectedError(affected, rejected, key, cause, sqlstate=sqlstate_of(cause))
 
 

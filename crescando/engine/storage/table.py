@@ -127,6 +127,8 @@ class ScanTable(SegmentSet):
         }
         super().__init__(ranges, types, dictionaries, position_rule(schema))
         self.key_ids = key_ids(schema)
+        self.declared_ids = _declared_ids(schema)
+        """Like `key_ids`, but with a global key in place of the hidden one. Errors and loads use these."""
         self.staged: dict[str, StagedRows] = {}
         self.n_collections = 0  # Dictionary rebuilds so far.
         self.n_changed = 0
@@ -255,7 +257,7 @@ class ScanTable(SegmentSet):
                 self.dictionaries[column_id] = _dictionary_for(column_id, kind, main)
             for segment in self.all_segments():
                 segment.add_column(column_id, kind)
-        self.schema = schema
+        self.schema, self.declared_ids = schema, _declared_ids(schema)
 
     def _every_segment(self) -> Iterator[Segment]:
         """Yield the segments of both visible and staged rows."""
@@ -400,6 +402,10 @@ def _dictionary_for(column_id: int, kind: DataType, main: ScanTable | None) -> D
     """Return the main table's dictionary for a column if it has one, otherwise a new one."""
     shared = None if main is None else main.dictionaries.get(column_id)
     return new_dictionary(kind) if shared is None else shared
+
+
+def _declared_ids(schema: TableSchema) -> tuple[int, ...]:
+    return tuple(schema.column(name).id for name in schema.global_key) or key_ids(schema)
 
 
 def key_ids(schema: TableSchema) -> tuple[int, ...]:

@@ -247,7 +247,7 @@ def with_sort_keys(
             term = terms.get(term.name, term)
         for key, is_descending in ordering.sort_keys(Binder(schema, {}).comparison_key(term)):
             add(f"order by {len(order)}", key, is_descending)
-    for name in schema.primary_key:
+    for name in schema.unique_key:
         add(f"key {name}", ColumnName(name), False)
     return replace(template, outputs=tuple(outputs)), tuple(order)
 

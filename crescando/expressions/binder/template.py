@@ -131,7 +131,7 @@ class BoundPlan:
 
 def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> BoundPlan:
     """Bind a template to a schema for the types of `values`, or raise `StatementError`."""
-    row_key = tuple(map(schema.column, schema.primary_key)) or schema.columns
+    row_key = tuple(map(schema.column, schema.declared_key)) or schema.columns
     return _bind(Binder(schema, values, row_key), template, schema)
 
 
@@ -170,7 +170,7 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
         returning=bind_returning(template.returning, schema),
     )
     # No engine assigns a key. The client deletes and inserts such rows, so it validates them as keyless.
-    is_keyless = _assigns_key(template, schema)
+    is_keyless = _assigns_any(template, schema, schema.key_columns)
     validate_shape(shape, replace(schema, partition_key="", primary_key=()) if is_keyless else schema)
     shape = replace(shape, names=-1) if generates else with_name_check(shape, schema)
     # A process applies a write to all its rows, so replicas would diverge if a plug-in pruned wrongly.
@@ -190,10 +190,10 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
     )
 
 
-def _assigns_key(template: Template, schema: TableSchema) -> bool:
+def _assigns_any(template: Template, schema: TableSchema, columns: frozenset[str]) -> bool:
     if not (names := [name for name, _ in template.assignments]):
         return False
-    return not schema.key_columns.isdisjoint([*names, *(each.name for each in generated_from(schema, names))])
+    return not columns.isdisjoint([*names, *(each.name for each in generated_from(schema, names))])
 
 
 def _outputs(template: Template, schema: TableSchema) -> tuple[tuple[str, Expr], ...]:
@@ -266,7 +266,7 @@ class Prepared:
         self._caller_keys = dict.fromkeys(given if self._n_positional < 0 else range(len(given)))
         self._keys = (*self._caller_keys, *constants)
         self._isolation = template.isolation
-        self._assigns_key = _assigns_key(template, schema)
+        self._assigns_key = _assigns_any(template, schema, schema.naming_columns)
         self._plans: dict[tuple[type, ...], BoundPlan] = {}
         self._fast: dict[tuple[type, ...] | None, tuple[BoundPlan, FastFill]] = {}
         self._is_checked = not self._keys

@@ -71,7 +71,7 @@ class LockedRows:
         table, query = self._tables[0], with_limit(self._input, None)
         kind = table.schema.column(table.columns[0]).type
         if table.is_optional or not (
-            table.schema.primary_key and (kind.is_integer or kind is DataType.STRING)
+            table.schema.declared_key and (kind.is_integer or kind is DataType.STRING)
         ):
             return None
         test = InList(query.pipeline.outputs[self._width].term, Placeholder(_KEYS))
@@ -257,7 +257,7 @@ def rows_to_write(
 
     Under READ COMMITTED with locks, these rows are locked and read again. Otherwise the commit validates it.
     """
-    transaction, identity = run.dispatcher, schema.primary_key or columns
+    transaction, identity = run.dispatcher, schema.declared_key or columns
     assert isinstance(transaction, TransactionDispatcher)
     if not (transaction.mode.locks and transaction.mode.is_read_committed):
         return query()

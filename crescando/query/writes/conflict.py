@@ -93,8 +93,10 @@ class ConflictUpdate:
                 sqlstate="21000",
             )
         room, widths = STEPS_MAX - len(inserts), _WIDTHS
-        if self._computed or self._key != self._schema.primary_key:  # Each update is a scan.
+        if self._computed or self._key != self._schema.declared_key:  # Each update is a scan.
             widths = tuple(n for n in _WIDTHS if n >= min(intake.n_rows, _WIDTHS[-1]))
+        elif self._schema.global_key:  # A transaction evaluates the updates, and commits their net effect.
+            room = intake.n_rows
         width = next((n for n in widths if sum(-(-len(rows) // n) for rows in rounds.values()) <= room), 0)
         if not width:
             raise NotSupportedError(

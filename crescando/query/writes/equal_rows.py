@@ -51,7 +51,7 @@ _REPEATED = "\0repeated rows"
 
 def draws_for_equal_rows(change: Change) -> bool:
     """Return whether a write uses random values on a table that can have equal rows."""
-    if change.target.schema.primary_key:
+    if change.target.schema.declared_key:
         return False
     if any(
         isinstance(each, plan.Invocation) and each.name in DRAWS for each in plan.operands(change.terms())

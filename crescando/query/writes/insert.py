@@ -154,7 +154,7 @@ class InsertPlan(WritePlan):
                 raise supplied_error(self.schema, column)
 
     def _conflict(self, conflict: Conflict, terms: RequestTerms) -> None:
-        action, keys, primary = conflict.action, conflict.keys, self.schema.primary_key
+        action, keys, primary = conflict.action, conflict.keys, self.schema.declared_key
         self.checks_skipped_rows = action != "IGNORE"  # As in SQLite.
         if keys and keys != (primary,):
             self._arbiters = Arbiters(keys, replaces=action == "REPLACE")
@@ -249,7 +249,7 @@ class InsertPlan(WritePlan):
         if replaces:
             return False
         columns = dict(zip((each.name for each in intake.definitions), intake.columns, strict=True))
-        return len(Rows(columns).only(schema.primary_key).distinct()) == intake.n_rows
+        return len(Rows(columns).only(schema.declared_key).distinct()) == intake.n_rows
 
     def _intake(self, *sets: ParamValues) -> TypedRows:
         answer: Answer | None = sets[0][ROWS] if self._has_query else None

@@ -244,7 +244,7 @@ class JoinedWrite(WritePlan):
         where: Term | None
         if not len(hashes):
             where = parameter(False, DataType.BOOL)
-        elif schema.primary_key:
+        elif schema.declared_key:
             keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
             where, listed = TableLayout(schema).key_predicate(keys, seed)
             assert where is not None

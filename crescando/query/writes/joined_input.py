@@ -64,7 +64,7 @@ class JoinedInput:
         fields = dict(zip(target.names, target.fields, strict=True))
         read = tuple(name for name, field in fields.items() if field in used) or (target.names[0],)
 
-        key, is_stable = target.schema.primary_key, not is_volatile(unidentified)
+        key, is_stable = target.schema.declared_key, not is_volatile(unidentified)
         self.numbers_rows = not key and (draws_values or not is_stable)
         self.identity = target.schema.column_names if self.numbers_rows else key or read
         self.old_columns = self.identity if is_stable else tuple(dict.fromkeys(self.identity + read))

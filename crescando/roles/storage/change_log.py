@@ -122,7 +122,7 @@ class ChangeLog:
         """Drop obsolete events, except among the newest `tail_bytes`."""
         purged_bytes = self._purged.n_bytes if self._purged else 0
         # Waiting for a share of the prefix keeps the work linear when few events are obsolete.
-        if not self.schema.primary_key or self.n_bytes - purged_bytes < max(2 * tail_bytes, purged_bytes):
+        if not self.schema.unique_key or self.n_bytes - purged_bytes < max(2 * tail_bytes, purged_bytes):
             return
         old = [self._purged] if self._purged else []
         self.n_bytes -= purged_bytes

@@ -78,14 +78,14 @@ def insert_guards(
     if not rows.satisfy_checks():
         return None
     is_unique = all(each.shape.kind is Kind.INSERT for each in inserts) and not skips_duplicates
-    keys = [each.key for each in schema.enforced if isinstance(each, Unique)]
+    keys = [each.key for each in schema.enforced_beyond_key if isinstance(each, Unique)]
     guards = []
-    for names in [schema.primary_key, *keys] if schema.primary_key and is_unique else keys:
+    for names in [schema.declared_key, *keys] if schema.declared_key and is_unique else keys:
         values = rows.values(names)
         if len(set(values)) < len(values):
             return None
         guards += _guard(dispatcher, layout, names, values, must_exist=False)
-    for key in schema.enforced:
+    for key in schema.enforced_beyond_key:
         if isinstance(key, ForeignKey) and (needed := dict.fromkeys(rows.values(key.columns))):
             parent = schema if key.table == schema.name else dispatcher.catalog().get(key.table)
             if parent is None or (schema.name, key) not in [(x.table, x.key) for x in parent.referenced_by]:
@@ -95,6 +95,21 @@ def insert_guards(
             target = layout_of(dispatcher, parent)
             guards += _guard(dispatcher, target, key.references, list(needed), must_exist=True)
     return guards
+
+
+def replacements(dispatcher: Dispatcher, writes: Sequence[Request]) -> list[Request]:
+    """Return upserts by a global key as a delete and an insert; nothing if they depend on the stored rows."""
+    schema = writes[0].schema
+    assert schema is not None
+    if schema.is_constrained or schema.locked_by:
+        return []
+    layout = layout_of(dispatcher, schema)
+    for each in writes:
+        is_whole = each.shape.kind is Kind.UPSERT and each.shape.columns == layout.ids
+        if each.schema != schema or not is_whole or each.shape.returning or has_invalid_values(each):
+            return []
+    rows = {layout.key_of(row): row for each in writes for row in layout.inserted_rows(each)}
+    return layout.replace(rows, int.from_bytes(dispatcher.nonce()[:7], "little"))
 
 
 def _guard(

@@ -4,7 +4,7 @@ A guarded write that aborts does not report why. Only then does the client look 
 the write again if there is none any longer.
 
 A plain write runs here too if it supplies identity keys, because its outcome decides whether they count, or
-if its `growth` must be measured first.
+if its `growth` must be measured first. So does one that is plain except for a global key; see `_is_partial`.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind
+from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
     CountUnknownError,
@@ -48,7 +49,7 @@ from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, require_w
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions import growth
-from crescando.transactions.atomic.inserts import insert_guards
+from crescando.transactions.atomic.inserts import insert_guards, replacements
 from crescando.transactions.conflicts import depends_on_rows
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.guarded import Guard, guarded_write
@@ -59,7 +60,7 @@ from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
 from crescando.transactions.row_statements import row_statement
 from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
-from crescando.types import Position
+from crescando.types import FULL_RING, Position
 
 WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
 """The failures of an attempt after which the earlier writes of the session may run again."""
@@ -90,6 +91,13 @@ def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
     if not is_atomic:
         return True
     return (request.is_atomic or not request.steps) and is_all_or_nothing(dispatcher, request)
+
+
+def _is_partial(writes: Sequence[Request]) -> bool:
+    """Return whether a write needs a commit only for a global key, and so still rejects single rows."""
+    if not any(_schema(each).global_key for each in writes):
+        return False
+    return not any(_schema(x).is_constrained or x.shape.checks_length or depends_on_rows(x) for x in writes)
 
 
 class _RowsLockedError(ConflictError):
@@ -164,6 +172,8 @@ class AtomicWrite:
         self._request, self._writes = request, writes_of(request)
         self._updates: list[UpdateGuard] = []
         self.commit: Request | None = None
+        self._replaces = False
+        """Whether `commit` consists of `replacements`, whose counts are not those of the writes."""
         for schema in map(_schema, self._writes):
             if schema.view:  # Only the store knows whether a table is still followed.
                 require_writable(schema)
@@ -171,6 +181,7 @@ class AtomicWrite:
         keys = supplied_keys(writes) if self._generation.has_keys else ()
         self._claims = Claims(dispatcher.backend, keys, self._generation.current)
         self.is_plain = is_plain(dispatcher, request)
+        self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
         if self.has_claims and (self.is_plain or self._skips_duplicates):
             writes = self._claims.reporting(writes)
@@ -180,6 +191,9 @@ class AtomicWrite:
             return
         if not _prefers_transaction(dispatcher, request) and (guards := self._guards()) is not None:
             self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
+        elif _schema(request).global_key and (replacing := replacements(dispatcher, self._writes)):
+            self.commit = checked_size(guarded_write((), replacing), dispatcher.backend.request_bytes_max)
+            self._replaces = True
         self._direct = self.commit
 
     @property
@@ -188,7 +202,9 @@ class AtomicWrite:
 
     def first_attempt(self) -> Request | None:
         """Return the request with which the write can begin at once, if there is one."""
-        is_ready = self._direct is not None and not (self.is_withdrawn or self._lengthening)
+        is_ready = self._direct is not None and not (self.is_withdrawn or self._lengthening or self._replaces)
+        if self._is_partial and sum(map(rows_of, self._writes)) > 1:
+            return None  # No later write may overtake it: if it aborts, its valid rows must still be written.
         return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
 
     def send(self, request: Request, sent: Pending, *, may_defer: bool = False) -> None:
@@ -207,6 +223,8 @@ class AtomicWrite:
     def _settle(self, sent: Pending) -> list[Promise[None]]:
         if (error := sent.exception()) is not None:
             return self._claims.settle(is_stored=may_have_applied(error))
+        if self._replaces:
+            return self._claims.settle(is_stored=True)
         return self._claims.settle_each(partial(stored_key, self._sent_writes, sent.result()))
 
     def _parts(self) -> tuple[list[list[Request]], Sequence[Rebindable]]:
@@ -304,7 +322,14 @@ class AtomicWrite:
         for n_failures in count():
             try:
                 if reason == CONFLICT_MESSAGE and self.commit is not None:
-                    yield from self._raise_cause()
+                    if not self._is_partial:
+                        yield from self._raise_cause()
+                    elif is_overtaken:
+                        outcome = yield from self._in_transaction(commits=False)
+                        if not any(each.affected for each in outcome.counts):
+                            return outcome
+                    else:
+                        self._direct = self.commit = None
                 if reason and (is_overtaken or time.monotonic() >= end_s):
                     break
                 if sent is None and self.is_withdrawn:
@@ -371,12 +396,16 @@ class AtomicWrite:
         yield sent
         yield from self._settle(sent)
         try:
-            return cast("WriteOutcome", sent.result())
+            outcome: WriteOutcome = sent.result()
         except CountUnknownError as error:
             if self.is_plain:
                 raise
             # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
             raise OperationError(f"it is unknown whether the statement took effect: {error}") from None
+        if self._replaces:
+            counts = (Count(FULL_RING, rows_of(each), 0, step=at) for at, each in enumerate(self._writes))
+            return WriteOutcome(outcome.position, tuple(counts))
+        return outcome
 
     def _follow_schema(self) -> Steps[bool]:
         """Refresh the catalog and plan again; return whether a table has changed."""
@@ -413,7 +442,7 @@ class AtomicWrite:
             for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
                 parts, sources = zip(*group, strict=True)
                 outcomes += yield from transaction.write_steps(
-                    list(parts), sources, has_keys=self._generation.has_keys
+                    list(parts), sources, has_keys=self._generation.has_keys, is_partial=self._is_partial
                 )
             position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
         finally:

@@ -153,9 +153,15 @@ def storage_for(table: TableSchema, name: str) -> TableSchema:
     """Return the hidden table for the rows and counters of a new entry. The client enforces its rules."""
     columns = tuple(map(_stored_column, table.columns))
     names = {x.name: stored.name for x, stored in zip(table.columns, columns, strict=True)}
-    key = tuple(names[each] for each in table.primary_key)
+    key = tuple(names[each] for each in table.declared_key)
     placed_by = names.get(table.partition_key, "")
-    return TableSchema(name, columns, placed_by, key, table.partition, NEW, view=table.view and "SELECT")
+    stored = TableSchema(name, columns, placed_by, (), table.partition, NEW, view=table.view and "SELECT")
+    return stored.keyed_by(key)
+
+
+def has_same_key(stored: TableSchema, table: TableSchema) -> bool:
+    """Return whether a hidden table has the global key of its definition, which changes without a rewrite."""
+    return [stored.column(x).id for x in stored.global_key] == [table.column(x).id for x in table.global_key]
 
 
 def _stored_column(column: ColumnDef) -> ColumnDef:
@@ -174,7 +180,8 @@ def _extended(stored: TableSchema, table: TableSchema) -> TableSchema:
             columns.append(replace(each, nullable=True, identity=None))
         else:
             columns.append(_stored_column(new) if new.identity else each)
-    return replace(stored, columns=(*columns, *map(_stored_column, added)))
+    key = stored.global_key if has_same_key(stored, table) else ()  # Its columns may become nullable.
+    return replace(stored, columns=(*columns, *map(_stored_column, added)), global_key=key)
 
 
 def _unlocked(table: TableSchema) -> TableSchema:

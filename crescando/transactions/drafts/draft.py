@@ -39,7 +39,7 @@ from crescando.protocol.commits import HeldLock, require_writable
 from crescando.schema import TableSchema
 from crescando.transactions.commit import are_temporary, leave_snapshot
 from crescando.transactions.drafts.backend import DraftDispatcher
-from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, storage_for
+from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, has_same_key, storage_for
 from crescando.transactions.drafts.deferred import DeferredTables, can_defer
 from crescando.transactions.drafts.rows import BufferedRows
 from crescando.transactions.ending import Ending
@@ -238,7 +238,7 @@ class Draft:
         """Return whether `before_load` would copy no table."""
         parents = (each.table for each in table.enforced if isinstance(each, ForeignKey))
         written = [self.catalog.current()[name] for name in parents if self._rows.is_written(name)]
-        return all(self._is_private(each.id) for each in (table, *written))
+        return all(map(self._can_load_into, (table, *written)))
 
     def before_load(self, name: str) -> None:
         """Prepare a load through `dispatcher`, which validates against stored rows. The id may change."""
@@ -254,13 +254,16 @@ class Draft:
     def _is_private(self, table: int) -> bool:
         return self.catalog.is_new(table) and not any(table in each.tables for each in self._saved)
 
+    def _can_load_into(self, table: TableSchema) -> bool:
+        return self._is_private(table.id) and has_same_key(self.catalog.stored[table.id], table)
+
     def _settle(self, name: str) -> None:
         """Give a held table stored rows that include its buffered writes, and that nobody else needs."""
         table, overlays = self.catalog.current()[name], self._rows.overlays
         self.require_created([table])
         self.empty_tables.discard(table.id)
         self._bypass_snapshot([table.id])
-        if self._is_private(table.id):
+        if self._can_load_into(table):
             with self._uninterrupted():
                 if name in overlays:
                     self._wait(self._rows.flush(name, table))

@@ -125,9 +125,9 @@ def _rejection(error: errors.RowsRejectedError, table: TableSchema | None) -> Pg
     if table is None:
         return report
     if error.sqlstate == "23505":
-        key = table.key_name, table.primary_key, error.key
+        key = table.key_name, table.declared_key, error.key
         return _violation(errors.ConstraintError("unique", table.name, *key, "already exists"))
-    if table.primary_key:
+    if table.declared_key:
         report.detail = f"The failing row has the key {_values(error.key)}."
     if error.sqlstate == "23502":
         report.table = table.name

@@ -61,6 +61,7 @@ def test_the_order_survives_new_defaults_after_a_change_of_schema(store):
     assert [key for key, _ in store.sql(insert).rows()] == [key for key in KEYS if key % 2]
 
 
+@pytest.mark.own_placement("asserts the order of the partitions")
 def test_storage_alone_does_not_keep_the_order(store, monkeypatch):
     monkeypatch.setattr(InputOrder, "_positions", lambda self, stored, n_rows, proposed: range(n_rows))
     assert store.sql(f"REPLACE INTO t (k, v) VALUES {ROWS} RETURNING k").rows() != [(key,) for key in KEYS]

@@ -113,7 +113,7 @@ class ScanPinnedRead:
         self._row_bytes = self._estimate_row_bytes(plan.shape)
 
     def _new_collector(self) -> Collector:
-        return Collector(self._group, self._table.key_ids, self._evaluator)
+        return Collector(self._group, self._table.declared_ids, self._evaluator)
 
     def _estimate_row_bytes(self, shape: Shape) -> int:
         """Estimate the bytes of one result row."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.system_columns import (
@@ -25,6 +26,7 @@ from crescando.engine.scan.match.row_errors import RowFailures
 from crescando.engine.scan.write.inserts import KeyIndex, fingerprint, key_words
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
+    REMOVALS,
     Begin,
     LoadCount,
     LoadRule,
@@ -130,9 +132,10 @@ class _StagedKeys:
 
     def __init__(self, table: ScanTable, view: _StagedView, *, is_first: bool) -> None:
         self._table = table
-        self.values = [view.column(key_id) for key_id in table.key_ids]
+        self.values = [view.column(key_id) for key_id in table.declared_ids]
         words = [key_words(value) for value in self.values]
-        self._positions = view.positions() if carries_positions(table.schema) else None
+        is_by_position = carries_positions(table.schema) or table.schema.global_key
+        self._positions = view.positions() if is_by_position else None
         if self._positions is not None:
             words.append(self._positions.view(np.int64))
         n_rows = view.n_rows
@@ -169,7 +172,7 @@ class _StagedKeys:
         if self.has_duplicates:
             keys = [value.take(self.chosen) for value in keys]
         positions = None if self._positions is None else self._positions[self.chosen]
-        return KeyIndex(self._table.key_ids, keys, positions)
+        return KeyIndex(self._table.declared_ids, keys, positions)
 
 
 _KeyMatches = list[tuple[Segment, I64, I64]]
@@ -190,7 +193,7 @@ def drop_losers(staged: StagedRows, winners: Iterable[tuple[int, int]]) -> None:
 
 def seal(table: ScanTable, staged: StagedRows, counts: ScanStepCounts) -> None:
     """Reserve the staged keys against other inserts; reject and drop the rows that conflict."""
-    if _may_conflict(table, staged):
+    if table.schema.primary_key and _may_conflict(table, staged):
         view = _StagedView(staged)
         keys = _StagedKeys(table, view, is_first=True)
         index = keys.index()
@@ -219,6 +222,10 @@ def commit(table: ScanTable, staged: StagedRows, begin: Begin, counts: ScanStepC
         counts.add_segments(LoadCount.DELETED, table)
         for segments in table.segments:
             segments.clear()
+    if table.schema.global_key and staged.n_rows:
+        _apply_removals(table, _StagedView(staged), counts)
+        if begin.write is LoadWrite.UPDATE:
+            begin = replace(begin, write=LoadWrite.UPSERT)
     if begin.write in (LoadWrite.INSERT, LoadWrite.OVERWRITE) and not _may_conflict(table, staged):
         counts.add_segments(LoadCount.INSERTED, staged)
         _attach(table, staged)
@@ -226,15 +233,32 @@ def commit(table: ScanTable, staged: StagedRows, begin: Begin, counts: ScanStepC
         _commit_keyed(table, staged, _StagedView(staged), begin, counts)
 
 
+def _apply_removals(table: ScanTable, view: _StagedView, counts: ScanStepCounts) -> None:
+    """Drop the stored and the staged rows that those of the partition `REMOVALS` identify."""
+    is_removal = view.column(STAGED_ATTEMPT).data >= pack_attempt(REMOVALS, 0)
+    if not is_removal.any():
+        return
+    keys = _StagedKeys(table, view, is_first=False)
+    is_removed = is_removal[keys.chosen]  # It is the last partition.
+    for segment, rows, key_numbers in _find_visible(table, keys.index()):
+        if len(removed := rows[is_removed[key_numbers]]):
+            segment.mark_deleted(removed)
+    is_dropped = is_removed[keys.of_row]
+    counts.add(LoadCount.MISSING, view.range_index[is_dropped])
+    view.keep(~is_dropped)
+
+
 def _may_conflict(table: ScanTable, staged: StagedRows) -> bool:
     """Whether a staged key may be a duplicate; a table's first load thus needs no key index."""
-    if not table.schema.primary_key or not staged.n_rows:
+    if not table.schema.declared_key or not staged.n_rows:
         return False
     if table.n_rows or any(other.is_sealed for other in table.staged.values()):
         return True
     words, done = np.empty(staged.n_stored, np.int64), 0
     for block in staged.blocks(BLOCK_ROWS):
-        words[done : done + block.n_rows] = fingerprint([key_words(block.column(x)) for x in table.key_ids])
+        words[done : done + block.n_rows] = fingerprint(
+            [key_words(block.column(x)) for x in table.declared_ids]
+        )
         done += block.n_rows
     words.sort()
     return bool((words[1:] == words[:-1]).any())
@@ -330,7 +354,7 @@ def _update(
 ) -> None:
     """Copy the non-key columns of the chosen rows into the visible rows with the same keys."""
     for column_id in begin.columns if matches else ():
-        if column_id in table.key_ids:
+        if column_id in table.declared_ids:
             continue
         value = view.column(column_id).take(keys.chosen)
         for segment, rows, key_numbers in matches:

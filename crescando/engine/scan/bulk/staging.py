@@ -113,7 +113,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
             values[HIDDEN_ORDINAL] = Value(DataType.INT64, rows)
         if errors.any():
             bad, kept = errors.nonzero()[0], (errors == 0).nonzero()[0]
-            keys = [values[key_id].take(bad) for key_id in table.key_ids]
+            keys = [values[key_id].take(bad) for key_id in table.declared_ids]
             counts.reject(LoadCount.STAGED, range_indexes[bad], keys, errors[bad])
             table.n_changed += len(bad)  # Their strings have been added.
             values = {column_id: value.take(kept) for column_id, value in values.items()}

@@ -89,7 +89,11 @@ class PreparedShape:
             table = tables[shape.table]
             root = Relation(-1, Stored(shape.table, shape.schema_version), shape.where, (), ())
             # A cycle needs the key to report a row error.
-            output, plans, used = shape, {-1: plan}, {shape.table: {*plan.used, *table.key_ids}}
+            output, plans, used = (
+                shape,
+                {-1: plan},
+                {shape.table: {*plan.used, *table.key_ids, *table.declared_ids}},
+            )
             keys, is_divisible, never_in_place = {-1: shape.table}, True, set()
             in_place = {-1}
             self.is_supported, self.names_keys = min(plan.used, default=0) >= 0, names_keys(plan, table)

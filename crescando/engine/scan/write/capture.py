@@ -22,7 +22,7 @@ class ChangeRecorder:
         self._table = table
         self._n_rows, self._position = 0, -1
         self._before: tuple[list[Value], I64] = [], np.zeros(0, np.int64)
-        self._heads: list[tuple[I64, I64, I64]] = []
+        self._heads: list[tuple[I64, I64, I64, I64]] = []
         self._images: list[list[Value]] = []
 
     def before(self, images: RowImages, rows: I64, exists: Mask | bool) -> None:
@@ -35,12 +35,12 @@ class ChangeRecorder:
                 existed * HAS_BEFORE,
             )
 
-    def after(self, images: RowImages, rows: I64, exists: bool, positions: I64) -> None:
-        """Record the same rows after the writes at `positions`."""
+    def after(self, images: RowImages, rows: I64, exists: bool, positions: I64, order: I64) -> None:
+        """Record the same rows after the writes at `positions`, which have this `order` in the cycle."""
         self._position = int(positions.max(initial=self._position))
         if len(rows) and self._n_rows <= CAPTURED_MAX:
             before, sides = self._before
-            self._heads.append((positions, sides + HAS_AFTER * exists, images.range_index[rows]))
+            self._heads.append((positions, sides + HAS_AFTER * exists, images.range_index[rows], order))
             self._images.append(before + self._columns(images, rows, None))
 
     def _columns(self, images: RowImages, rows: I64, exists: Mask | None) -> list[Value]:
@@ -57,9 +57,11 @@ class ChangeRecorder:
         if not self._n_rows:
             return []
         if self._n_rows <= CAPTURED_MAX:
-            positions, sides, range_indexes = map(np.concatenate, zip(*self._heads, strict=True))
+            positions, sides, range_indexes, order = map(np.concatenate, zip(*self._heads, strict=True))
             lengths = [len(head[0]) for head in self._heads]
             columns = [to_column(concatenate(each, lengths)) for each in zip(*self._images, strict=True)]
             anchors = np.array([key_range.low for key_range in self._table.ranges], np.uint64)[range_indexes]
             events = Events.of(positions, sides, anchors, columns)
+            if schema.unique_key != schema.primary_key:  # Several stored rows can have had one key.
+                events = events.take(order.argsort(kind="stable"))
         return [Captured(schema.id, schema.version, self._position, events)]

@@ -128,7 +128,7 @@ class WriteReplay:
         changing = updated | (upserted - set(table.key_ids))
         self._tests_changing = [bool(group.plan.tested & changing) for group in groups]
         read_columns = frozenset[int]().union(*(g.plan.used for g in groups if g.plan.is_read))
-        self._read_columns = read_columns | set(table.key_ids)
+        self._read_columns = read_columns | set(table.declared_ids)
         self._versions = RowVersions(images, self._read_columns)
         self._n_reads = 0
         self._reads: dict[int, list[tuple[I64, I64, Errors]]] = {}

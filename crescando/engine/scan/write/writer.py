@@ -138,7 +138,7 @@ class RowWriter:
 
     def reject(self, group: ShapeGroup, images: I64, operations: I64, causes: Errors) -> None:
         """Count images as rejected by operations of a group."""
-        keys = [self._images.column(key).take(images) for key in self._table.key_ids]
+        keys = [self._images.column(key).take(images) for key in self._table.declared_ids]
         self._tally.rejected(group.order[operations], self._images.range_index[images], keys, causes)
 
     def apply(self, group: ShapeGroup, images: I64, operations: I64) -> None:
@@ -188,7 +188,8 @@ class RowWriter:
     ) -> None:
         """Capture images after a write, and buffer its RETURNING rows."""
         if self.recorder is not None:
-            self.recorder.after(self._images, images, exists_after, group.members.position[operations])
+            positions, order = group.members.position[operations], group.order[operations]
+            self.recorder.after(self._images, images, exists_after, positions, order)
         kept = self._tally.returned(group)
         if kept is not None:
             after = kept.outputs_from(self._images, images, exists_after, is_before=False)

@@ -315,7 +315,7 @@ class CopyIn:
             translated = PgError(
                 "23505",
                 f'duplicate key value violates unique constraint "{table.key_name}"',
-                detail=f"Key ({', '.join(table.primary_key)})=({values:.200}) already exists.",
+                detail=f"Key ({', '.join(table.declared_key)})=({values:.200}) already exists.",
                 table=table.name,
                 constraint=table.key_name,
             )
