@@ -26,6 +26,14 @@ SQL_TESTS := tests/query tests/sql $(call SERVER_TESTS,binder correlated_keys cu
 	follow_functions follow_queries groups locked_rows long_lists mixed_types query_forms remainders reporting_forms \
 	resolution row_order spellings ties write_inputs writes)
 
+PLACEMENT_SAMPLE := tests/query/test_unique_conflicts.py tests/transactions/constraints/test_enforcement.py \
+	tests/cluster/test_load_nulls.py
+PLACEMENT_TESTS := tests/transactions tests/query/writes tests/client/bulk tests/files/test_load.py tests/spark/test_write.py \
+	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths single_rows statements unique_conflicts) \
+	$(patsubst %,tests/query/ddl/test_%.py,computed_rules defaults supplied_keys) \
+	$(patsubst %,tests/cluster/test_%.py,feeds load_nulls loads) \
+	$(call SERVER_TESTS,constraints copy ddl_transactions locked_rows locks writes)
+
 # A benchmark is a module or package of benchmarks/ that runs as a program.
 BENCHMARKS = $(sort $(patsubst benchmarks/%/__main__.py,%,$(wildcard benchmarks/*/__main__.py)) \
 	$(patsubst benchmarks/%.py,%,$(shell grep -l '^if __name__' benchmarks/*.py)))
@@ -65,14 +73,19 @@ test: $(READY) ## Check every layer, with a real cluster, a follower and Spark
 
 test-rest: kernels ## Run the other tests; CI runs both targets
 	$(PYTEST) -p tests.thresholds $(SQL_SAMPLE)
+	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_SAMPLE)
 	$(PYTEST) $(addprefix --ignore ,$(FIRST_TIER))
 
-test-full: $(DBT) ## Run both with all seeds and cases, then test-thresholds and test-sqlalchemy
+test-full: $(DBT) ## Run both with all seeds and cases, then the next three targets
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest
-	$(MAKE) test-thresholds test-sqlalchemy
+	$(MAKE) test-thresholds test-placements test-sqlalchemy
 
 test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones
 	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
+
+test-placements: kernels ## Run the tests of writes with reference tables, and partitioned outside the primary key
+	$(PYTEST) -p tests.placements --placement=reference $(PLACEMENT_TESTS)
+	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_TESTS)
 
 test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
 	$(BIN)/python -m pytest -q tests/dbapi/suite

@@ -247,7 +247,7 @@ def test_a_new_version_with_the_same_columns_continues_feeds_and_tokens(engine):
         mirror.catch_up()
         assert [batch.is_snapshot for batch in mirror.batches] == [True, False, False, False]
         resumed = store.session("late").table("t").subscribe("n > 0", after=token).poll(WAIT_S)
-        assert (resumed.is_snapshot, resumed.upserts.rows()) == (False, [(1, 4, "a"), (2, 5, None)])
+        assert (resumed.is_snapshot, sorted(resumed.upserts.rows())) == (False, [(1, 4, "a"), (2, 5, None)])
 
 
 def test_a_feed_reports_cascades_and_outlasts_ddl(store):

@@ -371,7 +371,7 @@ def test_receipts_and_tickets_that_are_none_are_refused(store: crescando.Store[C
 
 
 def staged_of_nothing(ticket: LoadTicket) -> PartReceipt:
-    return PartReceipt(ticket.load, 0, 0, 0, (), 0, -1)
+    return PartReceipt(ticket.load, 0, 0, 0, (), 0, -1, (b"",))
 
 
 def test_a_closed_store_loads_nothing() -> None:
@@ -390,6 +390,7 @@ def test_a_closed_store_loads_nothing() -> None:
             call()
 
 
+@pytest.mark.own_placement("commits a load without a lock", under="tenant")
 def test_a_client_that_ends_a_load_whose_bytes_nobody_has_holds_up_nobody(
     store: crescando.Store[Cluster],
 ) -> None:

@@ -285,6 +285,7 @@ def test_a_stale_catalog_is_no_conflict(store):
     assert held(store) == {1: 1, 2: 1}
 
 
+@pytest.mark.own_placement("seals a load without a lock", under="tenant")
 def test_a_sealed_load_cannot_make_a_commit_partial(store):
     with store.begin_load("t", job="sealed") as load:
         with store.stage(load.ticket, 0, 0) as part:

@@ -22,6 +22,7 @@ def outcome(connection, statement):
     return repr(cursor.fetchall()) if cursor.description else cursor.statusmessage
 
 
+@pytest.mark.own_placement("drops the partition key", under="tenant")
 def test_statements_have_the_same_outcomes(fresh_server, referee):  # noqa: F811
     referee.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
     statements = filter(None, Path(__file__).with_name("postgres_constraints.sql").read_text().splitlines())

@@ -56,6 +56,7 @@ def world(fresh_server):
         yield World(stack, fresh_server)
 
 
+@pytest.mark.own_placement("drops the partition key", under="tenant")
 def test_a_query_string_is_all_or_nothing(world):
     script = "UPDATE t SET n = 9; ALTER TABLE t DROP n; DROP TABLE u; CREATE TABLE w (a int); SELECT 1 / 0"
     assert outcome(world.first, script) == "22012"
@@ -77,6 +78,7 @@ def test_entries_without_rows_roll_back(world):
     assert outcome(world.first, "SELECT *, nextval('s.q') FROM s.v") == [(5, "b", 6)]
 
 
+@pytest.mark.own_placement("drops the partition key", under="tenant")
 def test_tables_that_keep_their_rows_are_not_copied(world):
     before = world.ids()
     world.first.execute(
@@ -185,6 +187,7 @@ def test_deadlocks_end(world, who, monkeypatch):
     assert "40P01" in (outcome(other, "DROP TABLE t"), running.result())
 
 
+@pytest.mark.own_placement("drops the partition key", under="tenant")
 def test_a_savepoint_and_a_lost_connection_release_tables(world):
     world.first.execute("BEGIN; DROP TABLE u; SAVEPOINT s; ALTER TABLE t DROP n; ROLLBACK TO s")
     world.second.execute("BEGIN; LOCK t NOWAIT; COMMIT")

@@ -304,8 +304,13 @@ def test_a_commit_without_validation_is_refused(store):
 
 @quick_cover
 @pytest.mark.parametrize("change", ["ADD UNIQUE (a)", "ALTER a SET NOT NULL", "ALTER a SET DEFAULT 1"])
-@pytest.mark.parametrize("is_sealed", [False, True])
-@pytest.mark.own_placement("seals a load without a lock", under="tenant")
+@pytest.mark.parametrize(
+    "is_sealed",
+    [
+        False,
+        pytest.param(True, marks=pytest.mark.own_placement("seals a load without a lock", under="tenant")),
+    ],
+)
 def test_a_new_rule_aborts_an_open_load(store, change, is_sealed):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, a INT)")
     begun, receipts = staged(store, "t", {"id": [1, 2, 3], "a": [1, 1, None]})
