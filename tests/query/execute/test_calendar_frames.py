@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import nullcontext
+from datetime import UTC
 from random import Random
 from unittest.mock import patch
 
@@ -107,15 +108,20 @@ def random_window(rng):
     return key, f"{rng.choice(['', 'PARTITION BY g'])} ORDER BY {order} RANGE BETWEEN {start} AND {end}"
 
 
+def counted(rows):
+    """Convert instants to UTC, because in Python an ambiguous local time equals none of another zone."""
+    return Counter(tuple(x.astimezone(UTC) if getattr(x, "tzinfo", None) else x for x in row) for row in rows)
+
+
 def differences(store, oracle, zone, query, paths):
     oracle.execute(f"SET TIME ZONE '{zone}'")
-    expected, found = Counter(oracle.execute(query).fetchall()), []
+    expected, found = counted(oracle.execute(query).fetchall()), []
     for path in paths:
         with store.subsession(execution="duckdb" if path is in_duckdb else "auto") as session:
             session.sql(f"SET TIME ZONE '{zone}'")
             # A further subsession, as `in_duckdb` opens one, would have the default zone.
             with patch.object(type(session), "subsession", return_value=nullcontext(session)):
-                if Counter(path(session, query).rows()) != expected:
+                if counted(path(session, query).rows()) != expected:
                     found.append((path.__name__, zone, query))
     return found
 
@@ -205,6 +211,12 @@ MONTH = "OVER (ORDER BY sold RANGE INTERVAL 1 MONTH PRECEDING)"
 def test_frames_in_the_stores_dialect(sales, path, call, clauses, expected):
     query = f"SELECT sold, {call} AS c FROM sales WHERE id > 0 {clauses} ORDER BY sold"
     assert [count for _, count in path(sales, query).rows()] == expected
+
+
+def test_the_interpreter_adds_days_to_timestamps(sales):
+    key = "TIMESTAMP '1970-01-01' + id * INTERVAL 1 MILLISECOND"
+    query = f"SELECT count(*) OVER (ORDER BY {key} RANGE INTERVAL 1 DAY PRECEDING) FROM sales WHERE id > 0"
+    assert sorted(in_interpreter(sales, query).rows()) == [(1,), (2,), (3,)]
 
 
 @pytest.mark.parametrize(

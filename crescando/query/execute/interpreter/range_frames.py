@@ -8,7 +8,7 @@ from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 from crescando.expressions.expression import Call, Expr
-from crescando.expressions.interval import STEP_US, UNITS, parts_of
+from crescando.expressions.interval import DAY_US, STEP_US, UNITS, parts_of
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.vectors import (
@@ -34,8 +34,7 @@ def key_and_bound(
             raise DeclinedError
         for op in STEP_US:
             if op in steps:
-                amount = Value(DataType.INT64, steps[op] if is_added else -steps[op])
-                bound = applied(op, key.type, [bound, amount], n_rows)
+                bound = _shifted(bound, op, steps[op] if is_added else -steps[op], n_rows)
         return key, bound
     if parts_of(offset):
         raise UnimplementedError
@@ -46,6 +45,12 @@ def key_and_bound(
     kind = _number_type(key.type, size.type)
     key, size = converted(key, kind, n_rows), converted(size, kind, n_rows)
     return key, applied("+" if is_added else "-", kind, [key, size], n_rows)
+
+
+def _shifted(times: Value, op: str, steps: I64, n_rows: int) -> Value:
+    if op == "date_add":  # That operator takes only dates.
+        op, steps = "add_micros", steps * DAY_US
+    return applied(op, times.type, [times, Value(DataType.INT64, steps)], n_rows)
 
 
 def _number_type(key: DataType, offset: DataType) -> DataType:
@@ -78,7 +83,7 @@ def _interval_steps(expressions: Expressions, offset: Expr, rows: VectorRows) ->
             (op, factor), amount = UNITS[parts[0][0]], expressions.value(written, rows)
             if not (amount.type.is_integer and amount.known().all()):
                 raise DeclinedError
-            if (np.abs(amount.data, dtype=np.float64) * factor >= np.iinfo(np.int64).max).any():
+            if (np.abs(amount.data, dtype=np.float64) * factor * STEP_US[op] >= np.iinfo(np.int64).max).any():
                 raise DeclinedError
             return {op: amount.data.astype(np.int64) * factor}
     raise UnimplementedError
