@@ -94,13 +94,14 @@ OTHER_READS = [
     "SELECT q, coalesce(max({number}), (SELECT k FROM u WHERE r = q)) FROM t GROUP BY q",
     """SELECT q, CASE WHEN rank() OVER (ORDER BY q) > 1 THEN (SELECT k FROM u WHERE r = q) END, sum({number})
         FROM t GROUP BY q""",
-    "SELECT id, coalesce(CASE WHEN random() < 2 THEN {column} END, {fallible}, {fallible}) FROM t",
+    "SELECT id, coalesce(CASE WHEN random() < 2 THEN i END, id / q, id / q) FROM t",
     "SELECT coalesce(n, (SELECT 1.0 / r FROM u WHERE k = q)), count({safe}) FROM t GROUP BY 1",
     "SELECT id, coalesce(b, {fallible_number} IN (SELECT k FROM u)) FROM t",
     f"SELECT id, coalesce(b, id / q IN {tuple(range(40))}), coalesce(b, id / q IN (1, 2, NULL)) FROM t",
     """WITH w AS (SELECT sum(k / r) AS x FROM u)
         SELECT id, coalesce({number}, (SELECT max(k) FROM u), (SELECT x FROM w)) FROM t""",
     "SELECT id, rank() OVER (ORDER BY coalesce(g, (SELECT k FROM u))) FROM t",
+    "SELECT id, coalesce(b, (SELECT id / q FROM u WHERE k = g) IN (SELECT k FROM u)) FROM t",
     "SELECT {safe} FROM t UNION SELECT {other} FROM t",
     "SELECT id, coalesce({number}, 0, (SELECT k FROM u)), coalesce(g, (SELECT max(k / r) FROM u)) FROM t",
     "SELECT array_agg({fallible_number} ORDER BY id / q, id) FILTER (WHERE q > 0) FROM t",

@@ -150,11 +150,11 @@ class ScalarCompiler:
             self._context.fields[each] = self.outputs[-1]
         return self.outputs
 
-    def value(self, term: Expr) -> CompiledField:
-        """Compile an expression."""
+    def value(self, term: Expr, is_needed: Expr | None = None) -> CompiledField:
+        """Compile an expression. The condition `is_needed` can guard its subqueries."""
         if isinstance(term, plan.Reference) and isinstance(term.target, plan.Field):
             return self._context.grouped(self._context.fields[term.target])
-        return self._written(self._typing.expression(term), self._operands(term))
+        return self._written(self._typing.expression(term), self._operands(term, is_needed))
 
     def key(self, term: Expr) -> str:
         """Compile an expression by which rows are sorted or partitioned."""
@@ -224,12 +224,12 @@ class ScalarCompiler:
             masked = f"CASE WHEN {guard} THEN {context.grouped(value).sql} END"
             context.fields[column] = value._replace(sql=bounded(masked))
         context.guards[query] = guard
-        operand = self._operand(reference)
+        operand = self._operand(reference, walk.conjunction(conditions))
         del context.guards[query]
         context.fields.update(outer.items())
         return operand
 
-    def _operand(self, reference: plan.Reference) -> CompiledField:
+    def _operand(self, reference: plan.Reference, is_needed: Expr | None = None) -> CompiledField:
         context = self._context
         match target := reference.target:
             case plan.Field() | plan.Output():
@@ -245,7 +245,7 @@ class ScalarCompiler:
                 with context.bindings.grouping({}):
                     value = self._call(target, fraction)
             case plan.Subquery():
-                value = self._quantified(target) if target.tested else self._subquery(target)
+                value = self._quantified(target, is_needed) if target.tested else self._subquery(target)
                 if is_random(value.sql):
                     value = value._replace(name=context.draws.subquery_label(target))
             case plan.Invocation(name) if name in DRAWS:
@@ -320,10 +320,10 @@ class ScalarCompiler:
             sql = f"SELECT * FROM ({sql}) WHERE {guard}"
         return CompiledField.of(self._typing.of(subquery), f"({sql})")
 
-    def _quantified(self, subquery: plan.Subquery) -> CompiledField:
+    def _quantified(self, subquery: plan.Subquery, is_needed: Expr | None) -> CompiledField:
         """Compile IN, ANY or ALL."""
         operator, operands = subquery.form, subquery.tested
-        values = list(map(self.value, operands))
+        values = [self.value(each, is_needed) for each in operands]
         if guard := self._context.guards.get(subquery.query):
             values = [each._replace(sql=f"CASE WHEN {guard} THEN {each.sql} END") for each in values]
         query = self._context.query(subquery.query, Need.NOTHING)
