@@ -21,7 +21,7 @@ class Gap:
 
     description: str
     blocker: str = ""
-    """Another, damaged directory without which the replica could be used."""
+    """The other directory that lacks the entries. If it has lost them, the replica may only have lagged."""
 
 
 def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | None:
@@ -29,20 +29,16 @@ def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | No
     if replica.damage is not None:
         return Gap(str(replica.damage))
     end = f"{replica.last_segment} ends at position {replica.position}"
-    ahead = [other for other in found if other.horizon > replica.position]
     # Without `Progress`, the log of a process that received no writes also ends early.
-    if replica.logs_progress:
-        for other in ahead:
-            if other.logs_progress and other.damage is None:
-                return Gap(f"{end}, but {other.first_segment} continues only from position {other.horizon}")
-        # Under a routing plug-in, a load concerns only the holders of its table.
-        if replica.state.routing is None and may_lack_chunks(replica, found):
-            return Gap(f"{end}, before the last rows of a committed load")
-    for other in ahead:
+    for other in (each for each in found if each.horizon > replica.position):
+        folder = other.source.describe(other.folder)
         if other.damage is not None:
-            return Gap(
-                f"{end}, before a gap in another log ({other.damage})", other.source.describe(other.folder)
-            )
+            return Gap(f"{end}, before a gap in another log ({other.damage})", folder)
+        if replica.logs_progress and other.logs_progress:
+            return Gap(f"{end}, but {other.first_segment} continues only from {other.horizon}", folder)
+    # Under a routing plug-in, a load concerns only the holders of its table.
+    if replica.logs_progress and replica.state.routing is None and may_lack_chunks(replica, found):
+        return Gap(f"{end}, before the last rows of a committed load")
     return None
 
 
@@ -59,5 +55,6 @@ def describe_gaps(gaps: Sequence[Gap]) -> str:
     """Return the problem and its remedy, for rows whose replicas all have gaps."""
     remedy = "put the complete files back, or restore a backup"
     if blockers := sorted({gap.blocker for gap in gaps if gap.blocker}):
-        remedy += f", or move {' and '.join(blockers)} away to give up the writes that are only there"
+        remedy += f"; if the damage is only in {' and '.join(blockers)} and you give up the writes there, "
+        remedy += "move that away instead"
     return f"some rows have no complete replica: {'; '.join(gap.description for gap in gaps)}; {remedy}"

@@ -164,7 +164,7 @@ class Recovery:
             for replica in (*equivalent, best):
                 if part := common(common(missing, best.scope), replica.scope):
                     parts[replica] = tuple(common(ranges, merged((*parts.get(replica, ()), *part))))
-                    missing = subtract(missing, part)
+                    missing = subtract(missing, tuple(part))
         return parts
 
     def _tail(self, replica: StoredReplica) -> Stream:

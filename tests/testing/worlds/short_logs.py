@@ -91,7 +91,7 @@ def _check(
         if before != {host: disk.durable for host, disk in disks.items()}:
             yield "refusal: the files have changed"
         if is_covered:
-            moved = {host for host in victims if f"/{host}.1 " in str(error).partition(", or move ")[2]}
+            moved = {host for host in victims if f"/{host}.1 " in str(error).partition(" only in ")[2]}
             others = {host: disk for host, disk in disks.items() if host not in moved}
             if moved:
                 yield from _check(world, log, others, victims, is_covered=True)
