@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Struct
 
-VERSION = 7
+VERSION = 8
 
 MARKER = "store.json"
 
