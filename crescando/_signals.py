@@ -1,25 +1,35 @@
-"""Keep a signal handler from waiting for the call into the store that it has interrupted.
+"""Keep the application's code from waiting for the call into the store that it has interrupted.
 
-Python runs a handler in the main thread, on top of the interrupted code, which cannot release its locks or
-finish its work before the handler returns. The entry points of the store detect this from the stack, so the
-interrupted code needs no bookkeeping.
+Python runs a signal handler or a finalizer on top of other code, which cannot release its locks or finish its
+work before that returns. The entry points of the store detect this from the stack and from the state of the
+garbage collector, so the interrupted code needs no bookkeeping.
 """
 
 from __future__ import annotations
 
+import _thread
 import inspect
 import os
 import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import wraps
 from threading import get_ident
 from types import FrameType
 from typing import ParamSpec
 
+from crescando._threads import (
+    CANNOT_WAIT,
+    Future,
+    cannot_wait,
+    collector_event,
+    holds_mutex,
+    is_collecting,
+    is_own_thread,
+    this_thread,
+)
 from crescando.errors import RefusedError
 
 P = ParamSpec("P")
@@ -51,7 +61,13 @@ _main_thread = threading.main_thread().ident
 
 
 def refuse_reentry() -> None:
-    """Raise `RefusedError` in a signal handler whose interrupted call may hold what another call needs."""
+    """Raise `RefusedError` in a handler or finalizer whose interrupted call may hold what another needs."""
+    if collector_event.args[0] == "start" and is_collecting() and holds_mutex():
+        raise RefusedError(
+            "a finalizer cannot use the store, because the garbage collector has interrupted another call "
+            "into the store; have the finalizer pass the work to another thread",
+            sqlstate="55006",
+        )
     if get_ident() == _main_thread and _is_nested() and not all(map(_holds_nothing, _interrupted_frames())):
         raise RefusedError(
             "a signal handler cannot use the store, because it has interrupted another call into the store; "
@@ -60,25 +76,42 @@ def refuse_reentry() -> None:
         )
 
 
-def is_in_handler() -> bool:
-    """Return whether this thread is running a signal handler."""
-    return get_ident() == _main_thread and any(_interrupted_frames())
+def refuse_blocking() -> None:
+    """Raise `RefusedError` before a blocking call has had any effect, if its thread cannot wait."""
+    if cannot_wait():
+        raise RefusedError(CANNOT_WAIT, sqlstate="55006")
+
+
+def has_interrupted(thread: int) -> bool:
+    """Return whether the running call comes from a signal handler that has interrupted a thread."""
+    if not thread == _main_thread == (this_thread.caller or get_ident()):
+        return False
+    return any(_interrupted_frames(sys._current_frames()[thread]))
 
 
 def ends_work(method: Callable[P, None]) -> Callable[P, None]:
-    """Let a signal handler call a method such as ``close`` or ``cancel``, whatever it has interrupted.
+    """Let a handler or finalizer call a method such as ``close`` or ``cancel``, whatever it has interrupted.
 
-    If that is a call into the store, another thread runs the method, and may finish it after the handler.
+    If that is a call into the store, another thread runs the method, and may finish it later.
     """
 
     @wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> None:
-        if get_ident() == _main_thread and _is_nested() and any(map(_own_frames, _interrupted_frames())):
+        if collector_event.args[0] == "start" and is_collecting() and (holds_mutex() or is_own_thread()):
+            start_apart(lambda: method(*args, **kwargs))
+        elif get_ident() == _main_thread and _is_nested() and any(map(_own_frames, _interrupted_frames())):
             _call_in_thread(lambda: method(*args, **kwargs))
         else:
             method(*args, **kwargs)
 
     return call
+
+
+def start_apart(function: Callable[[], object]) -> None:
+    """Call a function in a new thread, and return at once."""
+    # `Thread.start` would wait for a lock that the interrupted code may hold.
+    thread = threading.Thread(target=function, name="crescando-ending", daemon=False)
+    _thread.start_new_thread(thread.start, ())
 
 
 def _call_in_thread(function: Callable[[], None]) -> None:
@@ -110,9 +143,9 @@ def _is_nested() -> bool:
     return frame is not None
 
 
-def _interrupted_frames() -> Iterator[FrameType]:
+def _interrupted_frames(top: FrameType | None = None) -> Iterator[FrameType]:
     """Yield the frame that each running signal handler has interrupted."""
-    frame = sys._getframe(1)
+    frame = top or sys._getframe(1)
     while (below := frame.f_back) is not None:
         if _PACKAGE not in frame.f_code.co_filename and _is_handler(frame):
             yield below

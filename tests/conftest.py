@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from crescando.composition import hosting
+from tests.logs import caplog  # noqa: F401
 from tests.scale import FULL, full_only
 
 # The same examples in every run, at any speed.

@@ -11,12 +11,12 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
 
 from crescando._arguments import former_arguments
 from crescando._signals import refuse_reentry
+from crescando._threads import Future
 from crescando.administration.plans import describe, ring_share
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher

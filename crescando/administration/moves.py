@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
 from dataclasses import dataclass, replace
 
 from crescando._arguments import former_arguments
+from crescando._threads import Future
 from crescando.administration.events import EventLog
 from crescando.administration.plans import MovePlan, describe, plan_of
 from crescando.administration.progress import MoveState, Progress, progress_of

@@ -5,16 +5,16 @@ Planning blocks for up to seconds, so it can run neither in the event loop nor i
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any
 
+from crescando._logs import get_logger
+from crescando._threads import Future
 from crescando.errors import ClosedError
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 Job = Callable[[], Any]
 

@@ -7,10 +7,10 @@ shows the change. The session's next statement therefore binds against the new s
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
+from crescando._threads import Future
 from crescando.backend.config import ConfigRequests, PollCheck
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.client.execution.dispatcher import Catalog

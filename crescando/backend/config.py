@@ -7,10 +7,10 @@ messages too, so that every storage process acts on them at the same log positio
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future
 from functools import cached_property, lru_cache, partial
 from typing import Any, Protocol, TypeVar
 
+from crescando._threads import Future
 from crescando.backend.driver import Callback, ClientDriver, resolving
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.errors import ClosedError

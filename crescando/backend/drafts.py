@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import Any
 
+from crescando._threads import Future
 from crescando.backend.catalog import LOCK_POLL_S, CatalogRequests
 from crescando.backend.driver import resolving
 from crescando.client.futures.promise import fail, resolve

@@ -17,10 +17,12 @@ from contextlib import suppress
 from functools import partial
 from itertools import repeat
 from operator import attrgetter
+from threading import Lock
 from time import perf_counter
 from typing import Any, cast
 
 from crescando._signals import refuse_reentry
+from crescando._threads import cannot_wait
 from crescando.backend.queue import SubmissionQueue
 from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
@@ -29,6 +31,7 @@ from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
+from crescando.engine.guard import unguarded
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
 from crescando.protocol.requests import GroupsPage, MultiPartRead, ReadOutcome, Request, RequestBatch
@@ -182,30 +185,44 @@ class ClientDriver:
             observed += pendings
         caller_loop = _get_running_loop() if may_defer else None
         queue = self._queue
-        with self._loop.lock:
-            if self._closed:
-                raise ClosedError(self._closed)
-            operations = self._operations
-            # A thread that submits without waiting for its results is likely to submit more.
-            is_burst = may_defer and caller_loop is None and (self._is_pipelining or bool(operations))
-            first = self._last_token + 1
-            try:
-                for pending in pendings:
-                    pending.number = token = self._last_token = self._last_token + 1
-                    operations[token] = pending
-                batch = TokenBatch(range(first, self._last_token + 1), requests)
-                must_schedule = queue.hold(batch) if is_burst else queue.add(batch, caller_loop)
-            except KeyboardInterrupt:
-                # An operation that has a number must get an outcome, for which its locks are kept.
-                if not queue.ends_with(first):
+        try:
+            with self._loop.lock:
+                if self._closed:
+                    raise ClosedError(self._closed)
+                operations = self._operations
+                # A thread that submits without waiting for its results is likely to submit more.
+                is_burst = may_defer and caller_loop is None and (self._is_pipelining or bool(operations))
+                first = self._last_token + 1
+                try:
                     for pending in pendings:
-                        operations.pop(pending.number, None)
-                        pending.number = 0
-                raise
-        if must_schedule and is_burst:
-            queue.linger()
-        elif must_schedule:
-            queue.schedule(caller_loop)
+                        pending.number = token = self._last_token = self._last_token + 1
+                        operations[token] = pending
+                    batch = TokenBatch(range(first, self._last_token + 1), requests)
+                    must_schedule = queue.hold(batch) if is_burst else queue.add(batch, caller_loop)
+                except BaseException:
+                    # An operation that has a number must get an outcome, for which its locks are kept.
+                    if not queue.ends_with(first):
+                        for pending in pendings:
+                            operations.pop(pending.number, None)
+                            pending.number = 0
+                    raise
+            if must_schedule and is_burst:
+                queue.linger()
+            elif must_schedule:
+                queue.schedule(caller_loop)
+        except BaseException:
+            queue.flush()  # An interrupted caller's batch must not wait for the next one.
+            raise
+
+    def hand_over(self, work: Callable[[], object]) -> None:
+        """Have the loop's thread call `work`, or call it here if that thread may have stopped."""
+        if _get_running_loop() is not self._loop.loop:
+            with suppress(ClosedError):
+                self._loop.call_threadsafe(cast("Callable[[], None]", work))
+                # The loop of a closing session may stop before it reaches the callback.
+                if not self._closed:
+                    return
+        unguarded(work)  # It may belong to other statements too.
 
     @property
     def event_loop(self) -> AbstractEventLoop:
@@ -262,7 +279,7 @@ class ClientDriver:
 
     def throttle(self) -> None:
         """Block a thread that is far ahead of the loop."""
-        if _get_running_loop() is None:
+        if _get_running_loop() is None and not cannot_wait():
             self._queue.throttle()
 
     def flush(self, number: int = 0) -> None:
@@ -312,12 +329,24 @@ class ClientDriver:
         `done` is the request's future, which fails if the session ends first.
         """
         refuse_reentry()
-        with self._loop.lock:
-            if self._closed:
-                raise ClosedError(self._closed)
-            self._futures.add(done)
+        is_claimed = Lock()
+
+        def begin() -> None:
+            if is_claimed.acquire(blocking=False):
+                self._when_connected(start, done) if needs_leader else start()
+
         done.add_done_callback(self._futures.discard)
-        self._queue.call_after_queued(partial(self._when_connected, start, done) if needs_leader else start)
+        try:
+            with self._loop.lock:
+                if self._closed:
+                    raise ClosedError(self._closed)
+                self._futures.add(done)
+            self._queue.call_after_queued(begin)
+        except BaseException:
+            # After an interrupt, the request belongs to whichever thread claims it first.
+            if is_claimed.acquire(blocking=False):
+                self._futures.discard(done)
+            raise
 
     def _when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
         """Start a control request; `ReconnectingBackend` holds it until there is a leader."""

@@ -6,12 +6,12 @@ The rows and the commit are submitted as data operations, not here.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from concurrent.futures import Future
 from functools import partial
 from typing import cast
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.backend.catalog import CatalogRequests
 from crescando.catalog.load_rules import LOAD_OUTDATED
 from crescando.client.futures.promise import fail, resolve

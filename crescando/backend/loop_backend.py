@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 
+from crescando._threads import Future
 from crescando.backend.drafts import DraftRequests
 from crescando.backend.loads import LoadRequests
 from crescando.backend.sequences import SequenceRequests

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
+from crescando._threads import Future
 from crescando.backend.catalog import CatalogRequests
 from crescando.backend.driver import Callback, resolving
 from crescando.client.futures.promise import resolve, then

@@ -76,8 +76,8 @@ class SubmissionQueue:
 
     def add(self, batch: TokenBatch, caller_loop: AbstractEventLoop | None) -> bool:
         """Queue a batch, under the lock; return whether to call `schedule` after releasing it."""
+        self._n_added += len(batch.tokens)  # First, because an interrupt can follow any call.
         self._batches.append(batch)
-        self._n_added += len(batch.tokens)
         if self._scheduled_at == self._n_drains or (
             caller_loop is not None and caller_loop is self._caller_loop
         ):
@@ -100,7 +100,6 @@ class SubmissionQueue:
         else:
             caller_loop.call_soon(self.flush)
             if not self._has_timer:
-                self._has_timer = True
                 self._call_soon(self._start_timer)
 
     def _schedule_drain(self) -> None:
@@ -109,7 +108,9 @@ class SubmissionQueue:
         self._scheduled_at = n_drains
 
     def _start_timer(self) -> None:
-        self._loop.loop.call_later(DEFER_MAX_S, self._on_timer)
+        if not self._has_timer:
+            self._has_timer = True
+            self._loop.loop.call_later(DEFER_MAX_S, self._on_timer)
 
     def _on_timer(self) -> None:
         self._has_timer = False
@@ -117,8 +118,8 @@ class SubmissionQueue:
 
     def hold(self, batch: TokenBatch) -> bool:
         """Like `add`, expecting more batches; return whether to call `linger`."""
-        self._batches.append(batch)
         self._n_added += len(batch.tokens)
+        self._batches.append(batch)
         return not (self._is_lingering or self._scheduled_at == self._n_drains)
 
     def linger(self) -> None:

@@ -8,7 +8,6 @@ if the routers are known to lack a majority. It is only accessed in the loop's t
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -17,6 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from crescando._logs import get_logger
 from crescando.backend.config import POLL_INTERVAL_S
 from crescando.backend.driver import Callback
 from crescando.backend.loop_backend import LoopBackend
@@ -41,7 +41,7 @@ from crescando.runtime.pump import Pump
 from crescando.transport.base import Transport
 from crescando.types import NO_POSITION, LoadId
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 TICK_S = 0.1
 """Interval at which a disconnected session checks deadlines and looks for the cluster."""

@@ -8,20 +8,21 @@ A store that sets a counter waits for the spare values of the others to expire.
 
 A claim (see `client.execution.claims`) extends the reserve without issuing its values. They stay reserved
 until it is settled, and those that were not stored are then returned at once.
+
+Callers take values that are in the reserve. Only the store's thread exchanges messages about a counter.
 """
 
 from __future__ import annotations
 
 import secrets
-import threading
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
+from crescando._threads import Future, new_mutex
 from crescando.backend.catalog import CatalogRequests
 from crescando.catalog.constraints import Identity
 from crescando.catalog.sequences import Sequence, bounds_of
@@ -223,7 +224,7 @@ class Reserves:
     """The reserves that the sessions of one store share, by table and column id."""
 
     def __init__(self) -> None:
-        self.lock = threading.Lock()
+        self.lock = new_mutex()
         self.store = 1 + secrets.randbits(62)
         self.by_key: dict[tuple[int, int], _Reserve] = {}
 
@@ -260,8 +261,14 @@ class SequenceRequests(CatalogRequests):
         key, reserves = want.key, self.reserves
         with reserves.lock:
             reserve = reserves.by_key.get(key) or reserves.by_key.setdefault(key, _Reserve(key))
-            reserve.waiting.append(want)
-        self._serve(reserve)
+            # An interrupt can only lose the values that a caller takes itself, which leaves a gap.
+            values = None if reserve.waiting or reserve.is_busy else reserve.take(want)
+            if values is None:
+                reserve.waiting.append(want)
+        if values is None:
+            self.hand_over(partial(self._serve, reserve))
+        else:
+            want.done.set_result(values)
         return reserve
 
     def _settle_claim(self, reserve: _Reserve, want: _Want, stored: int | None) -> Promise[None]:
@@ -271,7 +278,10 @@ class SequenceRequests(CatalogRequests):
             with self.reserves.lock:
                 if has_unused := reserve.settle(want, stored):
                     reserve.returning.append(done)
-            self._return_spare(reserve) if has_unused else done.set_result(None)
+            if has_unused:
+                self.hand_over(partial(self._return_spare, reserve))
+            else:
+                done.set_result(None)
 
         want.done.add_done_callback(settle)
         return done

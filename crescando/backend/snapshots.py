@@ -7,11 +7,11 @@ still follows everything that happened before each call.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from math import inf
 
+from crescando._threads import Future
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise
 from crescando.errors import ClosedError, PluginRefusedError
@@ -36,19 +36,16 @@ _Waiter = Promise[PinReplicas | None]
 class SnapshotRequests(OutOfBandRequests):
     """The backend's methods for snapshots; `Backend` specifies them."""
 
-    _waiters: list[_Waiter] | None = None
-    """The calls that will share the next pin; None unless one is under way. The loop's lock guards it."""
-    _lacks_snapshots = False
+    _waiters: tuple[_Waiter, ...] = ()
+    """The calls that will share the next pin. The loop's lock guards them."""
+    _is_pinning = _lacks_snapshots = False
 
     def take_snapshot(self, lease_s: float) -> Promise[PinReplicas | None]:
         """Pin all tables, together with the other calls that wait."""
         waiter: _Waiter = Promise()
         with self._loop.lock:
-            if self._waiters is not None:
-                self._waiters.append(waiter)
-                return waiter
-            self._waiters = []
-        self._begin([waiter], lease_s)
+            self._waiters += (waiter,)
+        self.hand_over(partial(self._begin, lease_s))
         return waiter
 
     def release_snapshot(self, pin: PinReplicas) -> None:
@@ -56,7 +53,11 @@ class SnapshotRequests(OutOfBandRequests):
         with suppress(ClosedError):
             self._loop.call_threadsafe(partial(self._dereference, pin))
 
-    def _begin(self, waiters: list[_Waiter], lease_s: float) -> None:
+    def _begin(self, lease_s: float) -> None:
+        with self._loop.lock:
+            if self._is_pinning or not self._waiters:
+                return
+            waiters, self._waiters, self._is_pinning = list(self._waiters), (), True
         done: Future[PinReplicas | None] = Future()
         done.add_done_callback(partial(self._finish, waiters, lease_s))
         attempts: list[_Confirmation] = []
@@ -91,11 +92,8 @@ class SnapshotRequests(OutOfBandRequests):
             pin.n_references = len(waiters)
         elif error is None or isinstance(error, PluginRefusedError):
             self._lacks_snapshots, error = True, None
-        with self._loop.lock:
-            following = self._waiters
-            self._waiters = [] if following else None
-        if following:
-            self._begin(following, lease_s)
+        self._is_pinning = False
+        self._begin(lease_s)
         for waiter in waiters:
             if isinstance(error, Exception):
                 waiter.set_exception(error)

@@ -6,7 +6,6 @@ and the storage processes share the scan threads.
 
 from __future__ import annotations
 
-import logging
 import os
 import time
 import warnings
@@ -18,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from crescando._logs import get_logger
 from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
@@ -59,7 +59,7 @@ from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
 from crescando.warming import warm_kernels
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 
 class Cluster(Administration):

@@ -7,7 +7,6 @@ transport differs from an embedded store.
 from __future__ import annotations
 
 import asyncio
-import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable
@@ -17,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from crescando._logs import get_logger
 from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
@@ -69,7 +69,7 @@ from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import SCHEME
 from crescando.types import FULL_RING, KeyRange, ProcessId
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 C = TypeVar("C", bound=Client)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
@@ -10,6 +9,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from crescando._logs import get_logger
 from crescando.cluster.client_metrics import ClientFigures, client_families
 from crescando.cluster.embedded import Cluster
 from crescando.dashboard.server import Dashboard
@@ -24,7 +24,7 @@ from crescando.session.store import Session, Store
 
 __all__ = ["Family", "Figure", "Service", "ServiceMonitor"]
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 SAMPLE_S = 2.0
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
 from msgspec.structs import replace as replace_fields
 
+from crescando._logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.components import Components
 from crescando.composition.restart_ring import replication_after, restart_config
@@ -27,7 +27,7 @@ from crescando.routing.store import StoreConfig
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId, instance_of
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def resume_assembly(

@@ -9,7 +9,6 @@ Except for `identify`, `checkpoint` and `on_direct_fault`, methods must be calle
 
 from __future__ import annotations
 
-import logging
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -18,6 +17,7 @@ from functools import partial
 from time import perf_counter, sleep
 from typing import Any, cast
 
+from crescando._logs import get_logger
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
 from crescando.composition.readers import DirectTotals, LoggedScan, Readers
@@ -43,7 +43,7 @@ from crescando.runtime.scan_threads import ScanThreads, worked_s
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 SURVIVES_SCAN_FAULTS = True
 """Whether an exception in a deferred or direct scan fails only a read."""

@@ -18,6 +18,7 @@ from operator import attrgetter
 from queue import Empty, SimpleQueue
 from typing import Any
 
+from crescando._threads import in_one_step, new_mutex, this_thread
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.engine.base import Partials, Rows
@@ -217,7 +218,7 @@ class Readers:
         self.n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
         self._has_clients = has_clients
         self._threads: list[threading.Thread] = []
-        self._lock = threading.Lock()
+        self._lock = new_mutex()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         """Not a condition variable, which loses its next wake-up if Ctrl-C interrupts a notification."""
         self._waiting: list[ReplicaScan] = []
@@ -295,14 +296,17 @@ class Readers:
             if self._wakeups.qsize() < self._n_idle:
                 self._wakeups.put(None)
         elif len(self._threads) <= self.n_threads:
-            name = f"crescando-scan-reader-{len(self._threads)}"
-            thread = threading.Thread(target=self._work, name=name, daemon=True)
             try:
-                thread.start()
+                in_one_step(self._add_thread)
             except RuntimeError:  # From Python 3.12, an exit handler cannot start threads.
                 return bool(self._threads)
-            self._threads.append(thread)
         return True
+
+    def _add_thread(self) -> None:
+        name = f"crescando-scan-reader-{len(self._threads)}"
+        thread = threading.Thread(target=self._work, name=name, daemon=True)
+        thread.start()
+        self._threads.append(thread)
 
     def close(self, timeout_s: float) -> None:
         """Decline all direct scans and drop the others, now and later. Wait for the running slices."""
@@ -316,6 +320,7 @@ class Readers:
             thread.join(max(0.0, end_s - time.monotonic()))
 
     def _work(self) -> None:
+        this_thread.runs_operations = True
         unfinished: list[ReplicaScan] = []
         if self._has_clients:
             lower_priority()

@@ -13,11 +13,11 @@ Benchmarks for the thresholds: ``bench-oltp``, ``bench-dashboards`` and ``bench-
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
 from time import perf_counter
 from typing import Any, cast
 
+from crescando._threads import new_mutex
 from crescando.client.execution.direct import Reads
 from crescando.client.execution.local_rows import outcome_of
 from crescando.composition.readers import DirectTotals, Readers, ReplicaScan, decline_all
@@ -53,7 +53,7 @@ class SoleReplica:
         """How many of them arrived before the running cycle, if that brings the engine to `_position`."""
         self._n_cycles = 0
         """The latest cycles in a row that have left operations queued."""
-        self.lock = threading.Lock()
+        self.lock = new_mutex()
         """Held to use the engine while the replica is open."""
         self._engine: ScanEngine | None = None
         self._sole_engine: ScanEngine | None = None

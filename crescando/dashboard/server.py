@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ipaddress
 import json
-import logging
 import threading
 import time
 from collections import deque
@@ -18,12 +17,13 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import urlsplit
 
+from crescando._logs import get_logger
 from crescando.dashboard.view import Service, view_of, with_service
 from crescando.errors import CrescandoError
 from crescando.nodes.monitor.health import Health
 from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 HISTORY_S = 300.0
 STALE_S = 10.0

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, NamedTuple, Self
 
-from crescando._signals import ends_work, refuse_reentry
+from crescando._signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.client.data.answer import Answer
 from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
@@ -189,19 +189,24 @@ class Connection:
         self._check()
         with translated():
             refuse_reentry()  # The interrupted code must keep its transaction.
+            refuse_blocking()
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
-            with translated():
-                transaction.commit()
+            try:
+                with translated():
+                    transaction.commit()
+            except BaseException:
+                transaction.rollback()  # An interrupt may have come before the commit.
+                raise
 
     def rollback(self) -> None:
         """Discard the open transaction, if any."""
         if self._is_closed:
             self._check()
-        transaction, self._transaction = self._transaction, None
-        if transaction is not None and not self.closed:
+        if self._transaction is not None and not self.closed:
             with translated():
-                transaction.rollback()
+                self._transaction.rollback()
+        self._transaction = None  # Last, so that an interrupted call can be repeated.
 
     @ends_work
     def close(self) -> None:

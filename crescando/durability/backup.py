@@ -32,6 +32,7 @@ from crescando.catalog.sequences import counter_key, sequences_of
 from crescando.client.alteration import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
+from crescando.client.futures.procedures import procedure
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.checkpoint import CheckpointWriter, portable_table, read_chunks, read_manifest
 from crescando.durability.directory import MARKER, locked, read_marker
@@ -85,6 +86,7 @@ class Backup:
     rows: dict[str, int]
 
 
+@procedure
 def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     """Copy the catalog, all rows and a routing plug-in's state as of one log position, without downtime.
 
@@ -210,6 +212,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
         return _restore(store, disk, manifest, routing)
 
 
+@procedure
 def _restore(store: Session, disk: LocalSource, manifest: Manifest, routing: RoutingRestore) -> Backup:
     job, summary = f"{RESTORE_JOB} {_complete_marker(disk).store}", _summary(manifest)
     schemas, catalog = schemas_of(manifest.state).values(), _catalog(store)

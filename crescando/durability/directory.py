@@ -7,7 +7,6 @@ is deleted only if recovery read it from this disk. Any other is kept for the op
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -16,6 +15,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from crescando._logs import get_logger
 from crescando.durability.checkpoint import MANIFEST, read_manifest
 from crescando.durability.disk import TEMP_SUFFIX, Disk, ReadableDisk, damaged
 from crescando.durability.format import MARKER as MARKER
@@ -48,7 +48,7 @@ _OTHER_KIND = {
 
 _IGNORED = {LOCK, MARKER + TEMP_SUFFIX, "lost+found", ".DS_Store"}
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class _Version(msgspec.Struct):

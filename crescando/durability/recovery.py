@@ -13,10 +13,10 @@ Invariants:
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 
+from crescando._logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, schemas_of, settled
 from crescando.durability.checkpoint import MANIFEST, load_records, read_chunks
@@ -33,7 +33,7 @@ from crescando.schema import TableSchema
 from crescando.scopes import common, merged, subtract
 from crescando.types import FULL_RING, ProcessId, Scope
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def generation_path(generation: int) -> str:

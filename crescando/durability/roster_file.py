@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 
 import msgspec
 
+from crescando._logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.disk import Disk
 from crescando.errors import DiskError
@@ -15,7 +15,7 @@ from crescando.routing.roster import Roster
 
 ROSTER = "roster.json"
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class _Content(msgspec.Struct, frozen=True):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 
+from crescando._logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.catalog import scope_of, with_counters
 from crescando.durability.checkpoint import read_manifest
@@ -13,7 +13,7 @@ from crescando.durability.log import DamagedLogError, LogReader, Segment, segmen
 from crescando.durability.replay import Stream, entries_of
 from crescando.scopes import common, merged
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class StoredReplica:

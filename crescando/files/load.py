@@ -8,12 +8,11 @@ rules.
 from __future__ import annotations
 
 import codecs
-import logging
 import os
 import re
 import uuid
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -25,6 +24,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
+from crescando._logs import get_logger
+from crescando._threads import Future
 from crescando.catalog.names import PUBLIC, namespace_of, resolve_name
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
@@ -32,6 +33,7 @@ from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.handles import ControlHandle
+from crescando.client.futures.procedures import call_back, procedure
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.table import Table
 from crescando.errors import (
@@ -66,7 +68,7 @@ from crescando.types import NAMELESS
 LEASE_S = 600.0
 """How long the rows of a killed loader stay staged, and how long a commit may take."""
 
-_log = logging.getLogger("crescando.files")
+_log = get_logger("crescando.files")
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,6 +363,7 @@ class _Loader:
         self._is_profiled = False  # Whether a full pass has ended, so that the types are final.
         self._load: Load | None = None
 
+    @procedure
     def run(self, advance: Callable[[], object]) -> tuple[TableSchema, LoadOutcome]:
         try:
             part = self._stage(advance) or self._stage(advance)
@@ -413,7 +416,7 @@ class _Loader:
                     if not is_staging:
                         part = None
                         self._discard()
-                advance()
+                call_back(advance)
         schema, self._is_profiled = self._columns.schema(rows.decide()[0], is_empty), True
         return (part or self._begin(schema)) if is_staging else None
 

@@ -22,7 +22,6 @@ from __future__ import annotations
 import gc
 import itertools
 import os
-import threading
 import time
 import weakref
 from collections.abc import Callable, Container, Iterable, Iterator
@@ -30,6 +29,7 @@ from contextlib import contextmanager
 from math import inf
 from typing import NamedTuple
 
+from crescando._threads import new_mutex
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError
 from crescando.engine.statement.row_errors import MEMORY_DENIED as MEMORY_DENIED
@@ -195,7 +195,7 @@ class MemoryPool:
         self._reset()
 
     def _reset(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = new_mutex()
         self._entries: dict[int, Entry] = {}
         """By ticket. A finalizer removes one without the lock, so others iterate over a copy."""
         self._queue: set[int] = set()

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
@@ -20,6 +19,8 @@ from typing import Any, NoReturn
 
 import msgspec
 
+from crescando._signals import refuse_blocking
+from crescando._threads import CANNOT_WAIT, Future
 from crescando.catalog.sources import gap_warnings
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
@@ -27,6 +28,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.execution.outages import confirming
 from crescando.client.execution.params import detached
+from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
@@ -38,6 +40,7 @@ from crescando.errors import (
     NotSupportedError,
     PredicateError,
     QueryMemoryError,
+    RefusedError,
     StatementError,
     TableChangedError,
 )
@@ -285,11 +288,22 @@ class Executor:
         """Execute a statement that controls a transaction."""
         run = StatementRun(self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
         run.may_change = True
+        refuse_blocking()
         if control.verb == "set constraints" and not params:
             return self.blocking(
                 run, partial(set_constraints(self._transaction_for(control.verb), control), run)
             )
-        return self.blocking(run, self._control(control, params, run.timeout_s))
+        opened = self._transaction
+        try:
+            return self.blocking(run, self._control(control, params, run.timeout_s))
+        except BaseException:
+            self._end_if_left(opened)
+            raise
+
+    def _end_if_left(self, transaction: TransactionDispatcher | None) -> None:
+        """Roll back a transaction whose COMMIT or ROLLBACK has stopped, since no caller can still end it."""
+        if transaction is not None and transaction is not self._transaction:
+            transaction.rollback()
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
@@ -336,6 +350,9 @@ class Executor:
     def blocking(self, run: StatementRun, action: Callable[[], Any]) -> Any:
         """Call `action` in this thread after the queued statements, and cancel it at its deadline."""
         run.dispatcher.check_usable()
+        refuse_blocking()
+        if self._queued and self._queue.is_current:
+            raise RefusedError(CANNOT_WAIT, sqlstate="55006")
         try:
             if self._queued and not block_all(self._queued.copy(), run.left_s):
                 raise run.expired()
@@ -437,6 +454,14 @@ class Executor:
 
     def submit_control(self, control: Control, params: Params) -> StatementHandle | CommitHandle:
         """Start a statement that controls a transaction."""
+        opened = self._transaction
+        try:
+            return self._submit_control(control, params)
+        except BaseException:
+            self._end_if_left(opened)
+            raise
+
+    def _submit_control(self, control: Control, params: Params) -> StatementHandle | CommitHandle:
         if control.verb == "commit" and not params:
             return self.commit()
         may_block = isinstance(self.dispatcher, TransactionDispatcher) and self.dispatcher.has_schema_changes
@@ -460,12 +485,15 @@ class Executor:
             return handle
         if not transaction.is_commit_sent:
             return self._defer_commit(transaction, _continued(awaited, steps))
-        if (
-            transaction.mode.locks
-        ):  # A commit that waits for its round has no place in the session's order yet.
-            self._queued[handle.promise] = transaction
-        self._commits.add(handle.promise)
-        awaited.add_done_callback(handle.resume)
+        try:
+            # A commit that waits for its round has no place in the session's order yet.
+            if transaction.mode.locks:
+                self._queued[handle.promise] = transaction
+            self._commits.add(handle.promise)
+            awaited.add_done_callback(handle.resume)
+        except BaseException:
+            self._forget_commit(handle.promise)
+            raise
         return handle
 
     def _forget_commit(self, promise: Waitable) -> None:
@@ -782,7 +810,10 @@ class Executor:
             return None
 
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
-        return ClientGuard(run.check_query).run(self._run_plan, run, params, plan)
+        guard = ClientGuard(run.check_query)
+        if plan.is_write and not plan.is_immediate:
+            return run_procedure(partial(guard.run, self._run_plan, run, params, plan), run.abandon)
+        return guard.run(self._run_plan, run, params, plan)
 
     def _run_plan(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         if plan.may_scan:
@@ -857,16 +888,20 @@ class Executor:
             raise ClosedError("the session is closed; open a new one")
         # As with every handle, a timeout ends the wait and not the statement.
         run, future = StatementRun(dispatcher, TIMEOUT_S_MAX - 1, planned_for), Future[Any]()
-        handle = dispatcher.track(StatementHandle(run, future))
-        pending[future] = run
-        future.add_done_callback(pending.pop)
         commits = [each for each in self._commits.copy() if each in self._queued]
 
         def work() -> Any:
             block_all(commits, None)
             return action(run)
 
-        pool.submit(future, carried(work if commits else partial(action, run)))
+        future.add_done_callback(pending.pop)
+        try:
+            pending[future] = run
+            handle = dispatcher.track(StatementHandle(run, future))
+            pool.submit(future, carried(work if commits else partial(action, run)))
+        except BaseException:
+            future.cancel()  # Later statements must not wait for one that no worker has received.
+            raise
         return handle
 
 

@@ -14,15 +14,18 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextvars import Context
 from typing import TypeVar
 
-from crescando._signals import refuse_reentry
+from crescando._logs import get_logger
+from crescando._signals import refuse_blocking, refuse_reentry
+from crescando._threads import Future, new_mutex, this_thread
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.process import Handle
 
 T = TypeVar("T")
+
+get_logger("asyncio")  # The loop reports the errors of its callbacks there.
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -134,7 +137,7 @@ class LoopThread:
     ----------
     scheduler : LoopScheduler
         Schedules the processes in the loop.
-    lock : threading.Lock
+    lock : threading.RLock
         Guards the state that user threads share with the loop; held only briefly.
     """
 
@@ -142,12 +145,13 @@ class LoopThread:
         require_native_threads()
         self.loop = loop or new_event_loop()
         self.scheduler = LoopScheduler(self.loop)
-        self.lock = threading.Lock()
+        self.lock = new_mutex()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._is_stopped = False
         self._thread.start()
 
     def _run(self) -> None:
+        this_thread.runs_operations = True
         asyncio.set_event_loop(self.loop)
         self.loop.run_forever()
         # A cancelled connection attempt needs more iterations, or closing the loop prints a traceback.
@@ -173,6 +177,7 @@ class LoopThread:
     def call(self, function: Callable[[], T], timeout_s: float = 10.0) -> T:
         """Call a function in the loop's thread and return its result; raise `DeadlineError` on timeout."""
         refuse_reentry()
+        refuse_blocking()
         result: Future[T] = Future()
 
         def run() -> None:

@@ -13,12 +13,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from crescando._logs import get_logger
 from crescando.errors import CrescandoError, RemoteProtocolError
 from crescando.process import DRAINED, LEFT, Handle, Output, ProcessCore, Scheduler
 from crescando.transport.base import Channel, Transport
 from crescando.types import ProcessId
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 
 class Pump:

@@ -18,6 +18,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
+from crescando._threads import this_thread
 from crescando.runtime.affinity import ThreadAffinity
 
 T = TypeVar("T")
@@ -84,6 +85,7 @@ class ScanThreads:
             thread.join(max(0.0, end_s - time.monotonic()))
 
     def _run(self) -> None:
+        this_thread.runs_operations = True
         while (item := self._work.get()) is not None:
             if self._is_closed:
                 continue
@@ -158,6 +160,7 @@ class HelperPool:
 
 def _run_helper(jobs: SimpleQueue[_Job[Any] | None], affinities: list[ThreadAffinity]) -> None:
     # Holds no reference to the pool, so that an unreferenced pool is finalised and stops its helpers.
+    this_thread.runs_operations = True
     affinity = ThreadAffinity()
     affinities.append(affinity)
     affinity.on_sleep()

@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import Self
 
 from crescando._arguments import former_arguments
-from crescando._signals import ends_work, refuse_reentry
+from crescando._signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.load import Load, StagedPart
@@ -95,6 +95,7 @@ class SerializableTransaction:
             For other failures. If ``applied`` is ``"unknown"``, it may have committed.
         """
         refuse_reentry()
+        refuse_blocking()
         return finish(self._caller_managed(), self._dispatcher.commit_steps(), self._dispatcher.timeout_s)
 
     async def commit_async(self) -> int | None:

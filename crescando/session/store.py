@@ -12,7 +12,6 @@ import threading
 import time
 from asyncio import _get_running_loop, run_coroutine_threadsafe
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -21,7 +20,9 @@ from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
-from crescando._signals import ends_work, refuse_reentry
+from crescando._logs import flush_logs
+from crescando._signals import ends_work, refuse_blocking, refuse_reentry, start_apart
+from crescando._threads import Future, cannot_wait, new_mutex
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration import alter_table, prepared_schema
@@ -45,6 +46,7 @@ from crescando.client.execution.placement_advice import Advice
 from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
 from crescando.client.execution.temporary import drop_temporary
+from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
@@ -134,6 +136,7 @@ class Session:
         if backend.timeout_s is TIMEOUT_S_DEFAULT or isinstance(timeout_s, IdleTimeout):
             backend.timeout_s = backend.idle_timeout(TIMEOUT_S_DEFAULT)
         dispatcher = Dispatcher(backend, backend.timeout_s)
+        dispatcher.lock = new_mutex()
         dispatcher.view_planner = ViewPlanner(following_views, is_readable)
         self._open(dispatcher, name, atomic_statements, dialect)
 
@@ -657,6 +660,7 @@ class Session:
             return value
 
         self._dispatcher.check_entry()
+        refuse_blocking()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only, locks), replans=True)
 
@@ -1007,7 +1011,12 @@ class Session:
 
         Closing again, or in a forked child process, has no effect.
         """
-        self._close(time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S))
+        close = partial(self._close, time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S))
+        if cannot_wait():
+            start_apart(close)
+        elif not self._dispatcher.is_forked:
+            run_procedure(close, must_finish=True)
+            flush_logs()
 
     def _close(self, end_s: float) -> None:
         if self._dispatcher.is_forked:
@@ -1097,9 +1106,13 @@ class _Subsession(Session):
         self._open(dispatcher, parent.name, atomic_statements, dialect)
         self._parent, self._visible = parent, parent._visible
 
+    @ends_work
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Roll back and reject new work. Outside an event loop, first wait for queued statements."""
-        super().close(timeout_s if _get_running_loop() is None else 0.0)
+        if _get_running_loop() is None:
+            super().close(timeout_s)
+        else:
+            self._close(time.monotonic())
 
     def _close(self, end_s: float) -> None:
         if self._dispatcher.is_forked:
@@ -1260,24 +1273,25 @@ class Store(Session, Generic[C]):
             )
         return self._serve(address, tls)
 
-    @ends_work
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Close all sessions and release the store's resources, waiting up to `timeout_s` seconds."""
-        end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
+        super().close(timeout_s)
+
+    def _close(self, end_s: float) -> None:
         if self._dispatcher.is_forked:
             return
-        self._drain_sql(end)
+        self._drain_sql(end_s)
         with self._sessions_lock:
             if not self._dispatcher.refuse_new_work():
                 return
             sessions = [session for session in self._sessions.values() if not session.is_closed]
-        self._close_subsessions(end)
+        self._close_subsessions(end_s)
         for session in sessions:
-            session.close(max(0.0, end - time.monotonic()))
-        self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
+            session.close(max(0.0, end_s - time.monotonic()))
+        self._dispatcher.backend.close(max(0.0, end_s - time.monotonic()))
         self._dispatcher.order.end_backoff()
         self._dispatcher.unread.close()
-        self._shutdown(max(0.0, end - time.monotonic()))
+        self._shutdown(max(0.0, end_s - time.monotonic()))
 
     def __repr__(self) -> str:
         return f"<crescando store: {self._description}{', closed' if self.is_closed else ''}>"

@@ -8,11 +8,11 @@ transaction evaluates its updates itself, and counts their strings in `LocalGrow
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
+from crescando._threads import Future
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import merged_groups
 from crescando.client.futures.pending import Pending

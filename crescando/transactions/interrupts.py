@@ -6,25 +6,18 @@ therefore leaves such work to the store's thread.
 
 from __future__ import annotations
 
-import threading
-from asyncio import _get_running_loop
 from collections.abc import Callable
-from contextlib import suppress
 
+from crescando._threads import is_main_thread
 from crescando.client.execution.dispatcher import Dispatcher
 
 
 def run_uninterrupted(session: Dispatcher, work: Callable[[], None]) -> None:
     """Call `work`, at once unless this is the main thread. Calling it twice must be harmless."""
-    if threading.current_thread() is threading.main_thread():
-        loop = session.backend.event_loop
-        if _get_running_loop() is not loop:
-            with suppress(RuntimeError):  # The loop is closed.
-                loop.call_soon_threadsafe(work)
-                # The loop of a closing session may stop before it reaches the callback.
-                if not session.is_closed:
-                    return
-    work()
+    if is_main_thread():
+        session.backend.hand_over(work)
+    else:
+        work()
 
 
 class _Disarmed:

@@ -34,7 +34,8 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from crescando._signals import is_in_handler
+from crescando._signals import has_interrupted
+from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher, LockSettings, Party
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -163,7 +164,7 @@ class LockTable:
     """The locks of the sessions that share a backend. It is thread-safe."""
 
     def __init__(self, session: Dispatcher) -> None:
-        self.mutex = threading.RLock()
+        self.mutex = new_mutex()
         self.holders: dict[Name, dict[Locker, LockStrength]] = {}
         self.waits: dict[Name, list[NameWait]] = {}
         self.counts = defaultdict[int, int](int)
@@ -344,7 +345,7 @@ class LockTable:
         if own := _reached(wait, wait.locker.party, self.holders_for):
             kind = LastingDeadlockError if any(each.is_lasting for each in own) else DeadlockError
             raise kind("deadlock detected; the transaction was rolled back, so run it again")
-        if any(each.thread == threading.get_ident() for each in self.holders_for(wait)) and is_in_handler():
+        if any(has_interrupted(each.thread) for each in self.holders_for(wait)):
             raise LockNotAvailableError(
                 "a signal handler cannot wait for a lock of the code that it has interrupted; "
                 "run the statement after the handler has returned"

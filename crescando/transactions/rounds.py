@@ -11,13 +11,13 @@ sent.
 
 from __future__ import annotations
 
-import threading
 import time
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.pending import Pending
@@ -73,7 +73,7 @@ class Rounds:
         self.read_now = session.backend.read_now
         self._seed = int.from_bytes(session.nonce()[:8], "little", signed=True)
         self._is_routed = not session.has_replica
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._batches: dict[Lookup, _Batch] = {}
         self._commits: list[Effects] = []
         self._n_in_flight = 0

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 
-logger = logging.getLogger(__name__)
+from crescando._logs import get_logger
+
+logger = get_logger(__name__)
 
 LINES_MAX = 20
 """Refusals logged individually per `PERIOD_S`; the rest are only counted."""

@@ -13,7 +13,6 @@ Invariants:
 
 from __future__ import annotations
 
-import logging
 import os
 import ssl
 import stat
@@ -21,12 +20,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from crescando._logs import get_logger
 from crescando.errors import CredentialsError
 from crescando.transport.causes import explain_tls_error
 from crescando.transport.identity import Certificate, certificate_of
 from crescando.transport.tls import TlsStream
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 PROTOCOL_NAME = "crescando"
 """The ALPN identifier, which keeps a peer of another protocol from being accepted."""

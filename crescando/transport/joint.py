@@ -6,14 +6,14 @@ channels.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 
+from crescando._logs import get_logger
 from crescando.errors import CredentialsError
 from crescando.transport.base import Endpoint, Transport
 from crescando.types import ProcessId
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 CLIENT = "client"
 """Local clients are not exposed, because no remote peer connects to a client."""

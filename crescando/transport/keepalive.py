@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import datetime
-import logging
 import random
 import time
 from collections.abc import Callable, Collection
 
+from crescando._logs import get_logger
 from crescando.transport.connection import StreamConnection
 from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import SocketLimits
 from crescando.transport.link import SocketLink
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 RENEWAL_S = 60.0
 """After credentials change, every connection is closed within this time, so that it is verified again."""

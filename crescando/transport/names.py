@@ -9,8 +9,9 @@ import asyncio
 import ipaddress
 import socket
 import threading
-from concurrent.futures import Future
 from contextlib import suppress
+
+from crescando._threads import Future
 
 
 class Resolver:

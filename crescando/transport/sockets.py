@@ -27,6 +27,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, TypeVar
 
+from crescando._logs import get_logger
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
 from crescando.registry import Plugin
 from crescando.transport import tcp
@@ -65,7 +66,7 @@ from crescando.transport.redial import RedialBackoff
 from crescando.transport.tls import TlsStream
 from crescando.types import ProcessId
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 _Address = TypeVar("_Address", tuple[str, int], str)
 

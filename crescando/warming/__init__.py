@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import gc
 import importlib.util
-import logging
 import os
 import subprocess
 import sys
@@ -22,6 +21,7 @@ from pathlib import Path
 
 from filelock import Timeout
 
+from crescando._logs import get_logger
 from crescando.engine import kernels
 from crescando.runtime.children import python_command
 from crescando.warming import cache
@@ -37,7 +37,7 @@ _COMPILE_LIMIT_S = 3600.0
 """The compiler has a low priority, so a busy machine can delay it for a long time."""
 _POLL_S = 0.5
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _lock = threading.Lock()
 _thread: threading.Thread | None = None
 _loading = threading.RLock()

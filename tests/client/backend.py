@@ -118,6 +118,9 @@ class EngineBackend:
         for request, pending in zip(requests, pendings, strict=True):
             self._send(request, pending)
 
+    def hand_over(self, work):
+        work()
+
     def call_later(self, seconds, callback):
         """This backend has no clock; unread failures are logged on close."""
 

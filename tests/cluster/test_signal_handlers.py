@@ -253,7 +253,7 @@ def test_the_interruptions_find_a_handler_that_is_not_refused(monkeypatch: pytes
         with (
             pytest.raises(Hang),
             watchdog(0.5),
-            interrupting(read, lambda x: x.f_code.co_name == "read_keys"),
+            interrupting(partial(store.sql, ADD), lambda x: x.f_code.co_name == "read_keys"),
         ):
             read()
 

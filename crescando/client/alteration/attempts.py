@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.client.alteration.turns import QUIET_S, LockTurns
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher

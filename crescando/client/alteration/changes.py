@@ -18,6 +18,7 @@ from crescando.client.alteration.validation import Rows, extreme, verify, verify
 from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
+from crescando.client.futures.procedures import procedure
 from crescando.engine.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
@@ -60,6 +61,7 @@ def alter_table(
     apply_alteration(dispatcher, name, plan, timeout_s)
 
 
+@procedure
 def apply_alteration(
     dispatcher: Dispatcher,
     name: str,

@@ -39,6 +39,7 @@ from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
+from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
 from crescando.engine.digest import digest_columns
@@ -181,7 +182,8 @@ class Load:
         DeadlineError
             If the timeout expires. Call again to learn the outcome.
         """
-        return self.commit_nowait(receipts).result(timeout_s)
+        given = tuple(receipts)
+        return run_procedure(lambda: self.commit_nowait(given).result(timeout_s))
 
     def commit_nowait(self, receipts: Iterable[PartReceipt]) -> StepsHandle[LoadOutcome]:
         """Like `commit`, but return a handle. Wait on it to drive the commit to completion."""

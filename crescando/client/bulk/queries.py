@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from concurrent.futures import Future
 from typing import Any, NoReturn, cast
 
+from crescando._threads import Future
 from crescando.client.bulk.snapshot import READ_ONLY, Snapshot
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Dispatcher

@@ -141,6 +141,13 @@ class Backend(Protocol):
         """
         ...
 
+    def hand_over(self, work: Callable[[], object]) -> None:
+        """Run work on shared state in the store's thread, where no interrupt can stop it half way.
+
+        Calling `work` twice must be harmless.
+        """
+        ...
+
     def call_later(self, seconds: float, callback: Callable[[], Any]) -> None:
         """Run a callback after a delay; safe to call from a finalizer."""
         ...

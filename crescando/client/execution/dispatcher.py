@@ -21,7 +21,7 @@ from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import repeat
@@ -30,6 +30,7 @@ from weakref import WeakValueDictionary
 
 from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
+from crescando._threads import in_one_step
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog
@@ -42,7 +43,8 @@ from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
 from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
-from crescando.client.futures.pending import Pending
+from crescando.client.futures.pending import Pending, copied_error
+from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
 from crescando.engine.functions import plugins
@@ -252,7 +254,7 @@ class Dispatcher:
         self.renewals = LeaseRenewals()
         self.unread = UnreadWrites(backend)
         self._generation = _forks.generation
-        self.lock = threading.Lock()
+        self.lock: AbstractContextManager[object] = threading.Lock()
         self._is_closed = False
         self.statements: OrderedDict[Hashable, Any] = OrderedDict()
         """The statement cache. Lookups need no lock; add entries with `cache`."""
@@ -412,6 +414,14 @@ class Dispatcher:
         if len(requests) == 1:
             return (self.send_one(requests[0], sources[0], inputs[0]),)
         self.check_usable()
+        if requests and not isinstance(requests, RequestBatch) and requests[0].shape.columns:
+            # An interrupt must not separate the parts of an insert.
+            return run_procedure(partial(self._send_all, requests, sources, inputs), must_finish=True)
+        return self._send_all(requests, sources, inputs)
+
+    def _send_all(
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> Sequence[OperationFuture]:
         if any(map(_has_rules, [requests[0]] if isinstance(requests, RequestBatch) else requests)):
             return self._send_with_rules(requests, sources, inputs)
         if not self.reuse.is_on:
@@ -523,7 +533,7 @@ class Dispatcher:
                 while not (promise.done() or block(promise, TIMEOUT_S_MAX)):
                     pass
 
-        threading.Thread(target=run, name=name, daemon=True).start()
+        in_one_step(threading.Thread(target=run, name=name, daemon=True).start)
 
     def before_ddl(self, table: str | None) -> None:
         """Called before a table is created (None), altered or dropped; a transaction may refuse."""
@@ -612,6 +622,13 @@ def _has_checked_strings(shape: Shape) -> bool:
     return shape.computes_strings or shape.checks_length
 
 
+class _Retry(Pending, gc=False, eq=False):
+    """The promise of a further attempt. It stores no traceback, which would form an uncollectable cycle."""
+
+    def fail(self, error: Exception) -> None:
+        super().fail(copied_error(error).with_traceback(None))
+
+
 class SentOperation(Pending, gc=False, eq=False):
     """The `OperationFuture` of one operation, which resends it after a schema change.
 
@@ -624,6 +641,7 @@ class SentOperation(Pending, gc=False, eq=False):
     inputs: Any
     _dispatcher: Dispatcher
     _retry: Promise[tuple[SentOperation, Finish[Any] | None]] | None = None
+    _is_resending: bool = False
     is_withdrawn: bool = False
     is_cancelled: bool = False
     shape: Shape | None = None
@@ -691,18 +709,24 @@ class SentOperation(Pending, gc=False, eq=False):
         yield from pending.stable_steps()
 
     def _resend(self) -> Promise[tuple[SentOperation, Finish[Any] | None]]:
-        """Rebind and resend once, in the first thread that sees the refusal."""
+        """Have the store's thread rebind and resend the operation, once."""
         with self._dispatcher.lock:
-            if self._retry is not None:
-                return self._retry
-            retry = self._retry = Promise()
+            retry = self._retry = self._retry or _Retry()
+        if not self._is_resending:
+            self._dispatcher.backend.hand_over(partial(self._refresh, retry))
+        return retry
+
+    def _refresh(self, retry: Promise[Any]) -> None:
+        with self._dispatcher.lock:
+            if self._is_resending:
+                return
+            self._is_resending = True
         resend = partial(self._on_catalog, self.source, self.inputs)
         self.source = self.inputs = None
         try:
             self._dispatcher.backend.refresh_catalog().add_done_callback(resend)
         except Exception as error:  # noqa: BLE001  # The waiter receives any error.
             retry.set_exception(self._error if isinstance(self._error, RefusedError) else error)
-        return retry
 
     def _on_catalog(self, source: Rebindable, inputs: Any, refreshed: Future[Catalog]) -> None:
         """Resend for the refreshed catalog; fail if the refusal had another cause, or keeps recurring."""

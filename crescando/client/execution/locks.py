@@ -10,18 +10,17 @@ behind a write that waits for the lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from threading import Event
 from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.futures.promise import resolve
-from crescando.client.futures.waiting import Steps, checked_timeout, wait
+from crescando.client.futures.promise import Promise, Waitable, resolve
+from crescando.client.futures.waiting import Steps, block, checked_timeout, wait
 from crescando.errors import (
     LOCKED,
     OUTDATED,
@@ -122,13 +121,16 @@ def interruptibly(
                 continue
             if flush is not None:
                 flush()
-            awaited.add_done_callback(partial(_set, done := Event()))
-            while not done.wait(CHECK_S):
-                check()
+            _block_checking(awaited, check)
 
 
-def _set(event: Event, _: object) -> None:
-    event.set()
+def _block_checking(awaited: Waitable, check: Callable[[], None]) -> None:
+    # Each interval has a promise of its own, so that a long wait accumulates no callbacks.
+    woken = Promise[None]()
+    awaited.add_done_callback(lambda _: woken.set_result(None))
+    while not (awaited.done() or block(woken, CHECK_S)):
+        check()
+        woken = Promise()
 
 
 def result_steps(future: Future[T]) -> Steps[T]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import msgspec
 
+from crescando._logs import get_logger
 from crescando.engine.statement.relations import Relation, on_table
 from crescando.engine.statement.shape import Apply, ColumnRef, JoinShape, Parameter, Shape, Term
 from crescando.protocol.requests import Request
@@ -28,7 +28,7 @@ SHARE_MIN = 0.75
 VALUES_MIN = 8
 """A column with fewer values in a window, such as a status, would spread the rows unevenly."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Advice(NamedTuple):

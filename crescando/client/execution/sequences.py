@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 
+from crescando._threads import Future
 from crescando.catalog.sequences import Sequence, find_sequence
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.current_values import CurrentValues

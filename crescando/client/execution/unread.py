@@ -9,11 +9,11 @@ Invariants:
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 
+from crescando._logs import get_logger
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.futures.waiting import wait
 from crescando.errors import ClosedError
@@ -22,7 +22,7 @@ from crescando.protocol.requests import WriteOutcome
 POLL_S = 0.05
 """Interval at which discarded writes are checked while any of them is in flight."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 UnreadWrite = tuple[str, Sequence[OperationFuture]]
@@ -74,8 +74,12 @@ class UnreadWrites:
     def _poll_later(self) -> None:
         if not self._is_polling:
             self._is_polling = True
-            with suppress(ClosedError):
-                self._backend.call_later(POLL_S, self._poll)
+            try:
+                with suppress(ClosedError):
+                    self._backend.call_later(POLL_S, self._poll)
+            except BaseException:
+                self._is_polling = False
+                raise
 
     def _poll(self) -> None:
         self._is_polling = False

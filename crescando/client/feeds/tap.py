@@ -7,13 +7,13 @@ their buffers can be merged exactly, whereas storage keeps only enough history t
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
 
 import numpy as np
 
+from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import rows_answer
 from crescando.client.feeds.matching import SubscriptionGroup, TableChanges
@@ -52,7 +52,7 @@ class Tap:
     """Serves one session's subscriptions to one table. `Dispatcher.spawn` runs `steps` while any is open."""
 
     def __init__(self, dispatcher: Dispatcher, table: str) -> None:
-        self.lock = threading.Lock()
+        self.lock = new_mutex()
         self._dispatcher, self._table = dispatcher, table
         self._members: dict[Subscription, None] = {}
         self._groups: list[SubscriptionGroup] | None = None

@@ -13,11 +13,11 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
+from crescando._threads import Future, new_mutex
 from crescando.engine.guard import GUARD, unguarded
 
 T = TypeVar("T")
@@ -36,9 +36,9 @@ class Waitable(Protocol):
         ...
 
 
-def fork_safe_lock() -> threading.Lock:
+def fork_safe_lock() -> threading.RLock:
     """Return a lock that is released in a forked child, which may open a store of its own."""
-    lock = threading.Lock()
+    lock = new_mutex()
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
     return lock
@@ -86,9 +86,19 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
                 self._more = [fn]
             else:
                 self._more.append(fn)
-        # If the completing thread is in `notify` too, only one of the two removes and runs the callback.
-        if self._is_done:
-            self.notify()
+        # The other callbacks are left to the completing thread, because this one may be interrupted.
+        if self._is_done and self._remove(fn):
+            unguarded(fn, self)
+
+    def _remove(self, fn: Callable[[Any], object]) -> bool:
+        """Remove a callback; return False if `notify` has already taken it."""
+        with CALLBACK_LOCK:
+            callbacks = [] if self._first is None else [self._first, *(self._more or ())]
+            if fn not in callbacks:
+                return False
+            callbacks.remove(fn)
+            self._first, self._more = callbacks[0] if callbacks else None, callbacks[1:] or None
+            return True
 
     def fulfil(self, value: T) -> None:
         """Store the value without running the callbacks."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import threading
 from itertools import islice
 
+from crescando._threads import new_mutex
 from crescando.client.futures.promise import Promise
 
 
@@ -12,7 +12,7 @@ class Turnstile:
     """Has `width` places. It is thread-safe."""
 
     def __init__(self, width: int) -> None:
-        self._width, self._lock = width, threading.Lock()
+        self._width, self._lock = width, new_mutex()
         self._tickets: dict[Promise[None], None] = {}
 
     def enter(self) -> Promise[None]:

@@ -12,6 +12,8 @@ from threading import TIMEOUT_MAX, Lock
 from typing import Any, Generic, TypeVar
 
 from crescando._signals import refuse_reentry
+from crescando._threads import refuse_wait
+from crescando.client.futures import procedures
 from crescando.client.futures.eventloop import current_waits
 from crescando.client.futures.promise import Waitable
 from crescando.errors import DeadlineError, StatementError
@@ -118,6 +120,11 @@ def block(promise: Waitable, timeout_s: float) -> bool:
     if not timeout_s:  # A poll registers no callback, so repeated polls accumulate none.
         return promise.done()
     refuse_reentry()
+    if promise.done():
+        return True
+    refuse_wait()
+    if (procedure := procedures.current.procedure) is not None:
+        return procedure.block(promise, timeout_s)
     gate = Lock()
     gate.acquire()
     promise.add_done_callback(lambda _: gate.release())

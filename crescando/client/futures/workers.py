@@ -13,13 +13,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 
 # Libraries that SQL loads on first use import this module, which fails after the main thread has returned.
 from concurrent.futures import thread as _thread  # noqa: F401
 from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Any, TypeVar
+
+from crescando._threads import Future, in_one_step, new_mutex
 
 T = TypeVar("T")
 
@@ -113,7 +114,7 @@ class WorkerPool:
 
     def __init__(self, size: int, name: str, *, is_daemon: bool = False) -> None:
         self._size, self.name, self.is_daemon = size, name, is_daemon
-        self._lock = threading.Lock()
+        self._lock = new_mutex()
         self._waiting: deque[tuple[Future[Any], Callable[[], Any]]] = deque()
         self._n_threads = 0
         self._submitted: threading.Condition | None = None
@@ -126,7 +127,15 @@ class WorkerPool:
             self._waiting.append((future, function))
             if self._submitted is not None:
                 self._submitted.notify()
-        self._start_worker()
+            needs_thread = self._n_threads < self._size
+        if needs_thread:
+            in_one_step(self._start_worker)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the running thread is one of the pool's."""
+        thread = threading.current_thread()
+        return isinstance(thread, _Worker) and thread.pool is self
 
     def resize(self, change: int) -> None:
         """Change the limit on threads. A surplus thread ends after its current function."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import socket
 import sys
 import threading
@@ -13,11 +12,12 @@ from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 from typing import Any
 
+from crescando._logs import get_logger
 from crescando.errors import ClosedError, SpecError
 from crescando.transport.addresses import PORT_MAX
 from crescando.transport.causes import error_message
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 PLAIN = "text/plain; charset=utf-8"
 

@@ -13,12 +13,12 @@ written since one start of the cluster; see `durability.directory`.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection
 
 import msgspec
 from msgspec.structs import replace
 
+from crescando._logs import get_logger
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import ReadableDisk
 from crescando.durability.format import State
@@ -37,7 +37,7 @@ from crescando.routing.store import StoreConfig, decode_config
 
 _RECOVERING = "the cluster is recovering from disk"
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class DiskRecovery:

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from crescando._logs import get_logger
 from crescando.durability.catalog import directory_of, state_of
 from crescando.durability.disk import MemoryDisk, ReadableDisk
 from crescando.durability.format import State
@@ -34,7 +34,7 @@ from crescando.types import KeyRange, ProcessId, Scope
 
 QUERY, FREEZE, RESTORE, START = range(4)
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class StorageHolding(msgspec.Struct, frozen=True):

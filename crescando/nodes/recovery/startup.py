@@ -6,7 +6,6 @@ To join, a node has the leader grant it an incarnation in the roster. Recovery i
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,6 +13,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
+from crescando._logs import get_logger
 from crescando.durability.directory import DataDirectory
 from crescando.durability.format import MARKER
 from crescando.engine.base import Engine
@@ -53,7 +53,7 @@ GLANCE_S = 1.0
 
 GRANT_POLL_S, GRANT_POLLS = 0.03, 30
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class NodeRefusedError(SpecError):

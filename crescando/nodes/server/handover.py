@@ -12,11 +12,11 @@ grace period, the node stops anyway and reports the loss (`lifecycle.EXIT_DATA_L
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import Counter
 from collections.abc import Iterator, Set
 
+from crescando._logs import get_logger
 from crescando.composition.hosting import HostedProcess
 from crescando.nodes.discovery import NodeClient
 from crescando.protocol.discovery import node_of
@@ -31,7 +31,7 @@ from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 POLL_S = 0.1
 

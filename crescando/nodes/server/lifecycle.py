@@ -6,7 +6,6 @@ over* is to move rows that have no other replica before stopping; see `handover`
 
 from __future__ import annotations
 
-import logging
 import signal
 import threading
 import time
@@ -14,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
 
+from crescando._logs import get_logger
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.credentials import certificate_for
@@ -23,7 +23,7 @@ from crescando.process import LEFT
 from crescando.runtime.interpreter import tune_interpreter
 from crescando.transport.credentials import FileCredentials
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 EXIT_OK, EXIT_FAILED, EXIT_STOPPED = 0, 2, 3
 """Exit statuses: stopped on request, failed to start, stopped by itself."""

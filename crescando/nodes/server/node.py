@@ -11,7 +11,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import os
 import random
@@ -26,6 +25,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando._logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
 from crescando.durability.checkpoint import load_writer
@@ -77,7 +77,7 @@ from crescando.transport.credentials import Credentials
 from crescando.types import ProcessId
 from crescando.warming import warm_kernels
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 POLL_S = 0.02
 """Interval between checks of local state."""

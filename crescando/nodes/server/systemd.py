@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 
-_log = logging.getLogger(__name__)
+from crescando._logs import get_logger
+
+_log = get_logger(__name__)
 
 SEND_S = 5.0
 

@@ -17,6 +17,7 @@ from crescando.client.alteration import prepared_schema
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
+from crescando.client.futures.procedures import finish_regardless
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
 from crescando.expressions.expression import Identifier, resolve
 from crescando.query.bind.binder import bind
@@ -68,6 +69,8 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
             await_unlocked(context.catalog[key.table])
     _resolve_references(run, context.catalog, schema)
     run.check()
+    if answer is not None:
+        finish_regardless()  # A cancellation still ends the insertion, and drops the table.
     creation = run.dispatcher.backend.create_table(schema)
     try:
         # Even after the deadline, CREATE TABLE AS must learn whether there is an empty table to drop.

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from asyncio import _get_running_loop
-from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
+from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.client.execution.local_rows import LocalGroups

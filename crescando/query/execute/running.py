@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
 from typing import Any
 
+from crescando._logs import get_logger
 from crescando._signals import ends_work
+from crescando._threads import Future
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise, Waitable
@@ -23,7 +23,7 @@ PlannedFor = Mapping[str, TableSchema | None]
 
 _CANCELLED = "the statement was cancelled"
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 COMPLETED = Future[None]()
@@ -137,6 +137,8 @@ class StatementRun:
 class StatementHandle(_Handle[Any]):
     """A submitted statement that is not a single operation. Call `result` or await the handle."""
 
+    _is_read = True  # If `__init__` is interrupted, there is nothing to report.
+
     def __init__(self, run: StatementRun, future: Future[Any]) -> None:
         # The future yields the result, or the handle of the statement's last step.
         self._dispatcher, self._run, self._future = run.dispatcher, run, future
@@ -205,7 +207,7 @@ class CommitHandle(_Handle[Any]):
         self.promise: Promise[None] = Promise()
 
     def __del__(self) -> None:
-        if not self._is_read and not self._dispatcher.is_forked:
+        if hasattr(self, "promise") and not self._is_read and not self._dispatcher.is_forked:
             self.promise.add_done_callback(_log_failure)
 
     def advance(self) -> Waitable | None:

@@ -7,7 +7,6 @@ order are evaluated in the client, where the groups are complete, as is a SELECT
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
 from time import perf_counter
@@ -15,6 +14,7 @@ from typing import Any, Self
 
 import numpy as np
 
+from crescando._threads import Future
 from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings

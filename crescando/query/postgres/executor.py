@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from itertools import count, groupby
@@ -16,6 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming

@@ -7,7 +7,6 @@ too large for that remains one request, and logs a warning.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple, NoReturn
@@ -15,6 +14,7 @@ from typing import Any, NamedTuple, NoReturn
 import numpy as np
 from msgspec.structs import replace
 
+from crescando._logs import get_logger
 from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import read_together
@@ -37,7 +37,7 @@ from crescando.transactions.equal_rows import OCCURRENCE
 from crescando.transactions.infallible import is_total
 from crescando.transactions.layout import condition, conjunction, layout_of
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 COPIED_MAX = 1 << 18
 """The rows that a transaction copies in order to number them. More could exhaust the default timeout."""

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterable
-from concurrent import futures
+from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from crescando.client.futures import waiting
-from crescando.client.futures.promise import Promise, Waitable, resolve
+from crescando.client.futures.promise import Promise, Waitable
 
 T = TypeVar("T")
 
@@ -93,34 +92,7 @@ def block(promise: Waitable, timeout_s: float) -> bool:
     return _block(promise, timeout_s) if call is None else call.block(promise, timeout_s)
 
 
-class Event(threading.Event):
-    """Replaces `threading.Event`, for an event that is set once."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._done = futures.Future[None]()
-
-    def set(self) -> None:
-        super().set()
-        resolve(self._done, None)
-
-    def wait(self, timeout: float | None = None) -> bool:
-        if (call := current_call()) is None:
-            return super().wait(timeout)
-        return call.block(self._done, waiting.TIMEOUT_S_MAX if timeout is None else timeout)
-
-
 def sleep(real_sleep: Callable[[float], None], seconds: float) -> None:
     """Replaces `time.sleep`."""
     call = current_call()
     real_sleep(seconds) if call is None else call.block(Promise[None](), seconds)
-
-
-def wait_for_futures(awaited: Iterable[futures.Future[Any]], timeout: float | None = None) -> Any:
-    """Replaces `concurrent.futures.wait`."""
-    if (call := current_call()) is None:
-        return futures.wait(awaited, timeout)
-    awaited = list(awaited)
-    for each in awaited:
-        call.block(each, waiting.TIMEOUT_S_MAX if timeout is None else timeout)
-    return futures.wait(awaited, 0)

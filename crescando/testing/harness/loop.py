@@ -7,7 +7,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent import futures
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from types import SimpleNamespace
@@ -107,8 +106,6 @@ def client_clock(clock: VirtualTime) -> Iterator[None]:
     replaced = (
         ("time", time, virtual),
         ("block", waiting.block, blocking.block),
-        ("Event", threading.Event, blocking.Event),
-        ("wait", futures.wait, blocking.wait_for_futures),
     )
     with ExitStack() as patches:
         for module in [

@@ -7,20 +7,20 @@ Invariants:
 - Consecutive guarded writes are pipelined. One that aborts runs again only if no later one has committed.
 - Any other operation is sent after the outcomes of all earlier all-or-nothing writes are known.
 - Identity values are generated after the outcomes of all earlier writes that supply keys are known.
-- Only one thread at a time advances the queue, and it never waits.
+- Callers only append to the queue, because an interrupt could stop them between sending an entry and removing
+  it. The store's threads advance it, one at a time, and never wait.
 """
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, cast
 
+from crescando._threads import Future, new_mutex
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
@@ -29,8 +29,7 @@ from crescando.client.execution.generation import Generation
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
-from crescando.client.futures.waiting import Steps
-from crescando.engine.guard import unguarded
+from crescando.client.futures.waiting import Steps, block_all
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.atomic.write import (
@@ -66,6 +65,7 @@ class _Generating:
     generation: Generation
     request: Request
     pending: Pending
+    is_awaited: bool = False
 
 
 _Entry = AtomicWrite | _Held | _Generating
@@ -76,10 +76,12 @@ class SessionOrder:
 
     def __init__(self, session: Dispatcher) -> None:
         self._session, self._unordered, self._backend = session, session.unordered, session.backend
-        self._lock = threading.Lock()
+        self._lock = new_mutex()
         self._waiting: deque[_Entry] = deque()
         self._sent: deque[AtomicWrite] = deque()
         self._is_running = self._is_advancing = self._is_due = False
+        self._n_advances, self._requested_at = 0, -1
+        """While these are equal, a call of `_advance` is on its way to the store's thread."""
         self._paused: Promise[None] | None = None
         self._has_keys = False
         """Whether a write has supplied identity keys since the queue was last empty."""
@@ -96,8 +98,6 @@ class SessionOrder:
             awaited = [] if self._has_keys else generation.start()
             if not generation.is_started or any(not each.done() or each.exception() for each in awaited):
                 self._enqueue(_Generating(generation, request, pending), has_keys=generation.has_keys)
-                for each in awaited:
-                    each.add_done_callback(self._advance)
                 return
         planned = self._planned(generation, request, pending)
         if isinstance(planned, Request):
@@ -129,13 +129,16 @@ class SessionOrder:
     def barrier(self) -> Future[None]:
         """Return a future that completes when the writes submitted so far are decided."""
         done: Future[None] = Future()
-        self._enqueue(_Held(partial(done.set_result, None), ()))
+        if self._session.backend is self._backend:
+            done.set_result(None)
+        else:
+            self._enqueue(_Held(partial(done.set_result, None), ()))
         return done
 
     def drain(self, timeout_s: float | None) -> None:
         """Block on a `barrier`."""
         if self._session.backend is not self._backend:
-            wait([self.barrier()], timeout_s)
+            block_all([self.barrier()], timeout_s)
 
     def end_backoff(self) -> None:
         """End the backoff of a write, whose next attempt then finds the session closed."""
@@ -158,7 +161,10 @@ class SessionOrder:
         self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
     ) -> None:
         """See `Backend.submit_batch`."""
-        self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings))
+        if self._session.backend is self._backend:  # A transaction keeps the backend with which it began.
+            self._backend.submit_batch(requests, pendings)
+        else:
+            self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings))
 
     def read_now(self, *_: object) -> None:
         """See `Backend.read_now`. No read overtakes what is held."""
@@ -188,14 +194,21 @@ class SessionOrder:
     # The queue.
 
     def _enqueue(self, entry: _Entry, *, has_keys: bool = False) -> None:
-        with self._lock:
-            self._has_keys |= has_keys
-            self._waiting.append(entry)
-            self._session.backend = cast("Backend", self)
-        unguarded(self._advance)  # The queue has the writes of other statements too.
+        try:
+            with self._lock:
+                self._has_keys |= has_keys
+                self._session.backend = cast("Backend", self)
+                self._waiting.append(entry)
+            if self._requested_at != (n_advances := self._n_advances):
+                self._backend.hand_over(self._advance)
+                self._requested_at = n_advances
+        except BaseException:
+            self._backend.hand_over(self._advance)  # The entry must not wait for the next one.
+            raise
 
     def _advance(self, _: object = None) -> None:
         with self._lock:
+            self._n_advances += 1
             self._is_due = True
             if self._is_advancing:
                 return
@@ -240,7 +253,7 @@ class SessionOrder:
             cancelled.set_exception(ReadCancelledError(CANCELLED))
             return True
         if isinstance(entry, _Generating):
-            if not self._has_values(entry.generation):
+            if not self._has_values(entry):
                 return False
             # This may be the store's thread, which must not plan so many rows.
             if sum(map(rows_of, writes_of(entry.request))) > ROWS_MAX:
@@ -264,11 +277,13 @@ class SessionOrder:
         self._waiting.popleft()
         return True
 
-    def _has_values(self, generation: Generation) -> bool:
+    def _has_values(self, entry: _Generating) -> bool:
         """Request the first entry's identity values when that is due; return whether they have arrived."""
-        if not generation.is_started:
-            if self._claiming is not None:
-                return False
+        generation = entry.generation
+        if not generation.is_started and self._claiming is not None:
+            return False
+        if not entry.is_awaited:
+            entry.is_awaited = True
             for each in generation.start():
                 each.add_done_callback(self._advance)
         return all(each.done() for each in generation.start())

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from functools import partial
 from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, PrivateTables
 from crescando.client.futures.pending import Pending

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 
+from crescando._logs import get_logger
 from crescando_postgres import hangup
 
 # isort: split
@@ -38,7 +39,7 @@ READ_ONLY_PASSWORD_VARIABLE = "CRESCANDO_READONLY_PASSWORD"
 _STORE_DESCRIPTORS = 128
 _SIGNALS = signal.SIGINT, signal.SIGTERM
 
-_log = logging.getLogger("crescando_postgres")
+_log = get_logger("crescando_postgres")
 
 _COLLECTOR_THRESHOLDS = 10_000, 200, 50
 """Most new objects here belong to cached plans and survive. Traversing ten times as many at once, as

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-import logging
 import secrets
 import select
 import struct
@@ -12,6 +11,7 @@ from collections.abc import Awaitable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
+from crescando._logs import get_logger
 from crescando_postgres import auth, messages
 from crescando_postgres.eager import EagerReader, more_input
 from crescando_postgres.endpoint import Endpoint
@@ -24,7 +24,7 @@ from crescando_postgres.turns import Turns
 if TYPE_CHECKING:
     import crescando
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 READ_AHEAD_BYTES = 64 * 1024
 """Reading pauses at this much unprocessed input, unless the current message is larger."""

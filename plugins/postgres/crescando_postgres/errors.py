@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Container, Iterator
 from contextlib import contextmanager
 
 from crescando import errors
+from crescando._logs import get_logger
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
 from crescando.engine.functions import Cause
@@ -15,7 +15,7 @@ from crescando.memory.pool import MEMORY_DENIED
 from crescando.schema import DataType, TableSchema
 from crescando.sql.search_path import SearchPath
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _BEFORE_NAME = "relation|table|view|type|domain|enum|sequence|index|named"
 _RETRY = "The transaction might succeed if retried."

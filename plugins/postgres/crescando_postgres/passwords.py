@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import codecs
-import logging
 import os
 from pathlib import Path
 
+from crescando._logs import get_logger
 from crescando.errors import SpecError
 
 _PASSWORD_BYTES = 1024
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Password:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import logging
 import secrets
 import threading
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
+from crescando._logs import get_logger
 from crescando.errors import SpecError
 from crescando.warming import warm_kernels
 from crescando_postgres import auth
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import crescando
 from crescando.client.futures.workers import SPARES
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _CHECK_INTERVAL_S = 0.5
 _SHUTDOWN_S = 10.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
+from crescando._logs import get_logger
 from crescando.errors import CrescandoError
 from crescando.nodes.server.systemd import notify
 
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
     from crescando_postgres.passwords import Password
     from crescando_postgres.server import Server
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _log.setLevel(logging.INFO)  # The log is the only confirmation of a reload.
 
 

@@ -7,6 +7,7 @@ import pytest
 from crescando_postgres import ServerThread
 
 import crescando
+from tests.logs import caplog  # noqa: F401
 
 READ_ONLY_PASSWORD = "only-reading"
 

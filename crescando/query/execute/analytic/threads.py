@@ -11,11 +11,12 @@ import os
 import threading
 import traceback
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from crescando._threads import Future
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import ReadCancelledError
 from crescando.query.execute.analytic.cancellation import Cancellation

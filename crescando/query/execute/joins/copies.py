@@ -7,7 +7,6 @@ copies only the rows that it can use; see `selections`.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import OrderedDict, defaultdict
@@ -15,6 +14,7 @@ from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from crescando._logs import get_logger
 from crescando.client.execution.merge import rows_answer
 from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of
 from crescando.client.futures.turnstile import Turnstile
@@ -47,7 +47,7 @@ LARGE_BYTES = 1 << 20
 WARNED_ROWS = 100_000
 """A join that needs a copy of a table with this many rows has a warning."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 _STAMPS_KEPT = 256

@@ -16,13 +16,13 @@ import time
 import weakref
 from asyncio import _get_running_loop
 from collections.abc import Callable, Hashable
-from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from crescando._signals import ends_work, refuse_reentry
+from crescando._threads import Future
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher

@@ -6,13 +6,14 @@ import argparse
 import logging
 from typing import TYPE_CHECKING
 
+from crescando._logs import get_logger
 from crescando.errors import SpecError
 from crescando_postgres.endpoint import split_address
 
 if TYPE_CHECKING:
     from crescando_postgres.server import Server
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _log.setLevel(logging.INFO)  # With port 0, only the log has the URL.
 
 

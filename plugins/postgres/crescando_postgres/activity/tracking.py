@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from time import time
 
+from crescando._logs import get_logger
 from crescando_postgres.auth import without_password
 
 LOGGED_LENGTH_MAX = 8192
@@ -19,7 +20,7 @@ MONITORING = re.compile(
 )
 """Finds the queries that must not queue behind others. A false match affects only scheduling."""
 
-_log = logging.getLogger("crescando_postgres.statements")
+_log = get_logger("crescando_postgres.statements")
 _log.setLevel(logging.INFO)  # log_min_duration_statement is the switch.
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import logging
 import re
 import threading
 from collections.abc import Iterable, Set
@@ -14,6 +13,7 @@ from typing import NoReturn, Self
 from msgspec.structs import replace
 
 import crescando
+from crescando._logs import get_logger
 from crescando.catalog.names import RESTORED, SOURCE_VIEW
 from crescando.errors import MemoryFullError
 from crescando.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
@@ -47,7 +47,7 @@ from crescando_postgres.follow.schema.source_settings import read_settings
 from crescando_postgres.follow.schema.upgrades import is_upgrade_of
 from crescando_postgres.follow.status import Status, running
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _NAME_BYTES = 63
 _STANDBY_S = 0.25

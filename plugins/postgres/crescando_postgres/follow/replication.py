@@ -9,7 +9,6 @@ Invariants:
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections import deque
 from collections.abc import Iterable, Mapping, Set
@@ -18,6 +17,7 @@ from math import inf
 from time import monotonic, process_time, thread_time, time
 from typing import NamedTuple, NoReturn
 
+from crescando._logs import get_logger
 from crescando.catalog.names import SUSPENDED
 from crescando.cluster.embedded import Cluster
 from crescando.errors import CrescandoError, MemoryFullError, StatementError
@@ -62,7 +62,7 @@ from crescando_postgres.follow.schema.placement import read_sizes, small_familie
 from crescando_postgres.follow.schema.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 BATCH_S, BACKLOG_BATCH_S = 0.1, 0.5
 """How long a batch collects transactions, and how long if more are always waiting."""

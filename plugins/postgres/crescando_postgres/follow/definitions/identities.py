@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 
 from msgspec import Struct
 
-_log = logging.getLogger(__name__)
+from crescando._logs import get_logger
+
+_log = get_logger(__name__)
 
 
 class Identity(Struct, frozen=True, array_like=True):

@@ -6,7 +6,6 @@ dependencies for a body that is a string; they are found by its names.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -15,6 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando import Session, TableSchema
+from crescando._logs import get_logger
 from crescando.catalog.source_functions import SourceFunction
 from crescando.catalog.source_objects import SourceObjects
 from crescando.errors import PostgresError
@@ -32,7 +32,7 @@ from crescando_postgres.follow.definitions.relations import Relation
 from crescando_postgres.follow.schema.records import digest
 from crescando_postgres.follow.status import Omission
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class _Names(NamedTuple):

@@ -6,7 +6,6 @@ partitions share a commit until another view reads one of them.
 
 from __future__ import annotations
 
-import logging
 import secrets
 from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
@@ -18,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando import Session, TableSchema
+from crescando._logs import get_logger
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace
 from crescando.catalog.source_objects import Caveats
@@ -47,7 +47,7 @@ from crescando_postgres.follow.schema.collations import Collations
 from crescando_postgres.follow.schema.description import PARTITIONED
 from crescando_postgres.follow.schema.records import digest
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class _OmittedError(Exception):

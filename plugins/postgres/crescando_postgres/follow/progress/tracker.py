@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from math import inf
 from time import monotonic, time
 
+from crescando._logs import get_logger
 from crescando.errors import CrescandoError, MemoryFullError
 from crescando_postgres.follow.problems import FollowError, is_transient
 from crescando_postgres.follow.progress.memory_claims import MemoryClaims
 from crescando_postgres.follow.status import Omission, State, Status
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _SILENCE_S = 2.0
 """After this long without news of the source, the copy no longer counts as current."""

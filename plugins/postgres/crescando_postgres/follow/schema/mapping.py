@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Iterable, Mapping, Set
 
 from msgspec.structs import replace
 
 from crescando import ColumnDef, DataType, Session, TableSchema
+from crescando._logs import get_logger
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import COLLATION, RESTORED, SOURCE_DESCRIPTION, SOURCE_VIEW, Namespace
 from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Gap, with_gap
@@ -28,7 +28,7 @@ from crescando_postgres.follow.schema.collations import Collations
 from crescando_postgres.follow.schema.description import PARTITIONED
 from crescando_postgres.follow.schema.placement import Advice
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _NAMES = {each.oid: name for name, each in POSTGRES.items()}
 

@@ -1,0 +1,136 @@
+"""Run a call that makes several requests, such as DDL, outside the main thread.
+
+A signal handler can raise in the main thread after any call, for example between taking a lock and entering
+the block that releases it. That thread therefore hands over the whole *procedure* in one step, and waits. It
+passes an interrupt on to the procedure's next wait for the store, where a timeout could have ended it too.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial, wraps
+from queue import Empty, SimpleQueue
+from typing import Any, Generic, ParamSpec, TypeVar
+
+from crescando._logs import flush_logs
+from crescando._signals import refuse_blocking, refuse_reentry
+from crescando._threads import Future, is_main_thread, this_thread
+from crescando.client.futures.promise import Promise, Waitable
+from crescando.client.futures.workers import WorkerPool
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class _Procedure(Generic[T]):
+    """One call, and the interrupt that is due to it."""
+
+    def __init__(self, function: Callable[[], T], must_finish: bool) -> None:
+        self.must_finish = must_finish
+        self._function, self._caller = function, threading.get_ident()
+        self._interrupt: KeyboardInterrupt | None = None
+        self._wakeups: SimpleQueue[object] = SimpleQueue()
+        self.callbacks: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        """The functions that the caller must run, and None at the end."""
+
+    def run(self) -> T:
+        if threading.get_ident() != self._caller:  # An exit handler may be unable to start a thread.
+            current.procedure, this_thread.caller = self, self._caller
+        try:
+            return self._function()
+        finally:
+            current.procedure = this_thread.caller = None
+            self.callbacks.put(None)
+
+    def interrupt(self, cause: BaseException) -> None:
+        self._interrupt = cause if isinstance(cause, KeyboardInterrupt) else KeyboardInterrupt()
+        self._wakeups.put(None)
+
+    def check(self) -> None:
+        """Raise the interrupt, once, unless the procedure is already cleaning up after an error."""
+        if (interrupt := self._interrupt) is not None and not self.must_finish and sys.exception() is None:
+            self._interrupt = None
+            raise interrupt
+
+    def block(self, promise: Waitable, timeout_s: float) -> bool:
+        """See `waiting.block`."""
+        self._wakeups = wakeups = SimpleQueue()
+        promise.add_done_callback(wakeups.put)
+        self.check()
+        with suppress(Empty):
+            while wakeups.get(timeout=timeout_s) is None:
+                self.check()
+            return True
+        return False
+
+
+class _Current(threading.local):
+    procedure: _Procedure[Any] | None = None
+
+
+current = _Current()
+
+
+def run_procedure(
+    function: Callable[[], T], cancel: Callable[[], object] | None = None, *, must_finish: bool = False
+) -> T:
+    """Return the result of a function that an interrupt may stop only while it waits for the store.
+
+    After an interrupt, call `cancel` and wait until the function has ended. A second one ends that wait.
+    """
+    if not is_main_thread():
+        return function()
+    refuse_reentry()
+    call, outcome = _Procedure(function, must_finish), Future[T]()
+    try:
+        WorkerPool(1, "crescando-procedure").submit(outcome, partial(copy_context().run, call.run))
+        while (callback := call.callbacks.get()) is not None:
+            callback()
+    except BaseException as interrupt:
+        if not (outcome.cancel() or outcome.done()):
+            if cancel is not None:
+                cancel()
+            call.interrupt(interrupt)
+            outcome.exception()
+        raise
+    flush_logs()
+    try:
+        return outcome.result()
+    finally:
+        del outcome  # It would form a reference cycle with the traceback.
+
+
+def procedure(function: Callable[P, T]) -> Callable[P, T]:
+    """Make every call of a blocking function go through `run_procedure`."""
+
+    @wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        refuse_blocking()
+        return run_procedure(partial(function, *args, **kwargs))
+
+    return call
+
+
+def finish_regardless() -> None:
+    """Let no interrupt stop the running procedure, whose next request would otherwise be left incomplete."""
+    if current.procedure is not None:
+        current.procedure.must_finish = True
+
+
+def call_back(function: Callable[[], object]) -> None:
+    """Run the application's function in the thread of its call. Its error interrupts the procedure."""
+    if (call := current.procedure) is None:
+        function()
+        return
+    done = Promise[None]()
+
+    def run() -> None:
+        function()
+        done.set_result(None)
+
+    call.callbacks.put(run)
+    call.block(done, threading.TIMEOUT_MAX / 2)
