@@ -21,6 +21,11 @@ SOAKS = {
     "constraints": Soak("Simulate racing writes on constrained tables", f"{SIMULATE} constraints", 1_000),
     "locks": Soak("Simulate the row locks of two clients under faults", f"{SIMULATE} locks", 1_000),
     "migrations": Soak("Simulate transactions with DDL under faults", f"{SIMULATE} migrations", 200),
+    "interrupts": Soak(
+        "Interrupt each kind of write at every point, and then with real signals",
+        PYTEST + " tests/interrupts && {python} -m tests.interrupts.signals --count {seeds}",
+        5_000,
+    ),
     "outages": Soak(
         "Simulate outages, slow links, clock steps and outdated cluster files",
         SIMULATE + " outages && {python} -m tests.nodes.simulation.rosters 0 {seeds}",

@@ -1,0 +1,1 @@
+"""Interrupts, finalizers and log handlers: the application's code at unexpected points."""

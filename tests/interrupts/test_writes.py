@@ -1,0 +1,101 @@
+"""An interrupted write takes effect once or not at all, and leaves every session usable."""
+
+import time
+from functools import partial
+from itertools import count
+from random import Random
+
+import pytest
+
+import crescando
+from crescando.backend.driver import ClientDriver
+from crescando.client.futures import procedures
+from tests.interrupts.points import interrupt_at, points_of
+from tests.interrupts.signals import interrupt_at_random
+from tests.interrupts.writes import KINDS, Writer
+from tests.scale import scaled
+
+# Some points lie in finalizers, where Python only reports the exception.
+pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+
+
+@pytest.fixture
+def store():
+    with crescando.open(timeout_s=30) as opened:
+        yield opened
+
+
+def shuffled_points(writer):
+    """Return the points of a write, each with a random number of earlier passes."""
+    random, passes = Random(0), {}
+    for _ in range(2):
+        writer.attempt(lambda write: write())
+    for _ in range(2):
+        writer.attempt(lambda write: passes.update(points_of(write)))
+    points = [(point, random.randrange(n_passes)) for point, n_passes in passes.items()]
+    random.shuffle(points)
+    return points
+
+
+def interrupt_all(writer, points):
+    return sum(writer.attempt(partial(interrupt_at, *each)) for each in points)
+
+
+@pytest.mark.parametrize("name", KINDS)
+def test_a_write_can_be_interrupted_at_any_point(store, tmp_path, name):
+    writer = Writer(store, tmp_path, name)
+    points = shuffled_points(writer)[: scaled(20, None)]
+    n_interrupts = interrupt_all(writer, points)
+    print(f"{name}: interrupted at {n_interrupts} of {len(points)} points")
+    assert n_interrupts > len(points) // 2  # Some depend on the timing of other threads.
+
+
+PROCEDURES = (
+    *("update_returning", "joined_update", "insert_select", "load", "load_file", "create_table_as"),
+    *("ddl_in_transaction", "drop_table", "truncate", "add_constraint", "rewrite_table"),
+)
+
+
+def interrupt_wait(number, write):
+    """Interrupt the caller at one of the waits of a procedure."""
+    waits, block = count(), procedures._Procedure.block
+
+    def press():
+        raise KeyboardInterrupt
+
+    def interrupted(procedure, promise, timeout_s):
+        if next(waits) == number:
+            procedure.callbacks.put(press)
+            while procedure._interrupt is None:
+                time.sleep(0.001)
+        return block(procedure, promise, timeout_s)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(procedures._Procedure, "block", interrupted)
+        write()
+
+
+@pytest.mark.parametrize("name", PROCEDURES)
+def test_a_procedure_can_be_interrupted_at_any_wait(store, tmp_path, name):
+    writer, n_interrupts = Writer(store, tmp_path, name), 0
+    for _ in range(scaled(3, 20)):  # A reply that arrives early saves its wait.
+        for number in count():
+            if not writer.attempt(partial(interrupt_wait, number)):
+                break
+            n_interrupts += 1
+    assert n_interrupts
+
+
+@pytest.mark.parametrize("name", ["atomic_update", "generated_keys", "begin_and_commit", "create_table_as"])
+def test_real_signals_apply_nothing_twice(store, tmp_path, name):
+    interrupt_at_random(Writer(store, tmp_path, name), 15, Random(0))
+
+
+def test_the_checks_find_a_caller_that_advances_the_queue(tmp_path, monkeypatch):
+    monkeypatch.setattr(ClientDriver, "hand_over", lambda _, work: work())
+    store = crescando.open(timeout_s=5)
+    writer = Writer(store, tmp_path, "atomic_update")
+    points = [x for x in shuffled_points(writer) if x[0].code.co_qualname == "SessionOrder._step"]
+    with pytest.raises(AssertionError, match="applied twice"):
+        interrupt_all(writer, points)
+    store.close(0)
