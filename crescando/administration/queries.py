@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from crescando._threads import Future
 from crescando.administration.plans import MovePlan, plan_for, within_room
 from crescando.administration.progress import TransferReports
 from crescando.administration.requests import ChangeRequest

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
@@ -22,7 +21,7 @@ from time import perf_counter
 from typing import Any, cast
 
 from crescando._signals import refuse_reentry
-from crescando._threads import cannot_wait
+from crescando._threads import Future, cannot_wait
 from crescando.backend.queue import SubmissionQueue
 from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads

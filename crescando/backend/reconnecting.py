@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from crescando._logs import get_logger
+from crescando._threads import Future
 from crescando.backend.config import POLL_INTERVAL_S
 from crescando.backend.driver import Callback
 from crescando.backend.loop_backend import LoopBackend

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from asyncio import _get_running_loop
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
-from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -17,6 +16,7 @@ from typing import Any, Literal, get_args
 import msgspec
 
 from crescando._arguments import former_arguments
+from crescando._threads import Future
 from crescando.catalog.constraints import Constraint
 from crescando.client.alteration.changes import alter_table
 from crescando.client.alteration.definitions import without_constraint

@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -25,6 +24,7 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.backend.loop_backend import LoopBackend
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import ENTRY_KINDS, RESTORED, marker_of

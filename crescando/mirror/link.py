@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from itertools import count
 from typing import Any, TypeVar
 
+from crescando._threads import Future
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.local_rows import physical_rows

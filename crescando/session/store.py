@@ -12,6 +12,7 @@ import threading
 import time
 from asyncio import _get_running_loop, run_coroutine_threadsafe
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from concurrent import futures
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -1160,7 +1161,7 @@ class Store(Session, Generic[C]):
         self._sessions: dict[str, Session] = {}
         self._sessions_lock = threading.Lock()
 
-    def run_in_loop(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def run_in_loop(self, coroutine: Coroutine[Any, Any, T]) -> futures.Future[T]:
         """Run a coroutine in the store's own event loop, which saves two changes of thread per operation.
 
         This is for servers. The coroutine must never block, and must end before the store is closed.

@@ -14,7 +14,6 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -23,6 +22,7 @@ from types import TracebackType
 from typing import Literal, Self
 
 from crescando._arguments import former_arguments
+from crescando._threads import Future
 from crescando.catalog.load_rules import LOAD_LOCKED
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.counters import LoadCounters

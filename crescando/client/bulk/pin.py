@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -20,6 +19,7 @@ from msgspec.structs import replace
 
 from crescando._arguments import former_arguments
 from crescando._signals import ends_work
+from crescando._threads import Future
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future
 from typing import Any, Protocol
 
+from crescando._threads import Future
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.futures.pending import Pending

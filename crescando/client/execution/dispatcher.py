@@ -20,7 +20,6 @@ import time
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -30,7 +29,7 @@ from weakref import WeakValueDictionary
 
 from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
-from crescando._threads import in_one_step
+from crescando._threads import Future, in_one_step
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog

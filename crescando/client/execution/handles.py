@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections.abc import Callable, Generator, Iterable, Sequence
-from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
 import msgspec
 
 from crescando._arguments import former_arguments
 from crescando._signals import ends_work, refuse_reentry
+from crescando._threads import Future
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, SentOperation
 from crescando.client.execution.outcome import WriteResult, summarise

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Hashable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from decimal import Decimal
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX

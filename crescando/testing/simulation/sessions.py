@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
+from crescando._threads import Future
 from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.futures.pending import Pending

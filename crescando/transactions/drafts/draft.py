@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from itertools import count
 from typing import TypeVar
@@ -19,6 +18,7 @@ from weakref import WeakSet
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.catalog.constraints import ForeignKey
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy
