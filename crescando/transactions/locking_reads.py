@@ -53,7 +53,9 @@ def lock_rows(
     available = (at for at, row in enumerate(rows) if _is_available(work, tables, row))
     chosen, held = list(islice(available, n_wanted and min(n_wanted, len(rows)))), set[StoredRow]()
     if is_ordered:
-        yield from _lock_in_order(work, tables, [part for at in chosen for part in rows[at]])
+        parts = [part for at in chosen for part in rows[at]]
+        if not (yield from _lock_in_order(work, tables, parts)):
+            return chosen, held
     for number, (schema, lock) in enumerate(tables):
         overlay = work.overlay_of(schema)
         if keys := list({key: None for at in chosen for table, key in rows[at] if table == number}):
@@ -69,8 +71,11 @@ def lock_rows(
 
 def _lock_in_order(
     work: Workspace, tables: Sequence[tuple[TableSchema, RowLock]], rows: Sequence[StoredRow]
-) -> Steps[None]:
-    """Hold only the earlier rows while waiting for one. Applications sort their rows to avoid deadlocks."""
+) -> Steps[bool]:
+    """Hold only the earlier rows while waiting for one. Applications sort their rows to avoid deadlocks.
+
+    Return False at a row without a key that has changed, since its new version precedes the later rows.
+    """
     locker = work.locker
     assert locker is not None
     layouts = [layout_of(work.home, schema) for schema, _ in tables]
@@ -78,7 +83,10 @@ def _lock_in_order(
     for number, identity in rows:
         schema, lock = tables[number]
         if not locker.try_acquire(namers[number](identity), lock.strength):
-            yield from work.overlay_of(schema).lock_rows([identity], lock.strength)
+            locked = yield from work.overlay_of(schema).lock_rows([identity], lock.strength)
+            if not (locked or schema.declared_key):
+                return False
+    return True
 
 
 def _is_available(
