@@ -187,7 +187,7 @@ def test_missing_changes_lead_to_a_snapshot(store, monkeypatch, cause):
         store.session("other").sql("ALTER TABLE t ADD COLUMN more INT")
     else:
         monkeypatch.setattr(
-            *((capture, "CAPTURED_MAX") if cause == "capture" else (subscription, "BUFFER_BYTES")), 1
+            *((capture, "CAPTURED_MAX") if cause == "capture" else (subscription, "BUFFER_BYTES")), 0
         )
         with store.table("t").subscribe() as witness:
             next(witness)

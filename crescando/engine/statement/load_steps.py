@@ -29,9 +29,9 @@ NO_EPOCH = -1
 PARTITION_MAX = (1 << 20) - 1
 
 REMOVALS = PARTITION_MAX
-"""The partition whose rows remove others, in a table with a global key and a load that is not sealed.
+"""The partition whose rows remove others, if the table has a global key and the load ends with `Commit`.
 
-The commit of such a load identifies a row by its key and its ring position. It first drops the stored and the
+Such a commit identifies a row by its key and its ring position. It first drops the stored and the
 staged rows that a row of this partition identifies, and counts the staged ones, including that, as `MISSING`.
 An update then acts as an upsert, because a row that changes its partition is new there.
 """

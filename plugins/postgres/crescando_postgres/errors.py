@@ -170,6 +170,8 @@ def _violation(error: errors.ConstraintError) -> PgError:
             message, detail = f'could not create unique index "{name}"', f"{key} is duplicated."
         case "23505", False:
             message = f'duplicate key value violates unique constraint "{name}"'
+            if isinstance(error, errors.GlobalKeyError):
+                detail = f"{key} already exists."
         case "23502", True:
             column, detail = error.columns[0], ""
             message = f'column "{column}" of relation "{table}" contains null values'
