@@ -238,12 +238,20 @@ class Overlay:
         if (locker := self.locker) is None:
             return
         layout, name_of = self.layout, self.layout.lock_namer(self.layout.identity)
+        new: list[tuple[Values, Name, LockStrength]] = []
         for key, _ in self._undo[n_undo:]:
             stored = self._base.get(key)
             if identity := key if layout.key_indices else stored and layout.identity_of(stored):
                 name, strength = name_of(identity), layout.strength_of(stored, self._rows[key])
-                if not locker.try_acquire(name, strength):
+                if name not in locker.held:
+                    new.append((identity, name, strength))
+                elif not locker.try_acquire(name, strength):
                     yield from locker.acquire(name, strength)
+        if len(new) > 1:  # The order in which storage has returned the rows depends on their placement.
+            new.sort(key=lambda each: lock_order(each[0]))
+        for _, name, strength in new:
+            if not locker.try_acquire(name, strength):
+                yield from locker.acquire(name, strength)
 
     def end_statement(self, *, has_failed: bool) -> None:
         """Called after each statement of a transaction that takes locks."""
