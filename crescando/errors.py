@@ -925,7 +925,7 @@ class LoadConflictError(OperationError):
         )
 
 
-class GlobalKeyConflictError(LoadConflictError, ConstraintError):
+class GlobalKeyLoadConflictError(LoadConflictError, ConstraintError):
     """The `LoadConflictError` of a ``global_key``. Programs may catch either base class."""
 
     def __init__(

@@ -274,6 +274,7 @@ def test_a_load_survives_a_crash_and_an_expansion_between_staging_and_commit() -
         assert keys(store) == list(range(5000))
 
 
+@pytest.mark.own_placement("counts the chunks for several key ranges", under="reference")
 def test_workers_elsewhere_load_over_tls(store: crescando.Store[Cluster], tmp_path: Path) -> None:
     Authority.create(tmp_path / "certs", cluster="loaded")
     url = store.serve(tls=tmp_path / "certs")

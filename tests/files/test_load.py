@@ -40,6 +40,7 @@ def test_existing_table_determines_names_and_types(store, files):
     assert files.rows() == [(7, "1.50", None), (8, None, 2), (9, None, 1)]
 
 
+@pytest.mark.own_placement("asserts that the rows are spread", under="reference")
 def test_clean_file_is_read_once_and_spread_without_a_key(store, files, small_blocks, monkeypatch):
     passes, batches = [], DelimitedReader.batches
     monkeypatch.setattr(DelimitedReader, "batches", lambda self: passes.append(1) or batches(self))

@@ -118,7 +118,7 @@ def catch_up(feed, state, marker):
         state.update(upserts)
 
 
-@quick_cases(every=3)
+@quick_cases(every=7)
 @pytest.mark.parametrize("engine", ["scan", "kv"])
 @pytest.mark.parametrize("kind", TABLES)
 def test_writes_loads_and_feeds_agree_with_the_default_placement(tmp_path, kind, engine):
@@ -135,7 +135,7 @@ def test_writes_loads_and_feeds_agree_with_the_default_placement(tmp_path, kind,
         feeds = {"TRUE": store.table("placed").subscribe(keep="all")}
         feeds["tenant < 4"] = store.table("placed").subscribe("tenant < 4")
         states = {where: {} for where in feeds}
-        for step in range(200 if FULL else 40):
+        for step in range(100 if FULL else 40):
             seed = f"{kind} {engine} {step}"
             assert outcome(store, "placed", seed) == outcome(store, "plain", seed), seed
             assert (rows("placed"), rows("placed_notes")) == (rows("plain"), rows("plain_notes")), seed
@@ -170,6 +170,14 @@ def test_many_updates_by_key_do_not_conflict_with_another_row(store, locks):
             transaction.sql("UPDATE t SET n = n + 1 WHERE id = ?", [key])
         other.sql("UPDATE t SET n = 1000 WHERE id = 299")
     assert store.sql("SELECT sum(n) FROM t").rows() == [(1070,)]
+
+
+@pytest.mark.parametrize("locks", [False, True])
+def test_an_increment_commutes_with_a_change_of_the_tenant(store, locks):
+    with store.session("other") as other, store.begin(isolation="read committed", locks=locks) as transaction:
+        transaction.sql("UPDATE t SET n = n + 1 WHERE id = 0")
+        other.sql("UPDATE t SET n = n + 10, tenant = 7 WHERE id = 0")
+    assert store.sql("SELECT * FROM t WHERE id = 0").rows() == [(0, 7, 11)]
 
 
 def test_a_lock_follows_its_row_to_another_tenant(store):

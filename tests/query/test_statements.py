@@ -204,6 +204,7 @@ def test_large_inserts_take_effect_at_one_position(store):
 
 
 @pytest.mark.parametrize("blocks", [True, False])
+@pytest.mark.own_placement("drops the partition key", under="tenant")
 def test_plans_follow_changes_of_another_session(store, blocks):
     with store.session("other") as other:
         run = other.sql if blocks else lambda *args: other.sql_nowait(*args).result()

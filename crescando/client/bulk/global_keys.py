@@ -26,7 +26,7 @@ from crescando.engine.statement.load_steps import LoadCount
 from crescando.engine.statement.partition import U64
 from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Count, Rejection
-from crescando.errors import ConflictError, GlobalKeyConflictError
+from crescando.errors import ConflictError, GlobalKeyLoadConflictError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import FULL_RING
 
@@ -53,7 +53,7 @@ def require_new_keys(dispatcher: Dispatcher, plan: LoadPlan, table: TableSchema,
     if n_conflicts := sum(map(len, conflicts)):
         smallest = {_smallest(each, Cause.DUPLICATE_KEY) for each in conflicts if len(each)}
         reported = tuple(key_of(table, each) for each in sorted(smallest, key=rank_of))
-        raise GlobalKeyConflictError(table.name, n_conflicts, reported, table.key_name, table.global_key)
+        raise GlobalKeyLoadConflictError(table.name, n_conflicts, reported, table.key_name, table.global_key)
 
 
 def resolve(dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema, loaded: Rows) -> Steps[Resolution]:

@@ -372,6 +372,7 @@ class Load:
     def _locked_steps(
         self, commit: _Commit, evidence: Sequence[tuple[bytes, ...]], tables: Locked
     ) -> Steps[LoadOutcome]:
+        table = next((each for each in tables.values() if each.id == self.ticket.table_id), None)
         # A step that cannot take effect reveals whether the load is still open. If it was committed before,
         # validation would find its own rows and report them as duplicates.
         try:
@@ -379,9 +380,12 @@ class Load:
         except RefusedError as error:
             if not _needs_lock(error):
                 raise
+        except LoadGoneError:
+            if table is None:
+                raise TableGoneError(f"{TABLE_DROPPED}, truncated or rewritten") from None
+            raise
         else:
             return self._set_outcome(REPEAT)
-        table = next((each for each in tables.values() if each.id == self.ticket.table_id), None)
         try:
             if table is None or (self._plan.marks and table.name != self.ticket.table):
                 raise TableGoneError(f"table {self.ticket.table!r} was renamed")
