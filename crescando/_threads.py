@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent import futures
 from functools import partial
 from operator import attrgetter
-from typing import TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import ref
 
 from crescando.errors import OperationError
@@ -118,8 +118,8 @@ class Condition(threading.Condition):
     """A condition variable whose lock an interrupt never leaves in the wrong state."""
 
     # The inherited methods are Python functions, which can be interrupted while they hold the lock.
-    __enter__ = property(attrgetter("_lock.__enter__"))  # type: ignore[assignment]
-    __exit__ = property(attrgetter("_lock.__exit__"))  # type: ignore[assignment]
+    __enter__ = property(attrgetter("_lock.__enter__"))
+    __exit__ = property(attrgetter("_lock.__exit__"))
 
     def __init__(self) -> None:
         super().__init__(threading.RLock())
@@ -141,3 +141,7 @@ class Future(futures.Future[T]):
     def __init__(self) -> None:
         super().__init__()
         self._condition = Condition()
+
+    if TYPE_CHECKING:
+
+        def add_done_callback(self, fn: Callable[[Self], object]) -> None: ...

@@ -10,6 +10,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Iterable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -17,7 +18,6 @@ from typing import Any, TypeVar
 
 from crescando._logs import get_logger
 from crescando._signals import refuse_reentry
-from crescando._threads import Future
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ProcessStatus

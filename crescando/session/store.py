@@ -1212,7 +1212,11 @@ class Store(Session, Generic[C]):
             if found is None or found.is_closed:
                 seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
                 found = self._sessions[name] = Session(
-                    self._connect(name), name, seconds, atomic_statements=is_atomic, dialect=chosen
+                    run_procedure(partial(self._connect, name)),
+                    name,
+                    seconds,
+                    atomic_statements=is_atomic,
+                    dialect=chosen,
                 )
                 found._on_close = partial(self._forget, name, found)
             elif dialect is not None and found.dialect != dialect:

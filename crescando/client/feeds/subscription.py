@@ -97,7 +97,7 @@ class Subscription:
     request: Request
     keeps_all: bool
     retain_s: float
-    lock: threading.Lock
+    lock: threading.RLock
     position: int = -1
     lease: bytes = b""
     wants_snapshot: bool = True

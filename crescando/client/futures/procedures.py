@@ -58,7 +58,7 @@ class _Procedure(Generic[T]):
 
     def block(self, promise: Waitable, timeout_s: float) -> bool:
         """See `waiting.block`."""
-        self._wakeups = wakeups = SimpleQueue()
+        self._wakeups = wakeups = SimpleQueue[object]()
         promise.add_done_callback(wakeups.put)
         self.check()
         with suppress(Empty):

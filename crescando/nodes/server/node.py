@@ -18,7 +18,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import wait
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
@@ -26,7 +26,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando._logs import get_logger
-from crescando._threads import Future
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
 from crescando.durability.checkpoint import load_writer

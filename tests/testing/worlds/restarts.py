@@ -16,7 +16,8 @@ from functools import partial
 from crescando.composition.durable import resume_assembly
 from crescando.durability.checkpoint import MANIFEST
 from crescando.durability.directory import DataDirectory, read_marker
-from crescando.durability.recovery import MissingReplicaError, Recovery, StoredReplica, generation_path
+from crescando.durability.recovery import MissingReplicaError, Recovery, generation_path
+from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine
 from crescando.routing.moves import Contract, Expand, Replicate, Transformation
 from crescando.routing.rubberband.config import Rubberband

@@ -89,7 +89,7 @@ def reuse_key(sql: str, tables: Sequence[Any]) -> Hashable:
 class ConnectionPool:
     """The idle connections of an instance. It is thread-safe, given the lock that guards `root`."""
 
-    def __init__(self, root: Any, lock: threading.Lock) -> None:
+    def __init__(self, root: Any, lock: threading.RLock) -> None:
         self._root, self._lock = root, lock
         self._idle: list[Connection] = []
         """The most recently used comes first."""
