@@ -13,7 +13,7 @@ import threading
 import traceback
 from collections import deque
 
-from crescando._threads import cannot_wait, holds_mutex, in_one_step, is_own_thread
+from crescando._threads import cannot_wait, holds_mutex, in_one_step, is_own_thread, this_thread
 
 RECORDS_MAX = 10_000
 """Queued records beyond which further ones are only counted."""
@@ -46,6 +46,7 @@ class _Relay:
             self._records.append(record)
         else:
             self._n_dropped += 1
+        this_thread.has_queued_logs = True
         in_one_step(self._start)
         return False
 

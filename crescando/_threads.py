@@ -32,6 +32,7 @@ class _ThisThread(threading.local):
     """Set by event loops and scan threads, without which no operation completes."""
     caller: int | None = None
     """The identifier of the thread that waits for this one, if that has handed it a whole call."""
+    has_queued_logs = False
     start: object = None
     """The argument of the callbacks with which this thread last started a garbage collection."""
 
@@ -122,7 +123,7 @@ class Condition(threading.Condition):
     __exit__ = property(attrgetter("_lock.__exit__"))
 
     def __init__(self) -> None:
-        super().__init__(threading.RLock())
+        super().__init__(new_mutex())
 
     def wait(self, timeout: float | None = None) -> bool:
         if timeout != 0:

@@ -8,10 +8,11 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from crescando._logs import get_logger
-from crescando._threads import Future
+from crescando._threads import Condition, Future, in_one_step
 from crescando.errors import ClosedError
 
 logger = get_logger(__name__)
@@ -30,13 +31,17 @@ class Worker:
         self._poll = poll
         self._on_error = on_error
         self._jobs: deque[tuple[Job, Future[Any]]] = deque()
-        self._changed = threading.Condition()
+        self._changed = Condition()
         self._thread: threading.Thread | None = None
         self._is_closed = False
 
     def submit(self, job: Job) -> Future[Any]:
         """Queue a job; raises `ClosedError` after `close`."""
         future: Future[Any] = Future()
+        in_one_step(partial(self._append, job, future))
+        return future
+
+    def _append(self, job: Job, future: Future[Any]) -> None:
         with self._changed:
             if self._is_closed:
                 raise ClosedError("the store is closed")
@@ -47,7 +52,6 @@ class Worker:
                 )
                 self._thread.start()
             self._changed.notify()
-        return future
 
     def close(self, timeout_s: float) -> None:
         """Stop the thread; queued jobs fail with `ClosedError`."""

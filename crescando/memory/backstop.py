@@ -10,6 +10,7 @@ from math import inf
 from operator import attrgetter
 from queue import Empty, SimpleQueue
 
+from crescando._threads import in_one_step
 from crescando.memory.entry import SMALL_BYTES, Entry
 
 INTERVAL_S = 0.01
@@ -62,6 +63,10 @@ class Watcher:
         """Make sure that `inspect` is called at least once more."""
         if self._requests.empty():
             self._requests.put(None)
+        if not self._turn.locked():
+            in_one_step(self._start_thread)
+
+    def _start_thread(self) -> None:
         if self._turn.acquire(blocking=False):
             # From Python 3.12, an exit handler cannot start threads. Claims still apply there.
             with suppress(RuntimeError):

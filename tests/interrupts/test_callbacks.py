@@ -149,6 +149,7 @@ def test_a_finalizer_in_the_stores_thread_can_close_it(tmp_path):
 CALLS = {
     "insert": lambda store: store.sql("INSERT INTO users (n) VALUES (1)"),
     "lookup": lambda store: store.sql("SELECT n FROM users WHERE id = 1"),
+    "catalog": lambda store: store.table("users").explain("n = 1"),
     "scan": lambda store: store.sql("SELECT sum(n) FROM users"),
     "transaction": lambda store: store.run_transaction(
         lambda tx: tx.sql("UPDATE users SET n = n + 1 WHERE id = 1"), locks=True

@@ -96,6 +96,6 @@ def test_the_checks_find_a_caller_that_advances_the_queue(tmp_path, monkeypatch)
     store = crescando.open(timeout_s=5)
     writer = Writer(store, tmp_path, "atomic_update")
     points = [x for x in shuffled_points(writer) if x[0].code.co_qualname == "SessionOrder._step"]
-    with pytest.raises(AssertionError, match="applied twice"):
+    with pytest.raises(AssertionError, match=r"applied twice|never finished"):
         interrupt_all(writer, points)
     store.close(0)

@@ -44,6 +44,8 @@ class _Procedure(Generic[T]):
             return self._function()
         finally:
             current.procedure = this_thread.caller = None
+            if this_thread.has_queued_logs:
+                flush_logs()
             self.callbacks.put(None)
 
     def interrupt(self, cause: BaseException) -> None:
@@ -97,7 +99,6 @@ def run_procedure(
             call.interrupt(interrupt)
             outcome.exception()
         raise
-    flush_logs()
     try:
         return outcome.result()
     finally:
