@@ -548,6 +548,7 @@ class Table:
         keep: Literal["latest", "all"] = "latest",
         after: str | None = None,
         retain_s: float = 600.0,
+        by_stored_key: bool = False,
     ) -> Feed:
         """Follow the rows that match a predicate: first a snapshot, then batches of changes.
 
@@ -564,6 +565,9 @@ class Table:
         retain_s : float
             Seconds for which tokens stay valid, from 1 to a week. The table's changes are recorded for
             that long after the feed closes.
+        by_stored_key : bool
+            Identify rows by ``schema.primary_key``, so that a table with a ``global_key`` has the feed of
+            one without a key. A token of such a feed, or of a release before 0.6, implies this.
 
         Returns
         -------
@@ -588,7 +592,7 @@ class Table:
             request = functions.run(statement.bind, values).request
             return request if request.schema == schema else statement.again(values, {schema.name: schema})
 
-        return Feed(self._dispatcher, self.name, bind, keep, after, retain_s)
+        return Feed(self._dispatcher, self.name, bind, keep, after, retain_s, by_stored_key)
 
     # Prepared statements.
     def prepare_select(

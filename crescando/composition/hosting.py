@@ -284,6 +284,8 @@ class Processes:
             replica, after_turn = self.sole_replica, partial(self.sole_replica.update, core, engine)
             core.deferred.engine_access = replica.lock
             take_work = core.take_work  # Its peers share the loop, so they cannot run during a cycle anyway.
+        if isinstance(core, Storage):
+            core.staging.removals_refusal = getattr(engine, "removals_refusal", "")
         scheduler = self._loop.scheduler
         pump = Pump(
             core,

@@ -150,7 +150,7 @@ def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], tuple[int, 
     schemas = sorted(pinned.ticket.tables, key=lambda schema: schema.id)
     # A source discards its log, so followed tables are restored as ordinary ones.
     kept = (
-        replace(x, options=((RESTORED, x.followed),)) if x.followed else x
+        replace(x.keyed_by(x.unique_key), options=((RESTORED, x.followed),)) if x.followed else x
         for x in schemas
         if x.kind != "mirror"
     )

@@ -89,6 +89,13 @@ class Events:
         """Return the events with another `purged` column."""
         return Events((self.columns[0], Column(DataType.INT64, purged), *self.columns[2:]))
 
+    def with_deleted_values(self) -> Events:
+        """Return the events with the old values of each deleted row in place of its undefined new ones."""
+        rows = np.arange(len(self)) + len(self) * self.has(HAS_AFTER)
+        before, after = self.image(HAS_BEFORE), self.image(HAS_AFTER)
+        filled = (take_rows(Column.join(pair), rows) for pair in zip(before, after, strict=True))
+        return Events((*self.columns[:_N_HEADER], *before, *filled))
+
     def row_numbers(self, schema: TableSchema) -> I64:
         """Return an integer per event that is equal for events with the same primary key."""
         after = self.image(HAS_AFTER)

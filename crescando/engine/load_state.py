@@ -18,6 +18,7 @@ from crescando.engine.statement.load_steps import (
     NO_EPOCH,
     NUMBER_MAX,
     PARTITION_MAX,
+    REMOVALS,
     Begin,
     Commit,
     CommittedJob,
@@ -172,7 +173,7 @@ BAD_ATTEMPT = f"partition numbers must be from 0 to {PARTITION_MAX}, and attempt
 
 
 def _is_valid_attempt(partition: int, attempt: int) -> bool:
-    return 0 <= partition <= PARTITION_MAX and 0 <= attempt <= ATTEMPT_MAX
+    return 0 <= partition <= REMOVALS and 0 <= attempt <= ATTEMPT_MAX
 
 
 def pack_attempt(partition: int, attempt: int) -> int:

@@ -27,9 +27,9 @@ from crescando.engine.base import (
     Pins,
     Results,
 )
-from crescando.engine.changes import ChangeCapture
+from crescando.engine.changes import Captured, ChangeCapture
 from crescando.engine.parallel import Workers
-from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.load_steps import Commit, LoadStep
 from crescando.engine.statement.operations import Entry, is_join
 from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import JoinShape, Operation, Shape
@@ -87,6 +87,10 @@ def _refused(entry: Operation | LoadStep, kind: str, message: str) -> Results:
     return Results(ProcessId("", ""), entry.sender, entry.position, failed=(failed,))
 
 
+def _commits_removals(entry: Entry) -> bool:
+    return isinstance(entry, LoadStep) and isinstance(entry.work, Commit) and entry.work.has_removals
+
+
 class _PluginProxy:
     """Forwards calls to a plug-in's object and converts its exceptions to a `PluginError` that names it."""
 
@@ -121,6 +125,12 @@ class _EngineAdapter(_PluginProxy):
     def __init__(self, inner: Any, plugin: Plugin) -> None:
         super().__init__(inner, plugin)
         self._capabilities = capabilities(inner)
+        self.removals_refusal = ""
+        if not getattr(inner, "supports_global_keys", False):
+            self.removals_refusal = (
+                f"{plugin} lacks supports_global_keys, which a load needs to match rows by a primary key "
+                "without the partition key; use another engine, or partition the table by its primary key"
+            )
 
     def _refusal(self, capability: str, use: str) -> str:
         return f"{self._plugin} lacks the {capability} capability, which {use} needs; use another engine"
@@ -137,6 +147,9 @@ class _EngineAdapter(_PluginProxy):
         entries = [
             replace(x, parameters=tuple(x.parameters)) if isinstance(x, Operation) else x for x in entries
         ]
+        if self.removals_refusal and any(map(_commits_removals, entries)):
+            # Staging refuses such loads, so this is another engine's log. Skipping it would lose the load.
+            raise PluginError(self.removals_refusal)
         if "bulk load" in self._capabilities:
             return list(self._call("execute", entries, cancelled))
         results: list[Results] = []
@@ -170,6 +183,16 @@ class _EngineAdapter(_PluginProxy):
     def capture(self, tables: Collection[int]) -> None:
         self.require("change capture", "a change feed")
         self._call("capture", tables)
+
+    def take_changes(self) -> list[Captured]:
+        changes: list[Captured] = self._call("take_changes")
+        if not self.removals_refusal:
+            return changes
+        # Such an engine need not report the global key after a delete.
+        return [
+            Captured(x.table, x.version, x.position, x.events.with_deleted_values()) if x.events else x
+            for x in changes
+        ]
 
     def weigh(self, scope: Scope) -> Any:
         # Moves are planned before they are refused; equal sizes also keep the balancer idle.

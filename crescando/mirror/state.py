@@ -20,13 +20,14 @@ from crescando.catalog.names import (
     SOURCE_FUNCTIONS,
     SOURCE_OBJECTS,
     SOURCE_VIEW,
+    SUSPENDED,
 )
 from crescando.catalog.sources import COPYING, SETTING, is_generated_view, settings_of
 from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
-from crescando.mirror.copies import create_copies
+from crescando.mirror.copies import create_copies, discard_copies
 from crescando.mirror.link import Link
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
@@ -198,8 +199,17 @@ def mirror_times(store: Session) -> dict[str, float]:
     return found
 
 
+def _as_ordinary(table: TableSchema) -> TableSchema:
+    options = tuple(each for each in table.options if each == INVOKER or each[0] == CALLED_PLUGINS)
+    return replace(table.keyed_by(table.unique_key), options=options)
+
+
 def end_mirror(store: Session, name: str) -> None:
-    """Make the tables and views of a mirror ordinary ones, and drop its state, if it exists."""
+    """Make the tables and views of a mirror ordinary ones, and drop its state, if it exists.
+
+    A table whose stored key includes an added partition key is rewritten, since the source no longer keeps
+    the rest of that key unique. All of this takes effect at one log position.
+    """
     link = Link(store)
 
     def attempt(catalog: Catalog) -> None:
@@ -209,15 +219,20 @@ def end_mirror(store: Session, name: str) -> None:
             dropped = [
                 x for x in tables if is_generated_view(x) and not dependent_views(catalog.values(), x.name)
             ]
-            kept = [
-                replace(
-                    x,
-                    options=tuple(each for each in x.options if each == INVOKER or each[0] == CALLED_PLUGINS),
-                )
-                for x in tables
-                if x not in dropped
-            ]
-            with link.locking([state, *tables]) as owner:
-                link.publish(owner, kept, sorted(each.id for each in (state, *dropped)), [])
+            kept = {x.name: _as_ordinary(x) for x in tables if x not in dropped}
+            rewritten = [x for x in tables if x.unique_key != x.declared_key]
+            copies = create_copies(link, [kept[x.name] for x in rewritten])
+            try:
+                with link.locking([state, *tables], sorted({x.owner for x in copies})) as owner:
+                    for copy in copies:
+                        new = copy.schema
+                        if SUSPENDED not in dict(catalog[new.name].options):  # Otherwise it has no rows.
+                            copy.copy_rows()
+                        kept[new.name] = replace(new, id=copy.stored.id, first_id=new.stable_id)
+                    ids = sorted(each.id for each in (state, *dropped, *rewritten))
+                    link.publish(owner, list(kept.values()), ids, [])
+            except BaseException:
+                discard_copies(copies)
+                raise
 
     link.retrying(attempt)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from crescando.engine.statement.load_steps import ATTEMPT_MAX, NUMBER_MAX, PARTITION_MAX
+from crescando.engine.statement.load_steps import ATTEMPT_MAX, NUMBER_MAX, REMOVALS
 from crescando.protocol.requests import DIGEST_BYTES
 from crescando.types import LoadId, ProcessId, Scope
 
@@ -53,7 +53,7 @@ def encode_chunk(entry: ChunkEntry) -> bytes:
 def decode_chunk(data: bytes) -> ChunkEntry:
     """Decode a chunk's log entry; raise `ValueError` if it is malformed or out of bounds."""
     entry = _DECODER.decode(data)
-    is_attempt = 0 <= entry.partition <= PARTITION_MAX and 0 <= entry.attempt <= ATTEMPT_MAX
+    is_attempt = 0 <= entry.partition <= REMOVALS and 0 <= entry.attempt <= ATTEMPT_MAX
     is_chunk = 0 <= entry.chunk <= NUMBER_MAX and 0 <= entry.n_rows <= NUMBER_MAX
     if not (is_attempt and is_chunk) or len(entry.digest) != DIGEST_BYTES:
         raise ValueError("a chunk's log entry is out of bounds")
@@ -109,12 +109,14 @@ class StagingReply(msgspec.Struct, frozen=True, array_like=True, tag="staged-tol
     """The reply to `StagingRequest`.
 
     `n_missing` counts the chunks whose bytes have not arrived; it is -1 until the process has reached `upto`.
-    A non-empty `lost` describes a chunk that no reachable process has.
+    A non-empty `lost` describes a chunk that no reachable process has, and a non-empty `refusal` says why
+    the process's engine cannot commit these attempts.
     """
 
     request: int
     n_missing: int
     lost: str = ""
+    refusal: str = ""
 
 
 class LateChunk(msgspec.Struct, frozen=True, array_like=True, tag="late-chunk"):

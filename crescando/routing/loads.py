@@ -74,7 +74,10 @@ NAME_MAX = 200
 
 PARTITION_MAX = (1 << 20) - 1
 ATTEMPT_MAX = (1 << 42) - 1
-"""The largest partition and attempt numbers that engines accept."""
+"""The largest partition and attempt numbers that applications can use."""
+
+REMOVALS = PARTITION_MAX + 1
+"""The further partition that engines accept; see `load_steps.REMOVALS`."""
 
 WINNERS_MAX = 1 << 16
 """Maximum number of input partitions in one load. A commit that names more is refused."""
@@ -425,7 +428,7 @@ def _trim_jobs(jobs: Sequence[tuple[int, str, int]]) -> tuple[tuple[int, str, in
 
 
 def _is_attempt(partition: int, attempt: int) -> bool:
-    return 0 <= partition <= PARTITION_MAX and 0 <= attempt <= ATTEMPT_MAX
+    return 0 <= partition <= REMOVALS and 0 <= attempt <= ATTEMPT_MAX
 
 
 def digest_of(attempts: Iterable[tuple[int, int]]) -> bytes:

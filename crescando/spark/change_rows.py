@@ -32,11 +32,12 @@ def change_schema(table: TableSchema, columns: Sequence[str] | None) -> StructTy
     Raises
     ------
     SpecError
-        If `columns` omits part of the primary key, or a column has a reserved name.
+        If `columns` omits part of the primary key, or a column has a reserved name. A stream may omit a
+        global key, and then delivers whole rows.
     """
     schema = spark_schema(table, columns)
     for key in table.unique_key:
-        if key not in schema.names:
+        if key not in schema.names and not table.global_key:
             raise SpecError(
                 f"a stream of table {table.name!r} identifies rows by column {key!r}: add it to the "
                 "option columns"

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
 from crescando.client.feeds.feed import Feed
-from crescando.client.feeds.subscription import ChangeBatch
+from crescando.client.feeds.subscription import ChangeBatch, is_by_stored_key
 from crescando.client.table import Table
 from crescando.errors import DeadlineError, SpecError, StatementError, UnknownTableError
 from crescando.schema import TableSchema
@@ -81,6 +81,9 @@ class ChangeStream:
         self._resources = ExitStack()
         self._live: tuple[Table, Feed] | None = None
         self._key: tuple[str, ...] | None = None  # The primary key; None until the table was first checked.
+        self._checkpointed = ""
+        """A token of the checkpoint, which determines how the sink identifies rows."""
+        self._by_stored_key = False
         self._end = Offset()
         """The offset of the open feed."""
         self._invalid: Offset | None = None
@@ -93,6 +96,7 @@ class ChangeStream:
         with self._explained():
             if self._live is None or start != self._end:
                 self.close()
+                self._checkpointed = start.token
                 after = "" if start == self._invalid else start.token
                 self._live = self._resources.enter_context(self._subscribed(after))
                 self._end = start
@@ -141,6 +145,7 @@ class ChangeStream:
 
     def _replay(self, start: Offset, end: Offset) -> pa.Table:
         """Read a micro-batch again. A snapshot of a keyless table is rewound to `end` if possible."""
+        self._checkpointed = end.token
         batches = self._history(start.token if end.content == "changes" else "", end.position)
         if batches and batches[0].is_snapshot and not self._key:
             undone = self._history(end.token, batches[0].position)
@@ -190,11 +195,23 @@ class ChangeStream:
         options = self._options
         with connected(options.target, options.timeout_s) as store:
             table = store.table(options.table, timeout_s=options.timeout_s)
+            self._by_stored_key = self._needs_stored_key(table.schema)
             self._check(table.schema)
             with table.subscribe(
-                parse_where(options.where), keep=options.keep, after=after or None, retain_s=options.retain_s
+                parse_where(options.where),
+                keep=options.keep,
+                after=after or None,
+                retain_s=options.retain_s,
+                by_stored_key=self._by_stored_key,
             ) as feed:
                 yield table, feed
+
+    def _needs_stored_key(self, table: TableSchema) -> bool:
+        """Return whether the sink does not identify rows by the table's declared key."""
+        if table.unique_key == table.primary_key:
+            return False
+        omits_key = not set(table.unique_key).issubset(self._schema.names)
+        return omits_key or self._options.by_stored_key or is_by_stored_key(self._checkpointed)
 
     def _check(self, table: TableSchema) -> None:
         """Raise an error unless the table still yields the query's columns and has the same primary key."""
@@ -205,12 +222,18 @@ class ChangeStream:
                 f"without a schema, and restart the query (the stream has {self._schema.simpleString()}; "
                 f"the table yields {current})"
             )
-        if self._key not in (None, table.unique_key):
+        key = table.primary_key if self._by_stored_key else table.unique_key
+        if omitted := [name for name in key if name not in self._schema.names]:
             raise SpecError(
-                f"the primary key of table {table.name!r} changed from {self._key} to {table.unique_key}: "
+                f"a stream of table {table.name!r} identifies rows by column {omitted[0]!r}: add it to the "
+                "option columns"
+            )
+        if self._key not in (None, key):
+            raise SpecError(
+                f"the primary key of table {table.name!r} changed from {self._key} to {key}: "
                 "adapt the sink and restart the query"
             )
-        self._key = table.unique_key
+        self._key = key
 
     @contextmanager
     def _explained(self) -> Iterator[None]:

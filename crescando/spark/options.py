@@ -67,7 +67,7 @@ class ReadOptions:
 
 @dataclass(frozen=True, slots=True)
 class StreamOptions:
-    """The options of a change stream: `keep` and `retain_s` as for `Table.subscribe`, others as for reads."""
+    """The options of a change stream, as for `Table.subscribe` and for reads."""
 
     target: ConnectionInfo
     table: str
@@ -76,6 +76,7 @@ class StreamOptions:
     keep: Keep = "latest"
     retain_s: float = RETAIN_S
     timeout_s: float | None = None
+    by_stored_key: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +180,12 @@ _CONNECTION: dict[str, Callable[[str, object], Any]] = {
 }
 _COMMON = {**_CONNECTION, "table": _string, "columns": _names, "lease_s": _seconds}
 _READ = {**_COMMON, "where": _string, "query": _string}
-_STREAM_ONLY = {"changes": _boolean, "keep": _one_of(get_args(Keep)), "retain_s": _seconds}
+_STREAM_ONLY = {
+    "changes": _boolean,
+    "keep": _one_of(get_args(Keep)),
+    "retain_s": _seconds,
+    "by_stored_key": _boolean,
+}
 _STREAM = {name: check for name, check in _READ.items() if name not in ("lease_s", "query")} | _STREAM_ONLY
 _WRITE = {
     **_COMMON,

@@ -67,7 +67,7 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 LOCKED_ROWS_MAX = 1 << 18
-"""The written rows of a transaction up to which `can_buffer` is true."""
+"""The written rows of a transaction up to which `has_room` is true."""
 
 _TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
 
@@ -223,10 +223,12 @@ class TransactionDispatcher(Dispatcher):
     def can_buffer(self, n_rows: int, n_bytes: int) -> bool:
         """Return whether a large insert should lock its rows, instead of rewriting its table with a load.
 
-        A rewrite stops all other writers. The limits leave most of the commit to later statements.
+        A rewrite stops all other writers.
         """
-        if self._locker is None:
-            return False
+        return self._locker is not None and self.has_room(n_rows, n_bytes)
+
+    def has_room(self, n_rows: int, n_bytes: int) -> bool:
+        """Return whether buffering these rows leaves most of the commit to later statements."""
         writes = [each for overlay in self._work.overlays.values() for each in overlay.log]
         n_rows += sum(map(rows_of, writes))
         n_bytes += sum(bytes_of_all(getattr(x.parameters, "values", x.parameters)) for x in writes)

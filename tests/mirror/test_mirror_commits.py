@@ -10,10 +10,26 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.catalog.names import EXTENDED_KEY
 from crescando.catalog.namespaces import namespaces_of
 from crescando.durability.backup import backup, restore
-from crescando.errors import ClosedError, CrescandoError, DeadlineError, MemoryFullError, RefusedError
-from crescando.mirror import DivergedError, Mirror, SupersededError, end_mirror, is_copying, mirrors
+from crescando.errors import (
+    ClosedError,
+    ConstraintError,
+    CrescandoError,
+    DeadlineError,
+    MemoryFullError,
+    RefusedError,
+)
+from crescando.mirror import (
+    DivergedError,
+    HiddenCopy,
+    Mirror,
+    SupersededError,
+    end_mirror,
+    is_copying,
+    mirrors,
+)
 from crescando.mirror.link import Link
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
@@ -337,3 +353,58 @@ def test_the_state_belongs_to_no_schema(store, statement):
     assert mirrors(store)["m"].position == 3
     assert "public" not in [each.schema for each in namespaces_of(store.schemas())]
     end_mirror(store, "m")
+
+
+def test_the_key_of_the_source_identifies_rows_after_the_end(tmp_path, monkeypatch):
+    def fail(copy):
+        raise MemoryFullError("no room")
+
+    columns = ColumnDef("id", INT, False), ColumnDef("tenant", INT, False)
+    with crescando.open(tmp_path, storages=2, dialect="postgres") as store:
+        with Mirror(store, "m", convert) as mirror:
+            for name in "t", "stalled", "freed":
+                schema = crescando.TableSchema(name, columns, "tenant", ("id", "tenant"))
+                schema = replace(schema, options=((EXTENDED_KEY, "true"),))
+                create(mirror, schema).insert([(1, 1), (2, 2)]).result()
+            mirror.flush(1)
+            mirror.stall("stalled")
+            mirror.free("freed")
+            mirror.flush(2)
+        store.sql("CREATE VIEW v AS SELECT id, tenant FROM t GROUP BY id")
+        with monkeypatch.context() as patch:
+            patch.setattr(HiddenCopy, "copy_rows", fail)
+            with pytest.raises(MemoryFullError):
+                end_mirror(store, "m")
+        assert store.table("t").schema.followed == "m"
+        end_mirror(store, "m")
+    with crescando.open(tmp_path, storages=2, dialect="postgres") as store:
+        assert store.table("t").schema.placement == "partitioned by tenant"
+        store.sql("CREATE TABLE child (id bigint REFERENCES t ON DELETE CASCADE)")
+        store.sql("INSERT INTO child VALUES (1), (2)")
+        for refused in "t VALUES (1, 9)", "stalled VALUES (1, 9)", "child VALUES (3)":
+            with pytest.raises(ConstraintError):
+                store.sql(f"INSERT INTO {refused}")
+        store.sql("INSERT INTO t VALUES (1, 9) ON CONFLICT (id) DO UPDATE SET tenant = excluded.tenant")
+        store.sql("DELETE FROM t WHERE id = 2")
+        assert store.sql("SELECT * FROM v FULL JOIN child USING (id)").rows() == [(1, 9)]
+
+
+def test_an_added_partition_key_is_in_a_feed_by_the_stored_key_but_not_in_a_backup(store, tmp_path):
+    columns = ColumnDef("id", INT, False), ColumnDef("tenant", INT, False)
+    schema = crescando.TableSchema("t", columns, "tenant", ("id", "tenant"))
+    with Mirror(store, "m", convert) as mirror:
+        create(mirror, replace(schema, options=((EXTENDED_KEY, "true"),))).insert([(1, 1)]).result()
+        mirror.flush(1)
+        with store.table("t").subscribe(by_stored_key=True) as feed:
+            assert feed.poll(60).is_snapshot
+            mirror.update("t", None, ("1", "2"))
+            mirror.flush(2)
+            batch = feed.poll(60)
+    assert (batch.removed.rows(), batch.upserts.rows()) == ([(1, 1)], [(1, 2)])
+
+    backup(store, tmp_path)
+    with crescando.open() as restored:
+        restore(restored, tmp_path)
+        assert restored.sql("SELECT * FROM t").rows() == [(1, 2)]
+        with pytest.raises(ConstraintError):
+            restored.sql("INSERT INTO t VALUES (1, 9)")

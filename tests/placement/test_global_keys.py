@@ -16,6 +16,7 @@ from msgspec.structs import replace
 import crescando
 from crescando.client.bulk.tickets import LoadOutcome
 from crescando.errors import ConflictError, ConstraintError, CrescandoError, LoadConflictError
+from crescando.transactions.dispatcher import TransactionDispatcher
 from tests.scale import FULL, quick_cases
 
 JOBS = count()
@@ -268,7 +269,8 @@ def test_a_load_moves_rows_of_any_types(engine):
 
 
 @pytest.mark.parametrize("key", ["id", "n"])
-def test_a_transaction_loads_into_its_own_table_by_the_current_key(store, key):
+def test_a_transaction_loads_into_its_own_table_by_the_current_key(store, key, monkeypatch):
+    monkeypatch.setattr(TransactionDispatcher, "has_room", lambda *_: False)
     with store.subsession(dialect="postgres") as session:
         session.sql("BEGIN")
         session.sql(
@@ -291,3 +293,35 @@ def test_a_duplicate_is_still_a_constraint_error(store):
             write()
         error = pickle.loads(pickle.dumps(raised.value))
         assert (error.constraint, error.key, str(error)) == ("t_pkey", (1,), str(raised.value))
+
+
+@pytest.mark.parametrize("options", [{"by_stored_key": True}, {"after": "0123456789abcdef:00:1"}])
+def test_a_reader_for_release_0_5_receives_whole_rows(store, options):
+    table = store.table("t")
+    with table.subscribe("id = 1", **options) as feed, table.subscribe("id = 1", keep="all") as keyed:
+        assert feed.poll(60).is_snapshot
+        assert keyed.poll(60).is_snapshot
+        for statement in "UPDATE t SET n = 5", "UPDATE t SET tenant = 7", "DELETE FROM t":
+            store.sql(f"{statement} WHERE id = 1")
+        batches = [feed.poll(60) for _ in range(3)]
+        assert [keyed.poll(60).removed.rows() for _ in range(3)] == [[], [], [(1,)]]
+    assert [each.removed.rows() for each in batches] == [[(1, 1, 0)], [(1, 1, 5)], [(1, 7, 5)]]
+    assert [each.upserts.rows() for each in batches] == [[(1, 1, 5)], [(1, 7, 5)], []]
+    with table.subscribe("id = 1", after=batches[1].token) as resumed:
+        assert resumed.poll(60).removed.rows() == [(1, 7, 5)]
+
+
+@pytest.mark.parametrize("engine", ["scan", "kv"])
+def test_the_highest_partition_of_a_load_holds_ordinary_rows(tmp_path, engine):
+    with crescando.open(tmp_path / "live", engine=engine) as store:
+        store.sql("CREATE TABLE t (id INT PRIMARY KEY, tenant INT) WITH (partition_key = tenant)")
+        for rows in [(1, 1), (2, 2)], [(2, 3)]:
+            with store.begin_load("t", job=str(rows), rule="replace") as job:
+                with pytest.raises(CrescandoError, match="partition"):
+                    store.stage(job.ticket, 1_048_576, attempt=0)
+                with store.stage(job.ticket, 1_048_575, attempt=0) as part:
+                    part.write(rows)
+                    job.commit([part.finish()])
+        copytree(tmp_path / "live", tmp_path / "crashed")
+    with crescando.open(tmp_path / "crashed", engine=engine) as store:
+        assert sorted(store.sql("SELECT * FROM t").rows()) == [(1, 1), (2, 3)]

@@ -219,3 +219,24 @@ def test_a_task_receives_only_its_own_rows(monkeypatch: pytest.MonkeyPatch) -> N
     chunks = change_rows.chunks(rows)
     assert pa.Table.from_batches(chunks) == rows
     assert max(len(pickle.dumps(chunk)) for chunk in chunks) < 10_000
+
+
+@pytest.mark.parametrize("cause", ["checkpoint", "replay", "option", "columns"])
+def test_a_sink_of_whole_rows_works_with_a_global_key(
+    store: Store[Cluster], start: Start, cause: str
+) -> None:
+    name = fresh("changes")
+    store.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, tenant INT, n INT) WITH (partition_key = tenant)")
+    table = store.table(name)
+    table.insert([(1, 2, 3)]).result()
+    options = {"option": {"by_stored_key": "true"}, "columns": {"columns": "tenant,n"}}.get(cause, {})
+    end = Offset() if options else Offset("0123456789abcdef:00:1", 1, "snapshot")  # As 0.5 wrote it.
+    stream = start(table, **options)
+    if cause == "replay":
+        assert [row["_change"] for row in between(stream, Offset(), end)] == ["snapshot", "upsert"]
+    end, rows = step(stream, end)
+    assert [row["_change"] for row in rows] == ["snapshot", "upsert"]
+
+    table.update("id = 1", set={"n": 4}).result()
+    rows = until_rows(start(table, **options), end)
+    assert [(x["_change"], x["tenant"], x["n"]) for x in rows] == [("remove", 2, 3), ("upsert", 2, 4)]

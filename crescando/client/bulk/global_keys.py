@@ -35,11 +35,12 @@ from crescando.types import FULL_RING
 class Resolution:
     """What the driver stages, with the columns `LoadPlan.stored`, and what the commit then reports.
 
-    The `counts` lack the rows that an overwrite deletes.
+    The `counts` lack the rows that an overwrite deletes. `removals` is None if storage only has to add the
+    rows, which needs no engine that supports global keys.
     """
 
     rows: Rows
-    removals: Rows
+    removals: Rows | None
     counts: tuple[Count, ...]
 
 
@@ -91,6 +92,8 @@ def resolve(dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema, loaded:
         removals = Rows.join([removals, loaded.keep(is_stray)])
     padding = {name: _padding(table.column(name), len(removals)) for name in plan.stored}
     counts = _counts(plan, loaded.only(key), groups, exists)
+    if plan.is_whole_rows and len(added) == len(loaded):
+        return Resolution(rows, None, counts)
     return Resolution(rows, Rows({**padding, **removals.columns}), counts)
 
 

@@ -407,12 +407,14 @@ class Load:
     def _resolved(self, commit: _Commit, table: TableSchema, loaded: Rows) -> Steps[_Commit]:
         """Stage what storage needs in order to apply the load by a global key."""
         resolution = yield from resolve(self._dispatcher.unordered, self._plan, table, loaded)
-        receipts = [(yield from self._stage(REMOVALS, resolution.removals))]
+        receipts = []
+        if resolution.removals is not None:
+            receipts.append((yield from self._stage(REMOVALS, resolution.removals)))
         of_workers = commit.winners
         if self._plan.is_staged_by_driver:
             receipts.append((yield from self._stage(0, resolution.rows)))
             of_workers = ()
-        winners, staged_at = self._winners(receipts)
+        winners, staged_at = self._winners(receipts) if receipts else ((), -1)
         return replace(
             commit,
             winners=(*of_workers, *winners),

@@ -13,7 +13,7 @@ import msgspec
 
 from crescando.client.bulk.validation import LoadPlan
 from crescando.client.data.sources import is_generated
-from crescando.engine.statement.load_steps import PARTITION_MAX, REMOVALS
+from crescando.engine.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
 from crescando.protocol.requests import DIGEST_BYTES, LOAD_REPEAT, LoadBegin
 from crescando.schema import TableSchema
@@ -299,7 +299,7 @@ def check_ticket(ticket: object, schema: TableSchema, partition: object, attempt
     if not isinstance(ticket, LoadTicket):
         raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
     for name, value, limit in (
-        ("partition", partition, REMOVALS - 1 if schema.global_key else PARTITION_MAX),
+        ("partition", partition, PARTITION_MAX),
         ("attempt", attempt, ATTEMPT_NUMBER_MAX),
     ):
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= limit:

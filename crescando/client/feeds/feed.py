@@ -36,6 +36,7 @@ class Feed:
         keep: str,
         after: str | None,
         retain_s: float,
+        by_stored_key: bool = False,
     ) -> None:
         dispatcher.check_entry()
         if dispatcher.home is not dispatcher:
@@ -47,7 +48,9 @@ class Feed:
         request = bind(dispatcher.schema(table))
         with dispatcher.lock:
             tap: Tap = dispatcher.taps.get(table) or dispatcher.taps.setdefault(table, Tap(dispatcher, table))
-        sub = Subscription(bind, request, keep == "all", float(retain_s), tap.lock)
+        sub = Subscription(
+            bind, request, keep == "all", float(retain_s), tap.lock, by_stored_key=by_stored_key
+        )
         sub.update_prefix()
         if after is not None:
             sub.resume(after)

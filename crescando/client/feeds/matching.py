@@ -15,7 +15,7 @@ import numpy as np
 
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.feeds.subscription import Delta, Subscription
-from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Events
+from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Events, key_numbers
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.distinct import factorise
@@ -62,6 +62,12 @@ class TableChanges:
         """An id per event, equal for events with the same primary key."""
         return self.events.row_numbers(self.schema)
 
+    def ids_by(self, key: tuple[str, ...]) -> I64:
+        """Like `key_ids`, for the key of a subscription."""
+        if key == self.schema.unique_key:
+            return self.key_ids
+        return key_numbers([self.after.columns[self.schema.column(name).id] for name in key])
+
     @cached_property
     def ranks(self) -> I64:
         """The order of the events of one write.
@@ -86,6 +92,7 @@ class SubscriptionGroup:
         self.members = members
         first = members[0]
         self._where, self._is_per_write = first.request.shape.where, first.is_per_write
+        self._key, self._needs_all_events = first.key, first.needs_all_events
         parameters = [each.request.parameters for each in members]
         self._constants = Constants([parameters])
         self._column, self._index = -1, dict[object, list[int]]()
@@ -108,14 +115,14 @@ class SubscriptionGroup:
         self, changes: TableChanges, since: I64
     ) -> tuple[list[tuple[Subscription, Delta]], list[Subscription]]:
         """Return each member's changes after its position in `since`, and the members to resynchronise."""
-        events, is_keyed = changes.events, bool(changes.schema.unique_key)
+        events, is_keyed = changes.events, bool(self._key)
         upserts, failed = self._matching(changes.after, events, since)
         removed, _ = self._matching(changes.before, events, since)
         resync = set(failed.tolist())
         # A member that missed a purged event holds an older row than the event's old row. It gets a removal
         # whether or not that row matches, or a snapshot if it needs every write or the pairs are too many.
         lagging, unsure = (since < events.purged.max()).nonzero()[0], (events.purged >= 0).nonzero()[0]
-        if self._is_per_write or (self._where is not None and len(lagging) * len(unsure) > PAIRS_MAX):
+        if self._needs_all_events or (self._where is not None and len(lagging) * len(unsure) > PAIRS_MAX):
             resync.update(lagging.tolist())
         elif len(lagging) and self._where is not None:
             subs, evts = lagging.repeat(len(unsure)), np.tile(unsure, len(lagging))
@@ -127,7 +134,7 @@ class SubscriptionGroup:
         # Keep only the last change per member and key, or per member, key and write.
         if is_keyed and len(order):
             order = order[::-1]
-            identity = [subs[order], changes.key_ids[evts[order]]]
+            identity = [subs[order], changes.ids_by(self._key)[evts[order]]]
             first = factorise([*identity, events.position[evts[order]]] if self._is_per_write else identity)[
                 0
             ]
@@ -176,10 +183,10 @@ class SubscriptionGroup:
     ) -> Iterator[tuple[int, Delta]]:
         """Yield each member's delta, as slices of one shared block of upserts and one of removals."""
         schema, sides = changes.schema, []
-        removed_rows = changes.after if schema.unique_key else changes.before
+        removed_rows = changes.after if self._key else changes.before
         for names, side_rows, (subs, evts) in (
             (schema.column_names, changes.after, upserts),
-            (schema.unique_key or schema.column_names, removed_rows, removed),
+            (self._key or schema.column_names, removed_rows, removed),
         ):
             block = ResultBlock(
                 names, tuple(take(side_rows.columns[schema.column(name).id], evts) for name in names)

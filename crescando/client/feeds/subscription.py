@@ -37,6 +37,14 @@ MERGE_AT = 16
 
 _OVERHEAD_BYTES = 1024
 
+_BY_DECLARED_KEY = "k"
+"""Begins the tokens of a feed without `by_stored_key`. Those of releases before 0.6 lack it."""
+
+
+def is_by_stored_key(token: str) -> bool:
+    """Return whether the reader that holds a token identifies rows by their stored key."""
+    return bool(token) and not token.startswith(_BY_DECLARED_KEY)
+
 
 class ChangeBatch(msgspec.Struct, frozen=True, gc=False):
     """One step of a feed. Applying it turns the previous state into the rows at `position`.
@@ -91,6 +99,8 @@ class Subscription:
         The storage lease under which `position` is valid. It is empty if a snapshot is needed.
     wants_snapshot : bool
         Whether the application is ready for a snapshot, which replaces all unread batches.
+    by_stored_key : bool
+        As for `Table.subscribe`.
     """
 
     bind: Callable[[TableSchema], Request]
@@ -101,6 +111,7 @@ class Subscription:
     position: int = -1
     lease: bytes = b""
     wants_snapshot: bool = True
+    by_stored_key: bool = False
     is_started: bool = False
     is_closed: bool = False
     error: Exception | None = None
@@ -119,15 +130,26 @@ class Subscription:
         return self.request.schema
 
     @property
+    def key(self) -> tuple[str, ...]:
+        """The columns by which the reader identifies rows; empty if it compares whole rows."""
+        return self.schema.primary_key if self.by_stored_key else self.schema.unique_key
+
+    @property
+    def needs_all_events(self) -> bool:
+        """Whether it needs the events that storage, which compares declared keys, considers obsolete."""
+        return self.keeps_all or self.key != self.schema.unique_key
+
+    @property
     def is_per_write(self) -> bool:
         """Whether each write is delivered as its own batch, so that deltas cannot be merged."""
-        return self.keeps_all or not self.schema.unique_key
+        return self.keeps_all or not self.key
 
     def update_prefix(self) -> None:
         """Compute the token prefix, which identifies the table, its columns and the predicate."""
         described = msgspec.structs.replace(self.request.shape, schema_version=0).encode()
         described += msgspec.msgpack.encode((row_layout(self.schema), self.request.parameters))
-        self._prefix = blake2b(described, digest_size=8).hexdigest()
+        marker = "" if self.by_stored_key else _BY_DECLARED_KEY
+        self._prefix = marker + blake2b(described, digest_size=8).hexdigest()
 
     def resume(self, token: str) -> None:
         """Resume after a token. A token for another table, columns or predicate leads to a snapshot."""
@@ -138,6 +160,9 @@ class Subscription:
                 raise ValueError
         except (AttributeError, TypeError, ValueError):
             raise StatementError(f"after must be the token of a batch or a feed, not {token!r:.80}") from None
+        if is_by_stored_key(token) and self.key != self.schema.primary_key:
+            self.by_stored_key = True
+            self.update_prefix()
         if prefix == self._prefix:
             (self.position, self.lease), self._token = resumed, token
 
@@ -155,7 +180,7 @@ class Subscription:
     def start(self, snapshot: Answer, lease: bytes) -> None:
         """Replace all unread batches with a snapshot."""
         self.position, self.lease, self.is_started = snapshot.position, lease, True
-        names = self.schema.unique_key or snapshot.names
+        names = self.key or snapshot.names
         nothing = np.zeros(0, np.int64)
         none = [take(snapshot._columns[snapshot.names.index(name)], nothing) for name in names]
         removed, token = Answer.of(snapshot.position, names, none), self._token_at(lease, snapshot.position)
@@ -239,7 +264,7 @@ class Subscription:
             )
         else:
             self._n_bytes -= delta.n_bytes + _OVERHEAD_BYTES
-        if not self.schema.unique_key and all(map(len, heads)):
+        if not self.key and all(map(len, heads)):
             heads = _net_changes(*heads)
         return self._batch(delta, position, *heads) if any(map(len, heads)) else None
 

@@ -173,7 +173,7 @@ class Tap:
 
     def _renew(self, schema: TableSchema, members: list[Subscription], is_full: bool) -> Steps[None]:
         """Take a new lease if the current one is due, or the members need another retention or mode."""
-        retention = max(each.retain_s for each in members), any(each.keeps_all for each in members)
+        retention = max(each.retain_s for each in members), any(x.needs_all_events for x in members)
         if not is_full:
             retention = max(retention[0], self._retention[0]), retention[1] or self._retention[1]
         now_s, backend = time.monotonic(), self._dispatcher.backend
@@ -271,8 +271,8 @@ class Tap:
     def _grouped(self) -> list[SubscriptionGroup]:
         with self.lock:
             if self._groups is None:
-                by_shape: dict[tuple[Shape, bool], list[Subscription]] = {}
+                by_shape: dict[tuple[Shape, bool, tuple[str, ...]], list[Subscription]] = {}
                 for each in self._members:
-                    by_shape.setdefault((each.request.shape, each.is_per_write), []).append(each)
+                    by_shape.setdefault((each.request.shape, each.is_per_write, each.key), []).append(each)
                 self._groups = list(map(SubscriptionGroup, by_shape.values()))
             return self._groups

@@ -69,6 +69,9 @@ class KvEngine(OldEngineMethods):
         Holds the row values for this engine alone. Keys and staged rows always stay in the process.
     """
 
+    supports_global_keys = True
+    """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
+
     def __init__(self, store: RowStore | None = None) -> None:
         self._heap = Heap() if store is None else ExternalHeap(store)
         self._ranges: tuple[KeyRange, ...] = ()

@@ -261,7 +261,7 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
         if begin.write is LoadWrite.OVERWRITE:
             for ring_position in table.clear():
                 counts.add(LoadCount.DELETED, self._range_index_of((0, 0, ring_position)))
-        if table.schema.global_key and isinstance(work, Commit):
+        if table.schema.global_key and isinstance(work, Commit) and work.has_removals:
             self._match_global_keys(table, staged, counts)
             if begin.write is LoadWrite.UPDATE:
                 begin = replace(begin, write=LoadWrite.UPSERT)

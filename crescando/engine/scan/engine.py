@@ -148,6 +148,9 @@ class ScanEngine(OldEngineMethods):
         `execute_or_defer` defers joins, and the scans of tables with at least this many rows.
     """
 
+    supports_global_keys = True
+    """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
+
     def __init__(
         self, block_rows: int | None = None, workers: Workers = SERIAL, long_rows: int = LONG_ROWS
     ) -> None:

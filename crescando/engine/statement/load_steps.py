@@ -28,10 +28,11 @@ NO_EPOCH = -1
 
 PARTITION_MAX = (1 << 20) - 1
 
-REMOVALS = PARTITION_MAX
-"""The partition whose rows remove others, if the table has a global key and the load ends with `Commit`.
+REMOVALS = PARTITION_MAX + 1
+"""The partition whose rows remove others from a table with a global key. Applications cannot stage it.
 
-Such a commit identifies a row by its key and its ring position. It first drops the stored and the
+If a `Commit` does not name it, the table counts as one without a key. A commit that names it, even without
+rows, identifies a row by its key and its ring position. It first drops the stored and the
 staged rows that a row of this partition identifies, and counts the staged ones, including that, as `MISSING`.
 An update then acts as an upsert, because a row that changes its partition is new there.
 """
@@ -141,6 +142,11 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag="load-commit"):
     job: str
     epoch: int
     winners: tuple[tuple[int, int], ...]
+
+    @property
+    def has_removals(self) -> bool:
+        """Whether it names the partition `REMOVALS`, and so matches rows by a global key."""
+        return any(partition == REMOVALS for partition, _ in self.winners)
 
 
 class Seal(msgspec.Struct, frozen=True, array_like=True, tag="load-seal"):

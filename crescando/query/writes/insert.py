@@ -326,7 +326,7 @@ class InsertPlan(WritePlan):
             is_small = run.dispatcher.can_buffer(len(self._rows if answer is None else answer), n_bytes)
         if (
             is_plain
-            and (not is_small or (answer is not None and len(answer) > BUFFERED_ROWS_MAX))
+            and (not is_small or (answer is not None and self._prefers_load(run, answer)))
             and isinstance(transaction := run.dispatcher, TransactionDispatcher)
             and transaction.can_load(self.schema, may_copy=self.is_exact and not is_small)
         ):
@@ -356,6 +356,15 @@ class InsertPlan(WritePlan):
             if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
                 raise TableChangedError
             return self._load(run, values, locks, self.schema)
+
+    def _prefers_load(self, run: StatementRun, answer: Answer) -> bool:
+        """Return whether a transaction should load rows that would also fit into one write."""
+        if len(answer) <= BUFFERED_ROWS_MAX or not isinstance(run.dispatcher, TransactionDispatcher):
+            return False
+        if self.schema.global_key and (self._kind is Kind.UPSERT or self.skips_duplicates):
+            # An engine plug-in may refuse a load that matches rows by a global key.
+            return not run.dispatcher.has_room(len(answer), bytes_of_all(answer._columns))
+        return True
 
     def _load(
         self, run: StatementRun, values: ParamValues, locks: LoadLocks, schema: TableSchema

@@ -160,12 +160,13 @@ class ChunkUploader:
                 self._to_send.append(
                     (peer, ChunkUnknown(digest) if payload is None else ChunkData(digest, payload))
                 )
-            case StagingReply(request, n_missing, lost):
+            case StagingReply(request, n_missing, lost, refusal):
                 token, _ = self._queries.pop(request, (0, peer))
                 step = self._pending.get(token)
-                if step is not None and lost:
+                if step is not None and (lost or refusal):
                     self._close(step)
-                    self._events.append(Completion(token, error=LoadLostError(lost)))
+                    error = LoadLostError(lost) if lost else RefusedError(refusal)
+                    self._events.append(Completion(token, error=error))
                 elif step is not None:
                     self._on_reply(step, peer, is_done=n_missing == 0)
 

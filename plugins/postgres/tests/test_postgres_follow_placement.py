@@ -58,7 +58,7 @@ def test_the_reference_tables_fit_into_the_fullest_process():
 
 
 @pytest.mark.parametrize("is_nullable", [False, True])
-def test_rows_follow_a_partition_key_outside_their_identity(pair, is_nullable, caplog):
+def test_rows_follow_a_partition_key_outside_their_identity(pair, is_nullable):
     pair.start(SCRIPT.replace(" NOT NULL", "") if is_nullable else SCRIPT, partition_by="tenant")
     pair.check("plans")
     rng = Random(is_nullable)
@@ -91,9 +91,8 @@ def test_rows_follow_a_partition_key_outside_their_identity(pair, is_nullable, c
 
     pair.stop()
     follower.unfollow(pair.store, pair.source.url, "p")
-    assert ("ADD PRIMARY KEY (id)" in caplog.text) is not is_nullable
-    if not is_nullable:
-        pair.store.sql("ALTER TABLE events DROP CONSTRAINT events_pkey, ADD PRIMARY KEY (id)")
+    for query in "SELECT * FROM events", "SELECT conkey FROM pg_constraint WHERE conname = 'events_pkey'":
+        assert rows(pair.server.url, query) == rows(pair.source.url, query)
     with pytest.raises(ConstraintError):
         pair.store.sql("INSERT INTO events (id, tenant) VALUES (500, 77)")
 

@@ -79,7 +79,7 @@ def test_partitions_are_named_once_and_in_order(partitions: tuple[int, ...]) -> 
         ordered(ordered(NO_LOADS, begin()), CommitLoad(AT, 7, "j", 0, winners))
 
 
-@pytest.mark.parametrize("winner", [(-1, 0), (1 << 20, 0), (0, -1), (0, 1 << 42)])
+@pytest.mark.parametrize("winner", [(-1, 0), ((1 << 20) + 1, 0), (0, -1), (0, 1 << 42)])
 def test_a_winner_that_no_engine_takes_ends_no_load(winner: tuple[int, int]) -> None:
     with pytest.raises(Refusal, match="partition numbers must be between"):
         ordered(ordered(NO_LOADS, begin()), CommitLoad(AT, 7, "j", 0, (Winner(*winner, 1, 1),)))

@@ -216,17 +216,21 @@ def publish(table: ScanTable, staged: StagedRows, counts: ScanStepCounts) -> Non
     _attach(table, staged)
 
 
-def commit(table: ScanTable, staged: StagedRows, begin: Begin, counts: ScanStepCounts) -> None:
+def commit(
+    table: ScanTable, staged: StagedRows, begin: Begin, counts: ScanStepCounts, *, has_removals: bool
+) -> None:
     """Apply the staged rows according to the load's write mode and conflict rule, consuming them."""
     if begin.write is LoadWrite.OVERWRITE:
         counts.add_segments(LoadCount.DELETED, table)
         for segments in table.segments:
             segments.clear()
-    if table.schema.global_key and staged.n_rows:
+    if table.schema.global_key and has_removals and staged.n_rows:
         _apply_removals(table, _StagedView(staged), counts)
         if begin.write is LoadWrite.UPDATE:
             begin = replace(begin, write=LoadWrite.UPSERT)
-    if begin.write in (LoadWrite.INSERT, LoadWrite.OVERWRITE) and not _may_conflict(table, staged):
+    is_keyed = bool(table.schema.primary_key) or has_removals
+    is_whole_rows = begin.write in (LoadWrite.INSERT, LoadWrite.OVERWRITE)
+    if is_whole_rows and not (is_keyed and _may_conflict(table, staged)):
         counts.add_segments(LoadCount.INSERTED, staged)
         _attach(table, staged)
     elif staged.n_rows:

@@ -80,7 +80,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
             publish(table, staged, counts)
         else:
             drop_losers(staged, work.winners)
-            commit(table, staged, begin, counts)
+            commit(table, staged, begin, counts, has_removals=work.has_removals)
         del table.staged[begin.load]
         table.note_load(has_only_added=table.n_rows == n_rows_max)
 

@@ -25,6 +25,7 @@ import msgspec
 
 from crescando.engine.base import Failed
 from crescando.engine.statement.load_steps import (
+    REMOVALS,
     Abort,
     Begin,
     Commit,
@@ -174,6 +175,8 @@ class LoadStaging:
         self._to_send: list[tuple[ProcessId, Any]] = []
         self._now_s = 0.0
         self.n_late = 0
+        self.removals_refusal = ""
+        """Why the engine cannot match rows by a global key, or an empty string."""
 
     @property
     def n_bytes(self) -> int:
@@ -369,6 +372,8 @@ class LoadStaging:
         load = self._loads.find(chunk.load)
         if load is None or load.is_closed:
             return Failed(number, at, scope, "load", (), f"{LOAD_GONE}: {chunk.load}")
+        if self.removals_refusal and self._needs_removals(load, chunk):
+            return Failed(number, at, scope, "invalid", (), self.removals_refusal)
         order = _OrderedChunk(chunk, sender, number, at, scope)
         buffered = self._buffered.get(chunk.digest)
         if buffered is not None:
@@ -384,6 +389,13 @@ class LoadStaging:
         missing.n_failed_rounds = 0
         self._list_sources(missing)
         return None
+
+    def _needs_removals(self, load: Load, chunk: ChunkEntry) -> bool:
+        """Return whether a chunk can be committed only together with the partition `REMOVALS`."""
+        if load.write in ("insert", "overwrite"):
+            return chunk.partition == REMOVALS
+        assert self._config is not None
+        return any(table.id == load.table and table.global_key for table in self._config.tables)
 
     def _list_sources(self, missing: _MissingChunk) -> None:
         """List the sources: the holders named in the log entry, the current replicas, then the client."""
@@ -509,6 +521,9 @@ class LoadStaging:
         if load is None:
             # The client learns the outcome of the load from the log.
             return StagingReply(request.request, 0)
+        if self.removals_refusal and any(partition == REMOVALS for partition, _ in request.attempts):
+            # Without this process's confirmation, the routers refuse the commit, so no replica applies it.
+            return StagingReply(request.request, 0, refusal=self.removals_refusal)
         chosen = frozenset(request.attempts)
         missing = [
             each

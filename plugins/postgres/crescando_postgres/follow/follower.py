@@ -358,13 +358,6 @@ def unfollow(store: crescando.Session, url: str | None, publication: str, *, pas
         If the store does not follow the publication, a follower is active, or the source is unreachable.
     """
     note = followed_note(store, publication)
-    for table in store.schemas().values():
-        if table.followed == publication and table.unique_key != table.declared_key:
-            _log.warning(
-                "the primary key of table %s will include its partition key %s; to keep the source's key, "
-                "drop the constraint %s and run ALTER TABLE ... ADD PRIMARY KEY (%s)",
-                *(table.name, table.partition_key, table.key_name, ", ".join(table.unique_key)),
-            )
     if url is None:
         end_mirror(store, publication)
         _log.warning("if the source still exists, run SELECT pg_drop_replication_slot('%s') there", note.slot)

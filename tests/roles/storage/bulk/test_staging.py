@@ -273,7 +273,7 @@ def test_an_order_that_no_honest_client_sends_is_none() -> None:
     for wrong in (
         {"partition": -1},
         {"attempt": 1 << 42},
-        {"partition": 1 << 20},
+        {"partition": (1 << 20) + 1},
         {"digest": bytes(15)},
         {"holders": (OTHER,) * 65},
         {"ranges": (KeyRange(5, 4),)},
