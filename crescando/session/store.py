@@ -47,8 +47,8 @@ from crescando.client.execution.placement_advice import Advice
 from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
 from crescando.client.execution.temporary import drop_temporary
-from crescando.client.futures.procedures import run_procedure
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, checked_timeout
+from crescando.client.futures.procedures import cleanups, run_procedure
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, block_all, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
@@ -1012,7 +1012,12 @@ class Session:
 
         Closing again, or in a forked child process, has no effect.
         """
-        close = partial(self._close, time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S))
+        seconds = checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
+
+        def close() -> None:
+            block_all(cleanups.copy(), seconds)
+            self._close(time.monotonic() + seconds)
+
         if cannot_wait():
             start_apart(close)
         elif not self._dispatcher.is_forked:
@@ -1160,6 +1165,7 @@ class Store(Session, Generic[C]):
         self._description = description
         self._sessions: dict[str, Session] = {}
         self._sessions_lock = threading.Lock()
+        self._released: Future[None] = Future()
 
     def run_in_loop(self, coroutine: Coroutine[Any, Any, T]) -> futures.Future[T]:
         """Run a coroutine in the store's own event loop, which saves two changes of thread per operation.
@@ -1287,12 +1293,21 @@ class Store(Session, Generic[C]):
             return
         self._drain_sql(end_s)
         with self._sessions_lock:
-            if not self._dispatcher.refuse_new_work():
-                return
+            is_first = self._dispatcher.refuse_new_work()
             sessions = [session for session in self._sessions.values() if not session.is_closed]
+        if not is_first:
+            # Another thread may still be closing the store, and the caller may reopen its directory next.
+            block_all([self._released], max(0.0, end_s - time.monotonic()))
+            return
+        try:
+            self._release(sessions, end_s)
+        finally:
+            self._released.set_result(None)
+
+    def _release(self, sessions: list[Session], end_s: float) -> None:
         self._close_subsessions(end_s)
         for session in sessions:
-            session.close(max(0.0, end_s - time.monotonic()))
+            session._close(end_s)
         self._dispatcher.backend.close(max(0.0, end_s - time.monotonic()))
         self._dispatcher.order.end_backoff()
         self._dispatcher.unread.close()

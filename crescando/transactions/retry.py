@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -137,6 +138,9 @@ def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float)
 async def finish_async(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
     """Like `finish`, but awaitable."""
     try:
+        # A task that is cancelled while it runs, as by Ctrl-C, would otherwise learn that after its commit.
+        if (task := asyncio.current_task()) is not None and task.cancelling():
+            await asyncio.sleep(0)
         return await Awaited(wait_async(steps, timeout_s, what=_WHAT.__str__))
     except DeadlineError as error:
         raise dispatcher.timed_out(error) from None

@@ -4,6 +4,7 @@ import gc
 import logging
 import sys
 import threading
+import time
 from concurrent.futures import Future
 from contextlib import contextmanager
 from itertools import count
@@ -136,12 +137,14 @@ def test_a_function_that_writes_fails_at_once(store, statement):
 
 
 def test_a_finalizer_in_the_stores_thread_can_close_it(tmp_path):
-    store, closed = crescando.open(tmp_path), threading.Event()
+    store = crescando.open(tmp_path)
     store.sql("CREATE TABLE t AS SELECT 7 AS n")
-    shutdown = store._shutdown
-    store._shutdown = lambda timeout_s: (shutdown(timeout_s), closed.set())
-    in_loop(store, lambda: finalize(store.close)).result(30)
-    assert closed.wait(30)
+    store._dispatcher.backend.hand_over(lambda: finalize(store.close))
+    end_s = time.monotonic() + 30
+    while not store.is_closed:
+        assert time.monotonic() < end_s
+        time.sleep(0.001)
+    store.close(60)
     with crescando.open(tmp_path) as reopened:
         assert reopened.sql("SELECT n FROM t").rows() == [(7,)]
 

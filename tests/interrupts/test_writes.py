@@ -1,5 +1,8 @@
 """An interrupted write takes effect once or not at all, and leaves every session usable."""
 
+import asyncio
+import signal
+import threading
 import time
 from functools import partial
 from itertools import count
@@ -10,6 +13,7 @@ import pytest
 import crescando
 from crescando.backend.driver import ClientDriver
 from crescando.client.futures import procedures
+from crescando.files.load import _Loader
 from tests.interrupts.points import interrupt_at, points_of
 from tests.interrupts.signals import interrupt_at_random
 from tests.interrupts.writes import KINDS, Writer
@@ -99,3 +103,43 @@ def test_the_checks_find_a_caller_that_advances_the_queue(tmp_path, monkeypatch)
     with pytest.raises(AssertionError, match=r"applied twice|never finished"):
         interrupt_all(writer, points)
     store.close(0)
+
+
+def test_closing_waits_for_the_cleanup_that_a_second_interrupt_has_left(tmp_path, monkeypatch):
+    (path := tmp_path / "rows.csv").write_text("n\n1\n")
+    discard, has_returned = _Loader._discard, threading.Event()
+
+    def press(*_):
+        raise KeyboardInterrupt
+
+    def discard_late(loader):
+        while not procedures.cleanups:
+            time.sleep(0.001)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        has_returned.wait(10)
+        discard(loader)
+
+    monkeypatch.setattr(_Loader, "_discard", discard_late)
+    previous = signal.signal(signal.SIGUSR1, press)
+    try:
+        with crescando.open(tmp_path / "data") as store:
+            with pytest.raises(KeyboardInterrupt):
+                crescando.load_file(store, path, "loaded", progress=press)
+            has_returned.set()
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    with crescando.open(tmp_path / "data") as store:
+        assert store.tables() == ()
+
+
+def test_a_task_that_is_cancelled_while_it_runs_does_not_commit(store):
+    store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY)")
+
+    async def insert():
+        async with store.begin() as tx:
+            await tx.sql_nowait("INSERT INTO t VALUES (1)")
+            asyncio.current_task().cancel()  # `asyncio.run` does this on Ctrl-C.
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(insert())
+    assert store.table("t").count() == 0

@@ -7,6 +7,7 @@ passes an interrupt on to the procedure's next wait for the store, where a timeo
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 from collections.abc import Callable
@@ -76,6 +77,11 @@ class _Current(threading.local):
 
 current = _Current()
 
+cleanups: set[Future[Any]] = set()
+"""The interrupted procedures that have not ended. A closing session waits for them."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=cleanups.clear)
+
 
 def run_procedure(
     function: Callable[[], T], cancel: Callable[[], object] | None = None, *, must_finish: bool = False
@@ -94,9 +100,12 @@ def run_procedure(
             callback()
     except BaseException as interrupt:
         if not (outcome.cancel() or outcome.done()):
+            call.interrupt(interrupt)
+            if not must_finish:
+                cleanups.add(outcome)
+                outcome.add_done_callback(cleanups.discard)
             if cancel is not None:
                 cancel()
-            call.interrupt(interrupt)
             outcome.exception()
         raise
     try:
