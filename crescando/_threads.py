@@ -29,7 +29,6 @@ CANNOT_WAIT = (
 
 class _ThisThread(threading.local):
     runs_operations = False
-    """Set by event loops and scan threads, without which no operation completes."""
     caller: int | None = None
     """The identifier of the thread that waits for this one, if that has handed it a whole call."""
     has_queued_logs = False
@@ -43,6 +42,14 @@ this_thread = _ThisThread()
 # functions. The first keeps the latest phase and its argument in `args`; the second sets `this_thread.start`.
 collector_event = Exception("stop", {})
 gc.callbacks.extend((collector_event.__init__, partial(setattr, this_thread)))  # type: ignore[misc]
+
+
+class StoreThread(threading.Thread):
+    """An event loop or a scan thread. Operations depend on it, so it must never wait for one."""
+
+    def run(self) -> None:
+        this_thread.runs_operations = True
+        super().run()
 
 
 def is_collecting() -> bool:

@@ -18,7 +18,7 @@ from operator import attrgetter
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from crescando._threads import in_one_step, new_mutex, this_thread
+from crescando._threads import StoreThread, in_one_step, new_mutex
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.engine.base import Partials, Rows
@@ -304,7 +304,7 @@ class Readers:
 
     def _add_thread(self) -> None:
         name = f"crescando-scan-reader-{len(self._threads)}"
-        thread = threading.Thread(target=self._work, name=name, daemon=True)
+        thread = StoreThread(target=self._work, name=name, daemon=True)
         thread.start()
         self._threads.append(thread)
 
@@ -320,7 +320,6 @@ class Readers:
             thread.join(max(0.0, end_s - time.monotonic()))
 
     def _work(self) -> None:
-        this_thread.runs_operations = True
         unfinished: list[ReplicaScan] = []
         if self._has_clients:
             lower_priority()

@@ -10,7 +10,6 @@ import asyncio
 import os
 import queue
 import sys
-import threading
 import time
 from collections import deque
 from collections.abc import Callable
@@ -19,7 +18,7 @@ from typing import TypeVar
 
 from crescando._logs import get_logger
 from crescando._signals import refuse_blocking, refuse_reentry
-from crescando._threads import Future, new_mutex, this_thread
+from crescando._threads import Future, StoreThread, new_mutex
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.process import Handle
 
@@ -146,12 +145,11 @@ class LoopThread:
         self.loop = loop or new_event_loop()
         self.scheduler = LoopScheduler(self.loop)
         self.lock = new_mutex()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = StoreThread(target=self._run, name=name, daemon=True)
         self._is_stopped = False
         self._thread.start()
 
     def _run(self) -> None:
-        this_thread.runs_operations = True
         asyncio.set_event_loop(self.loop)
         self.loop.run_forever()
         # A cancelled connection attempt needs more iterations, or closing the loop prints a traceback.

@@ -18,7 +18,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
-from crescando._threads import this_thread
+from crescando._threads import StoreThread
 from crescando.runtime.affinity import ThreadAffinity
 
 T = TypeVar("T")
@@ -65,9 +65,7 @@ class ScanThreads:
     def __init__(self, n: int, name: str = "crescando-scan") -> None:
         self._work: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
         self._is_closed = False
-        self._threads = [
-            threading.Thread(target=self._run, name=f"{name}-{i}", daemon=True) for i in range(n)
-        ]
+        self._threads = [StoreThread(target=self._run, name=f"{name}-{i}", daemon=True) for i in range(n)]
         for thread in self._threads:
             thread.start()
 
@@ -85,7 +83,6 @@ class ScanThreads:
             thread.join(max(0.0, end_s - time.monotonic()))
 
     def _run(self) -> None:
-        this_thread.runs_operations = True
         while (item := self._work.get()) is not None:
             if self._is_closed:
                 continue
@@ -115,7 +112,7 @@ class HelperPool:
         self._affinities: list[ThreadAffinity] = []
         """One per helper, used to wake it on a CPU other than the caller's."""
         self._helpers = [
-            threading.Thread(
+            StoreThread(
                 target=_run_helper,
                 args=(self._jobs, self._affinities),
                 name=f"crescando-scan-part-{i}",
@@ -160,7 +157,6 @@ class HelperPool:
 
 def _run_helper(jobs: SimpleQueue[_Job[Any] | None], affinities: list[ThreadAffinity]) -> None:
     # Holds no reference to the pool, so that an unreferenced pool is finalised and stops its helpers.
-    this_thread.runs_operations = True
     affinity = ThreadAffinity()
     affinities.append(affinity)
     affinity.on_sleep()

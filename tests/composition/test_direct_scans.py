@@ -212,7 +212,7 @@ def test_no_scan_begins_while_the_loop_starts_or_releases_one_from_the_log(store
 
     def noting(method):
         def noted(scan):
-            was_locked[method.__name__] = lock.locked()
+            was_locked[method.__name__] = lock._is_owned()
             method(scan)
 
         return noted
