@@ -28,7 +28,7 @@ def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | No
     """Return what separates a replica from the end of the other logs, or None if nothing does."""
     if replica.damage is not None:
         return Gap(str(replica.damage))
-    extent = "is empty" if replica.position < 0 else f"ends at position {replica.position}"
+    extent = "ends before its first write" if replica.position < 0 else f"ends at position {replica.position}"
     end = f"{replica.last_segment} {extent}"
     # Without `Progress`, the log of a process that received no writes also ends early.
     for other in (each for each in found if each.horizon > replica.position):

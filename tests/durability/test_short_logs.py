@@ -86,12 +86,12 @@ def test_short_log_is_replaced_by_the_other_replicas(tmp_path, caplog, shape):
     with crescando.open(tmp_path, storages=3, **shape) as store:
         assert replicas_agree(store)
         assert store.table("t").count() == 90
-    assert f"{path} ends at position" in caplog.text
+    assert f"{path} ends " in caplog.text
 
 
 def test_short_log_of_the_only_replica_is_refused(tmp_path):
     os.truncate(write_staggered(tmp_path, storages=3), 0)
-    assert_refused(tmp_path, r"s1\.1/log-000001 ends at .*s[23]\.1/log-000002 .*restore a backup")
+    assert_refused(tmp_path, r"s1\.1/log-000001 ends .*s[23]\.1/log-000002 .*restore a backup")
 
 
 def test_rewrite_is_not_replayed_without_its_rows(tmp_path):
@@ -102,7 +102,7 @@ def test_rewrite_is_not_replayed_without_its_rows(tmp_path):
         size = path.stat().st_size
         store.sql("ALTER TABLE t ALTER COLUMN k TYPE INTEGER")
     os.truncate(path, size)
-    assert_refused(tmp_path, r"s1\.1/log-000001 ends at .* a committed load")
+    assert_refused(tmp_path, r"s1\.1/log-000001 ends .* a committed load")
 
 
 def test_idle_process_is_not_taken_for_a_short_one(tmp_path):
