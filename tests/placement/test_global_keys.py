@@ -325,3 +325,32 @@ def test_the_highest_partition_of_a_load_holds_ordinary_rows(tmp_path, engine):
         copytree(tmp_path / "live", tmp_path / "crashed")
     with crescando.open(tmp_path / "crashed", engine=engine) as store:
         assert sorted(store.sql("SELECT * FROM t").rows()) == [(1, 1), (2, 3)]
+
+
+@pytest.mark.parametrize("engine", ["scan", "kv"])
+def test_a_load_that_moves_no_row_still_matches_keys(tmp_path, engine):
+    rows = {"id": [1, 3, 3], "tenant": [1, 3, 3], "n": [5, 6, 7]}
+    cases = {
+        "kept": ({"rule": "keep"}, rows, [(1, 0), (2, 0), (3, 6)]),
+        "replaced": ({"rule": "replace"}, rows, [(1, 5), (2, 0), (3, 7)]),
+        "upserted": ({"write": "upsert"}, rows, [(1, 5), (2, 0), (3, 7)]),
+        "overwritten": ({"write": "overwrite"}, rows, [(1, 5), (3, 7)]),
+        "updated": ({"write": "update"}, {"id": [1], "n": [5]}, [(1, 5), (2, 0)]),
+        "deleted": ({"write": "delete"}, {"id": [1]}, [(2, 0)]),
+    }
+
+    def check(store):
+        for name, (*_, expected) in cases.items():
+            assert store.sql(f"SELECT id, n FROM {name} ORDER BY id").rows() == expected, name
+
+    with crescando.open(tmp_path / "open", storages=3, engine=engine) as store:
+        for name, (options, loaded, _) in cases.items():
+            store.sql(
+                f"CREATE TABLE {name} (id INT PRIMARY KEY, tenant INT, n INT) PARTITION BY HASH (tenant)"
+            )
+            store.sql(f"INSERT INTO {name} VALUES (1, 1, 0), (2, 2, 0)")
+            load(store, name, loaded, **options)
+        check(store)
+        copytree(tmp_path / "open", tmp_path / "crashed")
+    with crescando.open(tmp_path / "crashed", storages=3, engine=engine) as store:
+        check(store)

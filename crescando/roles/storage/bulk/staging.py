@@ -592,7 +592,10 @@ def step_of(
 def work_of(order: LoadOrder) -> LoadWork:
     """Convert a load command from the Config into work for the engine."""
     load, name = order.load, str(order.load.id)
-    winners = tuple((each.partition, each.attempt) for each in order.winners if each.n_rows)
+    # Even without rows, `REMOVALS` makes the commit match rows by their global key.
+    winners = tuple(
+        (each.partition, each.attempt) for each in order.winners if each.n_rows or each.partition == REMOVALS
+    )
     match order.kind:
         case "begin":
             write, rule = LoadWrite(load.write), LoadRule(load.rule)
