@@ -43,6 +43,9 @@ class SnapshotRequests(OutOfBandRequests):
     def take_snapshot(self, lease_s: float) -> Promise[PinReplicas | None]:
         """Pin all tables, together with the other calls that wait."""
         waiter: _Waiter = Promise()
+        if self._lacks_snapshots:
+            waiter.fulfil(None)
+            return waiter
         with self._loop.lock:
             self._waiters += (waiter,)
         self.hand_over(partial(self._begin, lease_s))
@@ -76,9 +79,6 @@ class SnapshotRequests(OutOfBandRequests):
             message = Pin((), lease_s, is_transactional=True)
             self._configure(message, on_stable, on_numbered)
 
-        if self._lacks_snapshots:
-            done.set_result(None)
-            return
         try:
             self._schedule(start, done)
         except ClosedError as error:
