@@ -140,10 +140,10 @@ def rows_stay_behind(patch: pytest.MonkeyPatch) -> None:
 def overwritten_by_nothing(patch: pytest.MonkeyPatch) -> None:
     show = showing.commit
 
-    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any) -> None:
+    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any, **options: Any) -> None:
         if begin.write is LoadWrite.OVERWRITE:
             hidden.segments = [[] for _ in hidden.segments]
-        show(table, hidden, begin, shares)
+        show(table, hidden, begin, shares, **options)
 
     patch.setattr(staging, "commit", planted)
 
@@ -151,9 +151,9 @@ def overwritten_by_nothing(patch: pytest.MonkeyPatch) -> None:
 def overwritten_in_part(patch: pytest.MonkeyPatch) -> None:
     show = showing.commit
 
-    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any) -> None:
+    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any, **options: Any) -> None:
         last = [list(segments[-1:]) for segments in table.segments]
-        show(table, hidden, begin, shares)
+        show(table, hidden, begin, shares, **options)
         if begin.write is LoadWrite.OVERWRITE:
             table.segments = [[*old, *new] for old, new in zip(last, table.segments, strict=True)]
 
@@ -177,7 +177,7 @@ def repeated_chunks_doubled(patch: pytest.MonkeyPatch) -> None:
 def kept_is_replaced(patch: pytest.MonkeyPatch) -> None:
     show = showing.commit
 
-    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any) -> None:
+    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any, **options: Any) -> None:
         show(table, hidden, msgspec.structs.replace(begin, rule=LoadRule.REPLACE), shares)
 
     patch.setattr(staging, "commit", planted)
