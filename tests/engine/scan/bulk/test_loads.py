@@ -178,7 +178,7 @@ def kept_is_replaced(patch: pytest.MonkeyPatch) -> None:
     show = showing.commit
 
     def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any, **options: Any) -> None:
-        show(table, hidden, msgspec.structs.replace(begin, rule=LoadRule.REPLACE), shares)
+        show(table, hidden, msgspec.structs.replace(begin, rule=LoadRule.REPLACE), shares, **options)
 
     patch.setattr(staging, "commit", planted)
 
