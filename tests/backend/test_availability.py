@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import operator
 import random
 import threading
 from contextlib import ExitStack
@@ -36,7 +37,8 @@ def simulated_workers(loop):
             start(worker)
 
     simulated = type("Worker", (workers._Worker,), {"start": start_simulated})
-    return patch.multiple(workers, _Worker=simulated, SPARES=workers._Spares())
+    # `in_one_step` would start the worker from another thread, where it would run in real time.
+    return patch.multiple(workers, _Worker=simulated, SPARES=workers._Spares(), in_one_step=operator.call)
 
 
 class Site:
