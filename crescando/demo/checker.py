@@ -37,6 +37,8 @@ class CheckSummary:
         Reads whose rows, and writes whose row counts, differ from SQLite's.
     unanswered : int
         Operations with an unknown outcome.
+    unknown_writes : int
+        The writes among them. SQLite cannot follow the store past the first, which may have taken effect.
     order_faults : int
         Log positions that are duplicated or contradict a session's submission order.
     writes_lost : int
@@ -52,6 +54,7 @@ class CheckSummary:
     n_checked: int = 0
     answers_differ: int = 0
     unanswered: int = 0
+    unknown_writes: int = 0
     order_faults: int = 0
     writes_lost: int = 0
     n_replicas: int = 0
@@ -147,7 +150,7 @@ def _longest_increasing(positions: Sequence[int]) -> int:
 
 
 def check_answers(
-    records: Iterable[OperationRecord],
+    records: Sequence[OperationRecord],
     replay: SqliteReplay,
     plain_rows: PlainRows,
     summary: CheckSummary,
@@ -166,6 +169,11 @@ def check_answers(
         else:
             known.append((record.outcome.position, record))
     known.sort(key=lambda pair: pair[0])
+    unknown = [each for each in records if each.position is None and not is_read(each.operation)]
+    summary.unknown_writes = len(unknown)
+    if unknown:
+        certain = min(_previous_write(each, known) for each in unknown)
+        known = [(position, record) for position, record in known if position <= certain]
     passed = _passed_reads(known)
     for position, record in known:
         reads = passed.get(position, [])
@@ -181,6 +189,16 @@ def check_answers(
         if summary.n_checked % 256 == 0:
             on_checked(summary.n_checked)
     on_checked(summary.n_checked)
+
+
+def _previous_write(write: OperationRecord, known: Iterable[tuple[int, OperationRecord]]) -> int:
+    """Return the position of the last known write that its session submitted before a write, or -1."""
+    positions = (
+        position
+        for position, each in known
+        if each.agent == write.agent and each.sequence < write.sequence and not is_read(each.operation)
+    )
+    return max(positions, default=-1)
 
 
 def _passed_reads(known: Iterable[tuple[int, OperationRecord]]) -> dict[int, list[OperationRecord]]:
@@ -260,12 +278,13 @@ class ReplicaCheck:
     """Compares replicas, one at a time, with the final state of the SQLite replay.
 
     To stay independent of the store's partitioning function, it does not compute which range a row belongs
-    to. Instead, every row must appear in exactly one range, and in every replica of that range.
+    to. Instead, every row must appear in exactly one range, and in every replica of that range. After
+    a write with an unknown outcome, the first replica of each range takes the place of SQLite.
     """
 
     def __init__(self, replay: SqliteReplay, summary: CheckSummary) -> None:
         self._replay = replay
-        self._table = replay.table()
+        self._table = {} if summary.unknown_writes else replay.table()
         self._verdict = summary
         self._keys: dict[KeyRange, set[Key]] = {}  # The keys of each range's first replica.
         self._lost: set[int] = set()  # Log positions of the writes that a replica lacks.
@@ -273,6 +292,8 @@ class ReplicaCheck:
     def compare(self, replica: ReplicaRows) -> None:
         """Compare a replica's rows with SQLite's, and its keys with those of the range's first replica."""
         self._verdict.n_replicas += 1
+        if self._verdict.unknown_writes and replica.key_range not in self._keys:
+            self._table.update((_key_of(row), row) for row in replica.rows)
         keys: set[Key] = set()
         faults: set[Key] = set()
         for row in replica.rows:

@@ -174,8 +174,11 @@ class DemoReport:
     def closing(self) -> list[str]:
         """Return the summary lines that are printed last."""
         summary = self.summary
+        lost = f"{summary.writes_lost} acknowledged writes lost"
+        if summary.unknown_writes:
+            lost = f"lost writes could not be checked, because {summary.unknown_writes} have no known outcome"
         return [
-            f"{summary.writes_lost} acknowledged writes lost",
+            lost,
             f"{summary.answers_differ} answers differ",
             f"{summary.replicas_differ} of {summary.n_replicas} replicas differ",
         ]

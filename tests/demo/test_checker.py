@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.demo.checker import CheckSummary, check_answers, check_order, check_ring
+from crescando.demo.checker import (
+    CheckSummary,
+    ReplicaCheck,
+    ReplicaRows,
+    check_answers,
+    check_order,
+    check_ring,
+)
 from crescando.demo.operations import Operation, Purge, ReadTail
-from crescando.demo.record import OperationRecord, ReadResult, WriteCounts
+from crescando.demo.record import NoResult, OperationRecord, ReadResult, WriteCounts
 from crescando.demo.replay import ExpectedCounts, ExpectedRows
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
@@ -121,3 +128,29 @@ def test_ring_with_a_hole_or_an_overlap_has_faults(ranges: tuple[KeyRange, ...])
 
 def test_same_owner_named_twice_is_one_replica() -> None:
     assert ring_faults(*((STORAGES[0], half) for half in HALVES for _ in range(2))) == 2
+
+
+def test_answers_after_a_write_of_unknown_outcome_are_not_compared():
+    class Replay:
+        def execute(self, operation, position):
+            return ExpectedCounts(1, 0)
+
+    outcomes = WriteCounts(3, 2, 0), NoResult("no quorum"), WriteCounts(9, 0, 0)
+    records = [OperationRecord(0, n, WRITE, outcome, 0.001) for n, outcome in enumerate(outcomes)]
+    verdict = CheckSummary()
+    check_answers(records, Replay(), list, verdict)
+    assert (verdict.unknown_writes, verdict.n_checked, verdict.answers_differ) == (1, 1, 1)
+
+
+@pytest.mark.parametrize(("delay", "n_different"), [(5, 0), (6, 1)])
+def test_replicas_are_then_compared_with_each_other(delay, n_different):
+    class Replay:
+        def writer_of(self, key):
+            return 0
+
+    verdict = CheckSummary(unknown_writes=1)
+    check = ReplicaCheck(Replay(), verdict)
+    check.compare(ReplicaRows(STORAGES[0], HALVES[0], [("noon", "UA", 1, 5)]))
+    check.compare(ReplicaRows(STORAGES[1], HALVES[0], [("noon", "UA", 1, delay)]))
+    check.finish()
+    assert verdict.replicas_differ == n_different
