@@ -93,7 +93,8 @@ class WireCodec:
             return msgspec.msgpack.Decoder(union, ext_hook=_decode_array).decode, unpack
 
         self._decoder = decoder_of(forms)
-        self._decoders = {roles: decoder_of(kinds) for roles, kinds in self._permits.items()}
+        # Built at first use: a process needs few of them, and an embedded store none.
+        self._decoder_between = cache(lambda roles: decoder_of(self._permits[roles]))
 
     def encode(self, message: Any) -> bytes:
         """Return a message's bytes."""
@@ -113,9 +114,9 @@ class WireCodec:
         its sender. `denial` is the reason why the sender may not administer the cluster, or empty if it may;
         see `crescando.protocol.authorization`.
         """
-        decoder = self._decoders.get((sender.role, receiver.role))
-        if decoder is None:
+        if (sender.role, receiver.role) not in self._permits:
             return None
+        decoder = self._decoder_between((sender.role, receiver.role))
 
         def decode_permitted(data: bytes | memoryview) -> Any:
             try:
