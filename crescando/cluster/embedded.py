@@ -96,7 +96,7 @@ class Cluster(Administration):
         self.on_shutdown: Callable[[], object] | None = None
         require_native_threads()
         if components.uses_kernels:
-            warm_kernels()
+            warm_kernels(may_wait=True)
         # Any plug-in may raise; that must leave no thread, socket or lock behind.
         with ExitStack() as undo:
             self._directory_lock = undo.enter_context(ExitStack())

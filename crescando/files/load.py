@@ -64,9 +64,14 @@ from crescando.sql.lexer import Scanner
 from crescando.sql.tokens import TokenCursor
 from crescando.sql.type_names import read_type
 from crescando.types import NAMELESS
+from crescando.warming import hasten
+from crescando.warming.cache import FOR_LOADS
 
 LEASE_S = 600.0
 """How long the rows of a killed loader stay staged, and how long a commit may take."""
+
+_LARGE_BYTES = 32 << 20
+"""Loading a larger file takes longer than loading the compiled kernels."""
 
 _log = get_logger("crescando.files")
 
@@ -238,6 +243,8 @@ def load_file(
             dataset = Dataset(stack, name, format, encoding and codecs.lookup(encoding).name, findings)
             findings.notes["format"] = f"format: {dataset.format}"
             findings.unit = "row" if dataset.format in ("parquet", "arrow", "xlsx") else "line"
+            if dataset.size > _LARGE_BYTES:
+                hasten(FOR_LOADS)
             rows = open_input(dataset, columns, options, findings)
             loader = _Loader(store, rows, columns, on_conflict, findings, name)
             schema, outcome = loader.run(lambda: progress and progress(dataset.position, dataset.size))

@@ -37,14 +37,19 @@ _COMPILE_LIMIT_S = 3600.0
 """The compiler has a low priority, so a busy machine can delay it for a long time."""
 _POLL_S = 0.5
 
+_WAIT_S, _WAIT_POLL_S = 3.0, 0.05
+"""Loading holds the interpreter lock for about as long as this wait, which a short program cannot recoup."""
+
 _log = get_logger(__name__)
 _lock = threading.Lock()
 _thread: threading.Thread | None = None
+_urgent: tuple[str, ...] | None = None
+"""The modules to load first; None while nothing needs the kernels at once."""
 _loading = threading.RLock()
 """Held while a module is imported. A fork would copy it half imported, with its locks and numba's held."""
 
 
-def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
+def warm_kernels(*, compiles: bool = True, may_wait: bool = False) -> threading.Thread | None:
     """Start preparing the compiled kernels in the background, once per process.
 
     Parameters
@@ -52,6 +57,8 @@ def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
     compiles : bool
         Whether to compile the kernels if they are not cached. If False, the thread waits
         for another process to do so; the launcher compiles once for all its nodes.
+    may_wait : bool
+        Whether to wait three seconds before loading cached kernels, unless a later call needs them.
 
     Returns
     -------
@@ -59,11 +66,19 @@ def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
         The background thread, or None if ``CRESCANDO_KERNELS=numpy``.
     """
     global _thread
+    if not may_wait:
+        hasten()
     with _lock:
         if _thread is None and os.environ.get(VARIABLE, "") != "numpy":
             _thread = threading.Thread(target=_warm, args=(compiles,), name="crescando-warming", daemon=True)
             _thread.start()
         return _thread
+
+
+def hasten(first: tuple[str, ...] = ()) -> None:
+    """End the wait before cached kernels are loaded, and begin with the modules `first`."""
+    global _urgent
+    _urgent = first
 
 
 def compiling() -> list[str] | None:
@@ -153,6 +168,7 @@ def _command(directory: Path) -> list[str]:
 
 
 def _warm(compiles: bool) -> None:
+    load_at_s = time.monotonic() + _WAIT_S
     try:
         with _loading:
             # Otherwise a standby imports it in the scan thread, when its first rows arrive.
@@ -172,6 +188,10 @@ def _warm(compiles: bool) -> None:
             else:
                 time.sleep(_POLL_S)
                 _load_ready(directory)
+        while _urgent is None and time.monotonic() < load_at_s:
+            time.sleep(_WAIT_POLL_S)
+        for name in _urgent or ():
+            load_module(directory, f"{name}_compiled")
         load(directory)
         if gc.isenabled():
             gc.collect(1)  # Otherwise a statement would pause while numba's many objects are promoted.

@@ -48,6 +48,9 @@ FIRST = (
 LAST = "probing", "searching", "string_codes"
 """The modules that come after those, because a second process compiles them."""
 
+FOR_LOADS = "string_offsets", "strings", "string_codes", "packing", "sequential_codes"
+"""The modules that loads and transfers use."""
+
 _READY = "ready"
 _BOXING = Path(__file__).with_name("boxing.py")
 _IMPORTED = re.compile(rb"^from crescando\.engine\.kernels\.(\w+) import", re.MULTILINE)
