@@ -53,7 +53,7 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         array = pa.array(array.to_numpy(zero_copy_only=False), from_pandas=True)
     if array.null_count == len(array):
         return null_column(definition, len(array))
-    valid = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
+    valid = _validity(array)
     if is_json(definition) and types.is_nested(kind):
         array = _as_json(array, definition).cast(kind := pa.large_string())
     if form_of(definition) is UUID and types.is_large_binary(kind):
@@ -168,11 +168,26 @@ def _relocated(
     return TypeMismatchError.of_value(column.name, row, error.problem or str(error), error.sqlstate)
 
 
+def _validity(array: Any) -> Mask | None:
+    if not array.null_count:
+        return None
+    present = array.is_valid()
+    packed, stop = np.frombuffer(present.buffers()[1], np.uint8), present.offset + len(array)
+    bits = np.unpackbits(packed[present.offset // 8 : -(-stop // 8)], bitorder="little")
+    return bits[present.offset % 8 :][: len(array)].view(np.bool_)
+
+
 def _fill_nulls(pa: Any, array: Any) -> Any:
     """Return a primitive array as a NumPy array with 0 for NULL."""
-    if array.null_count:
-        array = array.fill_null(pa.scalar(0).cast(array.type))
-    return array.to_numpy(zero_copy_only=False)
+    kind = array.type
+    if pa.types.is_boolean(kind):
+        return _fill_nulls(pa, array.cast(pa.uint8())).view(np.bool_)
+    # Not `to_numpy`, which imports pandas.
+    letter = "f" if pa.types.is_floating(kind) else "i" if pa.types.is_signed_integer(kind) else "u"
+    data = memoryview(array.buffers()[1]).toreadonly()
+    values = np.frombuffer(data, f"{letter}{kind.byte_width}", len(array), array.offset * kind.byte_width)
+    valid = _validity(array)
+    return values if valid is None else np.where(valid, values, 0)
 
 
 def _mismatch(definition: ColumnDef, kind: object, fix: str) -> TypeMismatchError:
@@ -200,11 +215,23 @@ def _from_temporal(pa: Any, array: Any, definition: ColumnDef, valid: Mask | Non
 
 
 def _from_strings(array: Any, definition: ColumnDef, valid: Mask | None) -> Column:
+    import pyarrow as pa
+
     strings = _strings_of(array, definition.type.descriptor.stored is bytes)
     mask = NO_MASK if valid is None else valid
     if not _is_mostly_distinct(strings, mask):
-        codes, first_rows = kernels.selected(factorize_strings)(strings.heap, strings.offsets, mask)
-        copied = strings.take(first_rows)
+        factorize = kernels.selected(factorize_strings)
+        if (
+            factorize is factorize_strings
+        ):  # A client has no compiled kernels, and Arrow is faster than NumPy.
+            encoded = array.dictionary_encode()
+            codes, copied = (
+                _fill_nulls(pa, encoded.indices).copy(),
+                _strings_of(encoded.dictionary, strings.binary),
+            )
+        else:
+            codes, first_rows = factorize(strings.heap, strings.offsets, mask)
+            copied = strings.take(first_rows)
     elif valid is None:
         # Storage deduplicates the few repeated strings.
         codes = np.arange(len(array), dtype=np.int32)
@@ -216,7 +243,7 @@ def _from_strings(array: Any, definition: ColumnDef, valid: Mask | None) -> Colu
 
 
 def _is_mostly_distinct(strings: StringArray, valid: Mask) -> bool:
-    """Estimate from a sample whether deduplication would save less than a quarter of the strings."""
+    """Estimate from a sample whether deduplication would save less than about a third of the strings."""
     n = len(strings)
     if n <= _SAMPLE_MIN:
         return False
@@ -227,7 +254,8 @@ def _is_mostly_distinct(strings: StringArray, valid: Mask) -> bool:
     if 4 * n_present <= len(rows):
         return False
     _, first_rows = kernels.selected(factorize_strings)(sample.heap, sample.offsets, present)
-    return 4 * len(first_rows) > 3 * n_present
+    # A sample of s among d equally common strings has about s * s / (2 * d) repetitions.
+    return 2 * n * (n_present - len(first_rows)) < n_present * n_present
 
 
 def _strings_of(array: Any, binary: bool) -> StringArray:
