@@ -51,6 +51,7 @@ LOWERED = {
     "engine.scan.programs.filters": {"IMPLIED_ROWS_MIN": 2, "KEY_TESTED_ROWS_MIN": 2, "_SAMPLED_ROWS_MIN": 2},
     "engine.scan.programs.routes": {"RESTRICTED_ROWS_MIN": 2, "REFRESHED_ROWS_MAX": 8, "SCAN_COST": 10},
     "engine.scan.programs.rows": {"_RANKED_ROWS_MIN": 2},
+    "engine.scan.read.slots": {"MANY_STRINGS": 4},
     "engine.scan.programs.totals": {"PRUNED_GROUPS_MIN": 2},
     "engine.scan.programs.reuse.changes": {"_TRACED_MAX": 2},
     "engine.scan.programs.reuse.questions": {"STEP_ZONES": 1},

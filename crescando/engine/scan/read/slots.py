@@ -31,6 +31,7 @@ from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.expressions.wide_sums import POINT, digits_of
 from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.engine.kernels.query_sets import NO_MINIMUM
+from crescando.engine.kernels.strings import load_prefixes
 from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.functions import SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply
@@ -49,6 +50,9 @@ A sum of wide decimals has the places of `wide_sums` as limbs, and the complemen
 """
 
 ROW_COUNT: Field = 0, _ROWS
+
+MANY_STRINGS = 1 << 18
+"""From this size of a dictionary, ``min`` and ``max`` do not collect all distinct strings of their rows."""
 
 
 class SlotTotals:
@@ -106,8 +110,9 @@ class SlotTotals:
                 if not is_holistic(self._aggregates[index].function):  # It has counted these rows itself.
                     self._field((index, NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
                 continue
-            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
-            self._accumulators[index].add_distinct(slots[firsts], value.take(firsts))
+            owners, kept = _candidates(self._aggregates[index].function, slots, self._n_slots, value)
+            _, firsts = self._distinct.setdefault(index, Numbering()).number(owners, self._n_slots, kept)
+            self._accumulators[index].add_distinct(owners[firsts], kept.take(firsts))
 
     def _finished(self) -> list[Accumulator]:
         """Move the fields into the accumulators, and return those."""
@@ -178,6 +183,21 @@ class SlotTotals:
 def needs_values(function: str) -> bool:
     """Return whether an aggregate keeps many values of each group, and so never has fields."""
     return function == "count_distinct" or is_holistic(function)
+
+
+def _candidates(function: str, slots: I64, n_slots: int, value: Value) -> tuple[I64, Value]:
+    """Omit the rows whose first bytes show that they are not their slot's least or greatest string."""
+    if function not in ("min", "max") or value.type is not DataType.STRING or value.error is not None:
+        return slots, value
+    if len(value.get_dictionary()) < MANY_STRINGS or 2 * n_slots > len(slots):
+        return slots, value
+    if value.valid is not None:
+        slots, value = slots[value.valid], value.take(value.valid.nonzero()[0])
+    prefixes = load_prefixes(*value.get_dictionary().slices(value.data))
+    keys, best = prefixes if function == "max" else ~prefixes, np.zeros(n_slots, np.uint64)
+    np.maximum.at(best, slots, keys)
+    rows = (keys == best[slots]).nonzero()[0]
+    return slots[rows], value.take(rows)
 
 
 def _takes_distinct(aggregate: Aggregate) -> bool:
