@@ -34,7 +34,7 @@ _WORD = (1 << 64) - 1
 
 
 def hash_key(words: Sequence[Any]) -> Any:
-    """Return the 24-bit hash of one key given as integers, or of many given as uint64 arrays."""
+    """Return the 24-bit hash of one key given as integers."""
     state = 0
     for word in words:
         state = (state ^ word) * _FACTOR & _WORD
@@ -43,9 +43,15 @@ def hash_key(words: Sequence[Any]) -> Any:
 
 
 def hash_keys(words: Sequence[I64]) -> I64:
-    """Return the hashes of keys given as one array of order keys or codes per column."""
-    hashes: I64 = hash_key([word.view(np.uint64) for word in words]).view(np.int64)
-    return hashes
+    """Return `hash_key` of keys given as one array of order keys or codes per column."""
+    state, factor = np.zeros(len(words[0]), np.uint64), np.uint64(_FACTOR)
+    for word in words:
+        state ^= word.view(np.uint64)
+        state *= factor
+        state ^= state >> 32
+    state *= factor
+    state >>= 40
+    return state.view(np.int64)
 
 
 class Locator:
@@ -121,15 +127,19 @@ class Locator:
 
     def _build(self, segment: SegmentData, hashes: Any) -> None:
         bits = min(max(len(hashes).bit_length() - 5, 0), 16)
-        buckets = (hashes >> (24 - bits)).astype(np.uint16)
-        rows = np.argsort(buckets, kind="stable")
-        if segment.alive is not None:
-            rows = rows[segment.alive[rows]]
-            buckets = buckets[rows]
         self._bucket_shift, self._run_shift = 24 - bits, max((len(hashes) - 1).bit_length() - RUN_BITS, 0)
-        self._starts = np.append(0, np.bincount(buckets, minlength=1 << bits).cumsum()).astype(np.int32)
-        self._fingerprints = hashes.astype(np.uint8)[rows].tobytes()
-        self._runs = (rows >> self._run_shift).astype(np.uint16)
+        # Sorting each hash together with its run avoids random accesses.
+        pairs = np.empty((len(hashes), 2), np.int32)
+        pairs[:, 0], pairs[:, 1] = np.arange(len(hashes), dtype=np.int32) >> self._run_shift, hashes
+        entries = pairs.view(np.int64).ravel()
+        if segment.alive is not None:
+            entries = entries[segment.live_rows()]
+        entries.sort()
+        self._starts = entries.searchsorted(np.arange((1 << bits) + 1) << 32 + self._bucket_shift).astype(
+            np.int32
+        )
+        self._fingerprints = entries.view(np.int32)[1::2].astype(np.uint8).tobytes()
+        self._runs = entries.astype(np.uint16)
         self._n_dead = segment.n_dead
         self._tail, self._slots, self._n_built = np.zeros(0, np.uint16), _NO_SLOTS, len(hashes)
 
