@@ -28,7 +28,7 @@ from crescando.routing.rubberband.changes import begin_change
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Replace, ShareReferences, Transformation
 from crescando.routing.rubberband.messages import Reconfigure
-from crescando.routing.rubberband.planner import make_plan
+from crescando.routing.rubberband.planner import make_plan, spread_copies
 from crescando.routing.rubberband.zones import describe
 from crescando.types import KeyRange, ProcessId
 
@@ -160,7 +160,8 @@ def plan_change(config: Rubberband, transformation: Transformation) -> Reconfigu
                 load=_send_load(config),
                 steps_max=STEPS_MAX,
             )
-            change = Reconfigure(transformation, plan.copies, config.layout)
+            copies = spread_copies(plan, failed | excluded, _send_load(config)) if failed else plan.copies
+            change = Reconfigure(transformation, copies, config.layout)
             begin_change(change, PLACEHOLDER_ID, config.ring, config.changes, config.membership)
         except (SpecError, Refusal):
             continue

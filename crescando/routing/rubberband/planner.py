@@ -13,6 +13,7 @@ far is returned. `healing` and the administration commands call `make_plan`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import combinations
@@ -95,6 +96,30 @@ def make_plan(
         if process not in failed and (lost := diff.lost(process))
     )
     return TransferPlan(ring, diff.after, copies, deletes, search.risk, search.is_complete)
+
+
+def spread_copies(
+    plan: TransferPlan, excluded: frozenset[ProcessId], load: Mapping[ProcessId, int]
+) -> tuple[Copy, ...]:
+    """Divide a plan's transfers evenly among all owners that are not `excluded`.
+
+    A repair does so, since the time that it takes is a greater risk than the failure of another sender.
+    """
+    diff, sent = RingDiff(plan.before, plan.after), Counter(load)
+    senders = [process for process in sorted(plan.before.processes) if process not in excluded]
+    widest_first = sorted(enumerate(diff.subranges), key=lambda each: -_width(each[1]))
+    assigned: Counter[tuple[ProcessId, ProcessId]] = Counter()
+    for copy in plan.copies:
+        wanted = diff.subranges_of(copy.scope)
+        for index, subrange in widest_first:
+            if wanted >> index & 1:
+                owners = [each for each in senders if diff.owned_before(each) >> index & 1]
+                sender = min(owners, key=lambda each: (sent[each], each != copy.sender))
+                sent[sender] += _width(subrange)
+                assigned[copy.receiver, sender] |= 1 << index
+    return tuple(
+        Copy(sender, receiver, diff.scope(mask)) for (receiver, sender), mask in sorted(assigned.items())
+    )
 
 
 def _width(key_range: KeyRange) -> int:

@@ -19,8 +19,9 @@ from crescando.routing.rubberband.keyspace import (
     Transformation,
     transformed,
 )
-from crescando.routing.rubberband.planner import TransferPlan, make_plan
-from crescando.routing.rubberband.ring import Ring
+from crescando.routing.rubberband.planner import TransferPlan, make_plan, spread_copies
+from crescando.routing.rubberband.ring import Ring, spread_ids
+from crescando.scopes import merged
 from crescando.types import RING_MAX, KeyRange, ProcessId
 from tests.routing.worlds import storage
 from tests.scale import quick_cases, scaled
@@ -298,3 +299,12 @@ def test_nobody_silent_has_a_part_in_any_plan(seed: int) -> None:
     assert not parties & (failed | silent)
     gained = RingDiff(ring, plan.after)
     assert not any(gained.gained(process) for process in silent)
+
+
+@pytest.mark.parametrize(("excluded", "senders"), [({C}, {A, B}), ({A, C}, {B})])
+def test_a_repair_copies_from_every_responding_replica(excluded, senders):
+    plan = make_plan(Ring(spread_ids(3), (A, B, C), 3), Replace(C, D), failed=frozenset({C}))
+    (only,) = plan.copies
+    copies = spread_copies(plan, frozenset(excluded), {})
+    assert {each.sender for each in copies} == senders
+    assert merged(key_range for each in copies for key_range in each.scope) == merged(only.scope)
