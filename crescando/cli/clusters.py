@@ -17,7 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import chdir, contextmanager
+from contextlib import chdir, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -408,13 +408,15 @@ def connected(file: ClusterFile, folder: Path, **options: Any) -> Iterator[Store
 
 def _status(args: argparse.Namespace) -> int:
     from crescando.nodes.credentials import observer_credentials
+    from crescando.nodes.discovery import Connections
     from crescando.nodes.launch.rolling import wait_for
     from crescando.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
     credentials = observer_credentials(folder / file.certificates)
     if args.wait is not None:
-        health, reason = wait_for(lambda: fetch_health(file, credentials), args.wait)
+        with closing(Connections()) as connections:
+            health, reason = wait_for(lambda: fetch_health(file, credentials, connections), args.wait)
         print(json.dumps(health.to_json()) if args.json else health)
         if reason:
             print(f"crescando: not ready after {args.wait:g} s: {reason}", file=sys.stderr)

@@ -9,6 +9,7 @@ import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
@@ -35,7 +36,7 @@ from crescando.transport.credentials import FileCredentials
 from crescando.types import ProcessId
 
 if TYPE_CHECKING:
-    from crescando.nodes.clusterfile import ClusterFile
+    from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 
 T = TypeVar("T")
 
@@ -128,13 +129,58 @@ class NodeClient:
                 return None
 
 
-def survey(file: ClusterFile, credentials: FileCredentials) -> Survey:
+class Connections:
+    """Blocking access to nodes. It keeps its connections, so that polling needs no further TLS handshakes."""
+
+    def __init__(self) -> None:
+        self._loop = LoopThread("crescando-asking", new_event_loop())
+        self._clients: dict[tuple[NodeEntry, ...], tuple[NodeClient, NetworkTransport]] = {}
+
+    def run(
+        self,
+        file: ClusterFile,
+        credentials: FileCredentials,
+        work: Callable[[NodeClient, NetworkTransport], Awaitable[T]],
+    ) -> T:
+        """Run a coroutine that sends requests to the nodes of a cluster file, and return its result."""
+
+        async def run() -> T:
+            if file.entries not in self._clients:
+                self._clients[file.entries] = self._new_client(file, credentials)
+            return await work(*self._clients[file.entries])
+
+        return asyncio.run_coroutine_threadsafe(run(), self._loop.loop).result()
+
+    def _new_client(
+        self, file: ClusterFile, credentials: FileCredentials
+    ) -> tuple[NodeClient, NetworkTransport]:
+        client = min(
+            credentials.certificate.identities, key=lambda each: (each.role != "client", each.role != NODE)
+        )
+        me = ProcessId(client.role, client.node, 1 + random.SystemRandom().getrandbits(52))
+        book, loop = AddressBook(addresses_of(file.entries)), self._loop
+        transport = make_client_transport(file.spec.transport, loop.loop, book.locate, file.name, credentials)
+        rpc = NodeClient(DiscoveryClient(me), transport, loop)
+        rpc.start()
+        return rpc, transport
+
+    def close(self) -> None:
+        """Close the connections."""
+        try:
+            for rpc, transport in self._clients.values():
+                self._loop.call(rpc.stop)
+                self._loop.call(transport.close)
+        finally:
+            self._loop.stop(1.0)
+
+
+def survey(file: ClusterFile, credentials: FileCredentials, connections: Connections | None = None) -> Survey:
     """Query the nodes of a cluster file, and then those that the roster has elsewhere or in addition."""
-    results = dict(describe_all(file, credentials, [entry.node for entry in file.entries]))
+    results = dict(describe_all(file, credentials, [entry.node for entry in file.entries], connections))
     roster = _newest_roster(results.values())
     current, entries = file.updated(roster), []
     others = [entry.node for entry in current.entries if entry not in file.entries]
-    found = describe_all(current, credentials, others) if others else {}
+    found = describe_all(current, credentials, others, connections) if others else {}
     for entry in current.entries:
         first = results.get(entry.node)
         # A node that waits to join at a new address is only in the file.
@@ -158,7 +204,10 @@ def _newest_roster(results: Iterable[NodeReply | str]) -> Roster | None:
 
 
 def describe_all(
-    file: ClusterFile, credentials: FileCredentials, nodes: Iterable[str]
+    file: ClusterFile,
+    credentials: FileCredentials,
+    nodes: Iterable[str],
+    connections: Connections | None = None,
 ) -> Mapping[str, NodeReply | str]:
     """Query the named nodes concurrently; return each one's state, or why it did not reply."""
 
@@ -182,11 +231,14 @@ def describe_all(
             )
             if not done:
                 break
-        for task in tasks.values():
+        for node, task in tasks.items():
             task.cancel()
+            if not isinstance(results.get(node), NodeReply):
+                rpc.disconnect(node_of(node))
         return {node: results.get(node, "no response") for node in tasks}
 
-    return as_client(file, credentials, query_all)
+    run = as_client if connections is None else connections.run
+    return run(file, credentials, query_all)
 
 
 def command_consensus(file: ClusterFile, credentials: FileCredentials, words: tuple[str, ...]) -> str:
@@ -210,25 +262,6 @@ def as_client(
     credentials: FileCredentials,
     work: Callable[[NodeClient, NetworkTransport], Awaitable[T]],
 ) -> T:
-    """Run a coroutine that sends requests to the nodes of a cluster file, and return its result."""
-    loop = LoopThread("crescando-asking", new_event_loop())
-    client = min(
-        credentials.certificate.identities, key=lambda each: (each.role != "client", each.role != NODE)
-    )
-    me = ProcessId(client.role, client.node, 1 + random.SystemRandom().getrandbits(52))
-    book = AddressBook(addresses_of(file.entries))
-
-    async def run() -> T:
-        transport = make_client_transport(file.spec.transport, loop.loop, book.locate, file.name, credentials)
-        rpc = NodeClient(DiscoveryClient(me), transport, loop)
-        rpc.start()
-        try:
-            return await work(rpc, transport)
-        finally:
-            rpc.stop()
-            transport.close()
-
-    try:
-        return asyncio.run_coroutine_threadsafe(run(), loop.loop).result()
-    finally:
-        loop.stop(1.0)
+    """Like `Connections.run`, on connections of its own."""
+    with closing(Connections()) as connections:
+        return connections.run(file, credentials, work)

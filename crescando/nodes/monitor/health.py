@@ -15,7 +15,7 @@ from crescando.administration.status import changes_of, describe_data, healing_o
 from crescando.durability.set_aside import HINT, describe_set_aside
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-from crescando.nodes.discovery import NodeReply, survey
+from crescando.nodes.discovery import Connections, NodeReply, survey
 from crescando.nodes.monitor.problems import Diagnosis, Problem
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
@@ -174,9 +174,11 @@ class Health:
         return ", ".join([f"not ready ({readiness})" if readiness else "ready", *details])
 
 
-def fetch_health(file: ClusterFile, credentials: FileCredentials) -> Health:
+def fetch_health(
+    file: ClusterFile, credentials: FileCredentials, connections: Connections | None = None
+) -> Health:
     """Query every node of a cluster and assess the replies."""
-    found = survey(file, credentials)
+    found = survey(file, credentials, connections)
     file, results = found.file, found.results
     config = _newest_config(results)
     retired = set(() if config is None else config.retired)
