@@ -116,6 +116,8 @@ def run_node(
 
     obstacle = ""
     try:
+        if node.me.role == "storage":
+            tune_interpreter()  # Otherwise recovery keeps waiting for the thread that loads the kernels.
         node.start()
         if node.wait_ready(ready_s, ends_wait):
             tune_interpreter()
