@@ -11,6 +11,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from importlib import import_module
 from importlib.machinery import PathFinder
 from typing import TYPE_CHECKING, Any
@@ -19,6 +21,7 @@ from crescando import errors
 from crescando._moved import old_names
 
 if TYPE_CHECKING:
+    from crescando.backups.backup import backup, restore
     from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
     from crescando.client import agg
     from crescando.client.bulk.load import Load, StagedPart
@@ -42,7 +45,6 @@ if TYPE_CHECKING:
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
     from crescando.datatypes.intervals import Interval
-    from crescando.durability.backup import backup, restore
     from crescando.expressions import functions
     from crescando.expressions.binder.arguments import expr
     from crescando.expressions.expression import Expr, col, lit, param
@@ -146,7 +148,7 @@ _EXPORTS = {
     "cluster.embedded": "open",
     "cluster.remote": "connect connect_async",
     "datatypes.intervals": "Interval",
-    "durability.backup": "backup restore",
+    "backups.backup": "backup restore",
     "expressions.binder.arguments": "expr",
     "expressions.expression": "Expr col lit param",
     "files": "export_file load_file",
@@ -166,12 +168,26 @@ _HOMES = {name: module for module, names in _EXPORTS.items() for name in names.s
 _MODULES = {"agg": "client.agg", "functions": "expressions.functions"}
 
 
+def _import(module: str) -> Any:
+    """Import a module without garbage collections, which would take a fifth of the time and free nothing."""
+    was_enabled, is_new = gc.isenabled(), f"{__name__}.{module}" not in sys.modules
+    try:
+        gc.disable()
+        return import_module(f"{__name__}.{module}")
+    finally:
+        if is_new and not gc.get_freeze_count():  # Move the new objects to the oldest generation unexamined.
+            gc.freeze()
+            gc.unfreeze()
+        if was_enabled:
+            gc.enable()
+
+
 def __getattr__(name: str) -> Any:
     if not name.startswith("_"):
         # Programs may reach the modules behind a store as attributes, without importing them.
-        import_module(f"{__name__}.session.store")
+        _import("session.store")
     if name in _HOMES:
-        found = getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+        found = getattr(_import(_HOMES[name]), name)
     elif name in _MODULES:
         found = import_module(f"{__name__}.{_MODULES[name]}")
     elif name.isidentifier() and not name.startswith("_") and PathFinder.find_spec(name, __path__):

@@ -90,6 +90,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "constraints": ("catalog.constraints",),
     "demo.story": ("demo.runner",),
     "demo.verbs": ("demo.statements",),
+    "durability.backup": ("backups.backup",),
     "engine.aggregate": ("engine.expressions.aggregate",),
     "engine.arithmetic": ("engine.expressions.arithmetic",),
     "engine.calls": ("engine.decoding",),
@@ -120,7 +121,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.pages": ("engine.columns.pages",),
     "engine.part": ("engine.scan.task",),
     "engine.partition": ("engine.statement.partition",),
-    "engine.pieces": ("engine.scan.bulk.range_snapshot",),
+    "engine.pieces": ("engine.scan.bulk.range_snapshot", "engine.scan.bulk.intake"),
     "engine.pinned": ("engine.scan.bulk.pinned", "engine.scan.pins", "engine.pinned_reads"),
     "engine.ranges": ("engine.statement.ranges",),
     "engine.records": ("engine.load_state",),
@@ -256,9 +257,7 @@ RENAMED: dict[str, str] = {
     "engine.kv.table": "identity=hashable_key rank=sort_key",
     "engine.plan": "Computed=ComputedPath",
     "engine.scalar.operators": "number=exact_number order=compare",
-    "engine.scan.bulk.range_snapshot": (
-        "take_in=load_chunk ScanRangeSnapshot.piece=chunk ScanRangeSnapshot.n_pieces=n_chunks"
-    ),
+    "engine.scan.bulk.range_snapshot": (" ScanRangeSnapshot.piece=chunk ScanRangeSnapshot.n_pieces=n_chunks"),
     "engine.scan.cycle": "PART_LOOKS_MIN=TASK_COST_MIN",
     "engine.scan.match.group": "Group=ShapeGroup cover=coverage_of",
     "engine.scan.match.index": "expand=expand_ranges",

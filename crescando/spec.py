@@ -69,9 +69,10 @@ class Durability:
     sync : str
         ``fsync``: acknowledged writes survive a power failure. ``os``: they survive a crash of the process.
     checkpoint_bytes : int
-        A checkpoint begins when the log exceeds both this size and that of the last checkpoint.
+        A checkpoint begins when the log exceeds both this size and what the last checkpoint rewrote.
     checkpoint_s : float
         A checkpoint also begins when the logged writes took this long to execute, which bounds replay time.
+        If checkpoints have little to write, one begins after as little as a thirtieth of it.
     """
 
     sync: str = "fsync"

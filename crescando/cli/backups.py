@@ -1,6 +1,6 @@
 """The ``backup``, ``restore`` and ``recover`` commands.
 
-The first two copy all tables between a directory and a cluster or embedded store (`durability.backup`).
+The first two copy all tables between a directory and a cluster or embedded store (`backups.backup`).
 ``recover`` rebuilds a cluster without a data directory from the memory of its storage nodes after it has lost
 its router majority (`nodes.recovery.coordinator`), and exits with status 1 if rows were lost.
 """
@@ -79,7 +79,7 @@ def _run(args: argparse.Namespace) -> int:
     if is_backup and args.db is not None and not Path(args.db).is_dir():
         raise SpecError(f"--db {args.db} is not a directory; specify the data directory of a store")
     if not is_backup:
-        from crescando.durability.backup import open_backup
+        from crescando.backups.backup import open_backup
 
         open_backup(args.directory)  # Validate before --db creates a store.
     with connected(*find_file(args.file)) if args.db is None else open_directory(args.db) as store:

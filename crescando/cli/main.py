@@ -7,6 +7,7 @@ is fast. ``demo``, defined here, compares ad hoc queries with SQLite and then ru
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import sys
 from collections.abc import Sequence
@@ -50,6 +51,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         ``docs/reference/cli.md`` lists the others.
     """
     args = _parser().parse_args(arguments)
+    if arguments is None:  # A program that calls this function configures its own logging.
+        _print_progress()
     try:
         status: int = args.run(args)
         sys.stdout.flush()
@@ -64,6 +67,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 2
     except KeyboardInterrupt:
         return 130
+
+
+def _print_progress() -> None:
+    """Show the progress of a long opening, backup or restore on standard error."""
+    logger = logging.getLogger("crescando.progress")
+    logger.setLevel(logging.INFO)
+    logger.addHandler(logging.StreamHandler())
+    logger.propagate = False
 
 
 def _parser() -> argparse.ArgumentParser:

@@ -16,7 +16,6 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando._logs import get_logger
-from crescando.durability.checkpoint import MANIFEST, read_manifest
 from crescando.durability.disk import TEMP_SUFFIX, Disk, ReadableDisk, damaged
 from crescando.durability.format import MARKER as MARKER
 from crescando.durability.format import VERSION, Marker
@@ -24,6 +23,7 @@ from crescando.durability.journal import DiskJournal
 from crescando.durability.local_disk import LocalDisk, LocalSource
 from crescando.durability.lock import LOCK, DirectoryLock
 from crescando.durability.log import segment_path, segments
+from crescando.durability.manifest import MANIFEST, read_manifest
 from crescando.durability.recovery import Recovery, generation_path
 from crescando.durability.set_aside import (
     HINT,
@@ -36,6 +36,7 @@ from crescando.durability.set_aside import (
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.routing.store import StoreConfig
+from crescando.runtime.scan_threads import ScanThreads
 from crescando.spec import Durability
 from crescando.types import ProcessId
 
@@ -45,6 +46,9 @@ _OTHER_KIND = {
     "backup": "is a backup; restore it into a store",
     SET_ASIDE: "holds files that were set aside; open a copy of it as an embedded store",
 }
+
+_CLOSE_S = 10.0
+"""How long closing waits for the disk's thread, which can no longer change anything."""
 
 _IGNORED = {LOCK, MARKER + TEMP_SUFFIX, "lost+found", ".DS_Store"}
 
@@ -99,7 +103,9 @@ def locked(path: str | os.PathLike[str]) -> Iterator[LocalDisk]:
     with ExitStack() as stack:
         lock = DirectoryLock(root)
         stack.callback(lock.release)
-        disk = stack.enter_context(closing(LocalDisk(lock)))
+        thread = ScanThreads(1, "crescando-disk")
+        stack.callback(thread.close, _CLOSE_S)
+        disk = stack.enter_context(closing(LocalDisk(lock, thread)))
         owner = os.getpid()
         try:
             yield disk
@@ -153,20 +159,17 @@ class DataDirectory:
         self, me: ProcessId, config: StoreConfig, recovery: Recovery, make_engine: Callable[[], Engine]
     ) -> tuple[Engine, DiskJournal]:
         """Recover an initial storage process's rows and write its first checkpoint."""
-        engine, reusable = make_engine(), None
+        engine = make_engine()
         if recovery.state.routing is None:
             reusable = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
         else:
-            recovery.restore_tables(
+            reusable = recovery.restore_tables(
                 me, {x.id for x in config.tables if config.stores(me, x.id)}, engine, make_engine
             )
         journal = self.journal(me)
-        local = (
-            (reusable.folder, reusable.manifest)
-            if reusable is not None and reusable.source is self.disk
-            else None
-        )
-        journal.initialize(config, recovery.position, engine, local)
+        local = reusable if reusable is not None and reusable.checkpoint.source is self.disk else None
+        for _ in journal.initialize(config, recovery.position, engine, local):
+            recovery.progress.update("writing the rows that have changed")
         return engine, journal
 
     def journal(self, me: ProcessId) -> DiskJournal:

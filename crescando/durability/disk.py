@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator, Sequence
 from typing import Protocol
 
+from crescando._threads import Future
 from crescando.errors import DiskError
 
 
@@ -20,8 +22,8 @@ class ReadableDisk(Protocol):
         """Return the sorted entries of a directory; none if it does not exist."""
         ...
 
-    def read(self, path: str) -> bytes:
-        """Return the content of a file."""
+    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
+        """Return the content of a file, or at most `size` bytes of it."""
         ...
 
 
@@ -36,8 +38,8 @@ class Disk(ReadableDisk, Protocol):
         """Append to an existing file; with `sync`, the whole file is durable on return."""
         ...
 
-    def link(self, source: str, target: str) -> None:
-        """Make an immutable file available under a second name."""
+    def link(self, source: str, target: str, names: Sequence[str]) -> None:
+        """Make some immutable files of one directory available in another."""
         ...
 
     def move(self, source: str, target: str) -> None:
@@ -46,6 +48,10 @@ class Disk(ReadableDisk, Protocol):
 
     def remove(self, path: str) -> None:
         """Remove a file or a directory tree, if it exists."""
+        ...
+
+    def offload(self, steps: Iterator[None]) -> Future[None] | None:
+        """Run steps in the disk's thread, after any earlier ones. Return None if it has no thread."""
         ...
 
 
@@ -77,8 +83,9 @@ class MemoryDisk:
     def append(self, path: str, data: bytes | bytearray, *, sync: bool) -> None:
         self._files[path] += data
 
-    def link(self, source: str, target: str) -> None:
-        self._files[target] = self._files[source]
+    def link(self, source: str, target: str, names: Sequence[str]) -> None:
+        for name in names:
+            self._files[f"{target}/{name}"] = self._files[f"{source}/{name}"]
 
     def move(self, source: str, target: str) -> None:
         for name in [name for name in self._files if name.startswith(f"{source}/")]:
@@ -86,6 +93,9 @@ class MemoryDisk:
 
     def remove(self, path: str) -> None:
         self._files = {x: data for x, data in self._files.items() if not f"{x}/".startswith(f"{path}/")}
+
+    def offload(self, steps: Iterator[None]) -> None:
+        return None
 
 
 def unwritable(path: str, error: OSError) -> DiskError:

@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from crescando.durability import format as stored
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import StringArray, shrink_offsets
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.functions import EAGER_COALESCE
 from crescando.engine.statement.load_steps import (
     Abort,
@@ -208,7 +209,7 @@ def replayed(record: stored.Record, after: int = -1) -> Iterator[Replayed]:
             parameters = constants or tuple(map(_column, entry.rows))
             yield Operation(at, REPLAYER, at, shapes[entry.statement], parameters, (), entry.step)
         elif isinstance(entry, stored.Chunk):
-            rows = tuple(map(_column, entry.rows))
+            rows = EncodedRows.from_bytes(entry.encoded) if entry.encoded else tuple(map(_column, entry.rows))
             yield LoadStep(
                 at, REPLAYER, -1, (), Stage(entry.load, entry.partition, entry.attempt, entry.chunk, rows)
             )

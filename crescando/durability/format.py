@@ -12,6 +12,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from crescando.segment_format import Layout as SegmentLayout
+
 VERSION = 8
 
 MARKER = "store.json"
@@ -333,7 +335,7 @@ class Write(Struct, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class Chunk(Struct, frozen=True, array_like=True, tag=2):
-    """Rows staged by a bulk load."""
+    """Rows staged by a bulk load: a `segment_format.Chunk` or, before format 8, `rows`."""
 
     position: int
     load: str
@@ -341,6 +343,7 @@ class Chunk(Struct, frozen=True, array_like=True, tag=2):
     attempt: int
     chunk: int
     rows: tuple[Values, ...]
+    encoded: bytes = b""
 
 
 class LoadEvent(Struct, frozen=True, omit_defaults=True):
@@ -381,7 +384,7 @@ Entry = Write | Chunk | Change | CounterChange
 
 
 class Progress(Struct, frozen=True, array_like=True):
-    """States that a log has its writes up to `position`, and all chunks of the open `complete_loads`."""
+    """States that a log has its writes up to `position`, and the disk all chunks of `complete_loads`."""
 
     position: int
     complete_loads: tuple[str, ...]
@@ -404,7 +407,7 @@ class OpenLoad(Struct, frozen=True):
 
 
 class File(Struct, frozen=True):
-    """A Parquet file of a checkpoint; `load` is empty unless its rows are staged."""
+    """A Parquet file of a backup or an older checkpoint; `load` is empty unless its rows are staged."""
 
     name: str
     table: int
@@ -413,6 +416,35 @@ class File(Struct, frozen=True):
     rows: int
     size: int
     crc32: int
+
+
+class Extent(Struct, frozen=True, array_like=True, gc=False):
+    """Consecutive bytes of a numbered file; see `row_files`."""
+
+    file: int
+    offset: int
+    size: int
+    crc32: int
+
+
+Extents = tuple[Extent, ...]
+"""The parts of one buffer, in order."""
+
+
+class TableRows(Struct, frozen=True):
+    """All visible and staged rows of a table. Its dictionaries have no string twice."""
+
+    table: int
+    layout: SegmentLayout
+    buffers: tuple[Extents, ...]
+
+
+class ChunkRows(Struct, frozen=True, array_like=True):
+    """A `segment_format.Chunk` with ring positions; `load` is empty unless its rows are staged."""
+
+    table: int
+    load: str
+    extents: Extents
 
 
 class Manifest(Struct, frozen=True):
@@ -426,3 +458,7 @@ class Manifest(Struct, frozen=True):
     files: tuple[File, ...] = ()
     complete_loads: tuple[str, ...] | None = None
     """As in `Progress`; None if the writer does not log that."""
+    tables: tuple[TableRows, ...] = ()
+    chunks: tuple[ChunkRows, ...] = ()
+    file_sizes: dict[int, int] = {}
+    """Of the files to which those two refer, by number."""

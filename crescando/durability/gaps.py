@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from crescando.durability.format import LoadEvent
 from crescando.durability.stored_replica import StoredReplica
 
 
@@ -37,8 +38,7 @@ def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | No
             return Gap(f"{end}, before a gap in another log ({other.damage})", folder)
         if replica.logs_progress and other.logs_progress:
             return Gap(f"{end}, but {other.first_segment} continues only from {other.horizon}", folder)
-    # Under a routing plug-in, a load concerns only the holders of its table.
-    if replica.logs_progress and replica.state.routing is None and may_lack_chunks(replica, found):
+    if replica.logs_progress and may_lack_chunks(replica, found):
         return Gap(f"{end}, before the last rows of a committed load")
     return None
 
@@ -46,9 +46,19 @@ def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | No
 def may_lack_chunks(replica: StoredReplica, found: Sequence[StoredReplica]) -> bool:
     """Return whether a load commits after the end of a replica's log, in which it is not complete."""
     return any(
-        position > replica.position and load not in replica.complete_loads
+        position > replica.position
+        and event.load not in replica.complete_loads
+        and _concerns(event, replica, other)
         for other in found
-        for load, position in other.commits.items()
+        for event, position in other.commits.items()
+    )
+
+
+def _concerns(commit: LoadEvent, replica: StoredReplica, witness: StoredReplica) -> bool:
+    """Under a routing plug-in, a load concerns only the holders of the table with which its job begins."""
+    return witness.state.routing is None or any(
+        commit.job.startswith(f"{table}/") and replica.name in names
+        for table, names in witness.state.holders.items()
     )
 
 

@@ -2,25 +2,30 @@
 
 A cycle's writes are logged after they execute and before any result leaves the process. An operation
 that stops the engine is therefore never replayed. A checkpoint is due when the log is too large or too slow
-to replay (`spec.Durability`); it is written from a snapshot, in steps between the cycles of operations.
+to replay (`spec.Durability`); the disk's thread writes it from a snapshot.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
-from functools import cache
+from functools import lru_cache, partial
+from math import inf
 from operator import attrgetter
 
 from msgspec.structs import replace
 
+from crescando._threads import Future
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, state_of, table_of, with_counters
-from crescando.durability.checkpoint import MANIFEST, CheckpointWriter, checkpoint_path, write_manifest
+from crescando.durability.checkpoint import CheckpointWriter, Offload, Steps
 from crescando.durability.disk import Disk
 from crescando.durability.entries import event_of, statement_of, values_of
 from crescando.durability.log import LogWriter, segment_path, segments
-from crescando.engine.base import Engine, Image, Results
+from crescando.durability.manifest import MANIFEST
+from crescando.durability.recovery import Reusable
+from crescando.durability.staged_loads import StagedLoads
+from crescando.engine.base import Engine, Results, is_segment_engine
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
 from crescando.engine.statement.operations import Entry, singles
 from crescando.engine.statement.shape import Operation, Shape
@@ -43,14 +48,23 @@ from crescando.types import ProcessId, Scope
 STATEMENTS_MAX = 256
 """The number of shapes whose logged form is cached."""
 
-FILE_STEP_BYTES = 2 << 20
-"""A checkpoint's file ends at about this size, since operations wait while it is written or removed."""
+LOGGED_LOAD_BYTES = 8 << 20
+"""A load is logged up to this size, or to the cost of a checkpoint; see `staged_loads`."""
 
-CHECKPOINT_PACE = 2
-"""A checkpoint advances by at least this multiple of the logged bytes, so it finishes under any load."""
+BACKLOG_BYTES = 256 << 20
+"""Loads must wait while this much of their rows waits for the next checkpoint to begin."""
+
+BUFFER_COST_BYTES = 4 << 10
+"""Listing a buffer in a manifest costs about as much as writing this many bytes."""
+
+REWRITE_BYTES_PER_S = 32 << 20
+"""A second of replay justifies a checkpoint of this cost."""
+
+CHEAP_SHARE = 1 / 30
+"""The share of ``checkpoint_s`` after which a checkpoint without any cost is due."""
 
 _POSITION = attrgetter("position")
-_status = cache(JournalStatus)
+_status = lru_cache(maxsize=64)(JournalStatus)
 
 
 class DiskJournal:
@@ -63,7 +77,7 @@ class DiskJournal:
         self._me = me
         self._settings = settings
         self._log = LogWriter(disk, self._folder)
-        self._manifest: stored.Manifest | None = None
+        self._writer = CheckpointWriter(disk, self._folder)
         self._state = stored.State()
         self._schemas: tuple[TableSchema, ...] = ()  # The catalog's tables, from which `_state` was made.
         self._keeps: Scope = ()  # The ranges whose writes this process receives.
@@ -74,46 +88,54 @@ class DiskJournal:
         self._shapes: dict[int, tuple[int, Shape]] = {}  # Index in `_record`, by ``id(shape)``.
         self._statements: dict[int, tuple[Shape, stored.Statement]] = {}
         """The logged form of recent shapes by id. Each shape is kept, so that its id is not reused."""
-        self._logged_bytes = self._checkpoint_bytes = 0
-        self._staged_bytes: Counter[str] = Counter()
-        """The part of `_logged_bytes` that belongs to each open load."""
+        self._logged_bytes = 0
+        self._loads = StagedLoads()
+        self._is_incremental = False
         self._replay_s = 0.0  # Execution time of the writes logged since the last checkpoint began.
-        self._steps: Iterator[None] | None = None  # The rest of the checkpoint or trim in progress.
-        self._written_bytes: int | None = None  # The rows that a checkpoint has taken, while more remain.
+        self._steps: Steps | None = None  # The rest of the checkpoint or trim in progress.
+        self._offloaded: Future[None] | None = None
+        self._set_thresholds()
 
     def initialize(
-        self, config: StoreConfig, position: int, engine: Engine, reusable: tuple[str, stored.Manifest] | None
-    ) -> None:
-        """Write a generation's first checkpoint, or link `reusable`, a local one with the same rows."""
+        self, config: StoreConfig, position: int, engine: Engine, reusable: Reusable | None
+    ) -> Steps:
+        """Write a generation's first checkpoint, which links the files of a `reusable` one on this disk."""
         self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
         self._schemas = config.tables
-        if reusable is None:
-            for _ in self._begin_checkpoint(engine, self._keeps):
-                pass
-            return
-        folder, old = reusable
-        source, target = checkpoint_path(folder, old.number), checkpoint_path(self._folder, 1)
-        for file in old.files:
-            self._disk.link(f"{source}/{file.name}", f"{target}/{file.name}")
-        manifest = replace(old, number=1, position=position, state=self._state, complete_loads=())
-        write_manifest(self._disk, self._folder, manifest)
-        self._completed(manifest)
+        if reusable is not None:
+            old = reusable.checkpoint.manifest
+            self._writer.files.inherit(
+                reusable.checkpoint.folder, old.file_sizes, reusable.checkpoint.extents
+            )
+            if reusable.is_exact and old.chunks and not is_segment_engine(engine):
+                self._writer.publish(
+                    replace(old, number=1, position=position, state=self._state, complete_loads=())
+                )
+                return
+        yield from self._begin_checkpoint(engine, self._keeps, iter)
+
+    @property
+    def is_waiting(self) -> bool:
+        offloaded = self._offloaded
+        return offloaded is not None and not offloaded.done()
 
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
         if isinstance(step, LogConfig):
+            self._is_incremental = is_segment_engine(engine)
             self._log_config(step)
             self.record(step.writes, ())
         elif isinstance(step, Deferred) and isinstance(step.message, HaveLoad):
-            self._complete_loads += (str(step.message.load),)
-            self._is_progress_due = True
+            if (load := str(step.message.load)) not in self._loads.unsaved:
+                self._complete_loads += (load,)
+                self._is_progress_due = True
         elif isinstance(step, Checkpoint):
             self._flush()
             self._log.roll()
-            self._steps = self._begin_checkpoint(engine, held)
+            self._steps = self._begin_checkpoint(engine, held, self._offload)
         elif isinstance(step, Trim):
             self._flush()
             self._log.sync()
-            self._steps = self._trim()
+            self._steps = self._offload(self._trim())
 
     def record(self, entries: Sequence[Entry], results: Sequence[Results]) -> None:
         # A failed operation changed nothing on any replica, and its parameters may be malformed.
@@ -133,33 +155,31 @@ class DiskJournal:
                     if not failed or (x.sender, x.number) not in failed
                 ]
             elif isinstance(work := entry.work, Stage) and (entry.sender, entry.number) not in failed:
-                rows = values_of(work.columns)
-                self._staged_bytes[work.load] += sum(
-                    x.data.nbytes + x.offsets.nbytes + x.heap.nbytes for x in rows
-                )
-                logged.append(
-                    stored.Chunk(entry.position, work.load, work.partition, work.attempt, work.chunk, rows)
-                )
+                rows = EncodedRows.of(work.columns)
+                if self._loads.add(
+                    work.load, rows.n_bytes, self._load_bytes if self._is_incremental else inf
+                ):
+                    numbers = work.partition, work.attempt, work.chunk
+                    logged.append(stored.Chunk(entry.position, work.load, *numbers, (), rows.to_bytes()))
             elif isinstance(work, (Commit, Publish, Abort)):
-                del self._staged_bytes[work.load]
+                self._loads.end(work.load)
 
     def commit(self, took_s: float) -> JournalStatus:
-        n_bytes = self._flush()
+        n_bytes, loads = self._flush(), self._loads
         if n_bytes:
             self._replay_s += took_s
-        # A checkpoint during a load would only copy its staged rows again.
-        settled_bytes = self._logged_bytes - (self._staged_bytes.total() if self._staged_bytes else 0)
-        is_long = settled_bytes > self._settings.checkpoint_bytes and settled_bytes > self._checkpoint_bytes
-        is_due = is_long or self._replay_s > self._settings.checkpoint_s
-        return _status(self._steps is not None, is_due, self._logged_bytes > 0)
+        # A checkpoint for the logged rows of an open load would only copy them.
+        new_bytes = self._logged_bytes - loads.logged_bytes + loads.waiting_bytes
+        is_behind = loads.waiting_bytes > BACKLOG_BYTES
+        is_due = is_behind or new_bytes > self._due_bytes or self._replay_s > self._due_s
+        return _status(self._steps is not None, is_due, self._logged_bytes > 0, loads.unsaved, is_behind)
 
     def advance(self, budget: TimeBudget) -> None:
-        if self._steps is None:
-            return
-        while self._written_bytes is not None and self._written_bytes < CHECKPOINT_PACE * self._logged_bytes:
-            budget.spend(self._steps.__next__)
-        if budget.run(self._steps):
-            self._steps = None
+        is_first = True
+        while self._steps is not None and not self.is_waiting and budget.allows(is_first=is_first):
+            if budget.spend(partial(next, self._steps, True)):
+                self._steps = None
+            is_first = False
 
     def _write(self, operation: Operation) -> stored.Write:
         shape = operation.shape
@@ -181,9 +201,8 @@ class DiskJournal:
 
     def _log_config(self, step: LogConfig) -> None:
         state, keeps = state_of(step.config, self._stored_tables(step.config)), step.config.wanted(self._me)
-        if self._manifest is None:  # This process has just joined and holds nothing.
-            self._manifest = stored.Manifest(1, step.position, state, (), complete_loads=())
-            write_manifest(self._disk, self._folder, self._manifest)
+        if self._writer.manifest is None:  # This process has just joined and holds nothing.
+            self._writer.publish(stored.Manifest(1, step.position, state, (), complete_loads=()))
         elif step.loads or (state, keeps) != (self._state, self._keeps):
             old = set(self._state.counters)
             changed = tuple(each for each in state.counters if each not in old)
@@ -224,48 +243,44 @@ class DiskJournal:
         self._logged_bytes += n_bytes
         return n_bytes
 
-    def _begin_checkpoint(self, engine: Engine, held: Scope) -> Iterator[None]:
+    def _begin_checkpoint(self, engine: Engine, held: Scope, offload: Offload) -> Steps:
         """Take a checkpoint's snapshot, and return the steps that write it."""
         manifest = stored.Manifest(
             self._log.number, self._position, self._state, merged(held), complete_loads=self._complete_loads
         )
         self._logged_bytes, self._replay_s = 0, 0.0
-        self._staged_bytes.clear()
-        writer = CheckpointWriter(self._disk, self._folder, manifest)
-        return self._write_checkpoint(writer, engine.image(held))
+        self._loads.on_checkpoint_begun()
+        return self._complete_checkpoint(self._writer.begin(engine, manifest, held, offload))
 
-    def _write_checkpoint(self, writer: CheckpointWriter, snapshot: Image) -> Iterator[None]:
-        self._written_bytes = 0
-        for index in range(snapshot.n_chunks):
-            chunk = snapshot.chunk(index)
-            writer.add(chunk)
-            self._written_bytes += chunk.n_bytes
+    def _complete_checkpoint(self, steps: Steps) -> Steps:
+        yield from steps
+        self._loads.on_checkpoint_written()
+        self._set_thresholds()
+
+    def _set_thresholds(self) -> None:
+        """Expect the next checkpoint to cost as much as the last, apart from its new rows."""
+        files, settings = self._writer.files, self._settings
+        cost_bytes = files.rewritten_bytes + BUFFER_COST_BYTES * len(files.extents)
+        cheap_s = CHEAP_SHARE * settings.checkpoint_s + cost_bytes / REWRITE_BYTES_PER_S
+        self._due_s = min(settings.checkpoint_s, cheap_s)
+        self._due_bytes = max(settings.checkpoint_bytes, files.rewritten_bytes)
+        self._load_bytes = min(settings.checkpoint_bytes, max(LOGGED_LOAD_BYTES, cost_bytes))
+
+    def _offload(self, steps: Steps) -> Steps:
+        offloaded = self._offloaded = self._disk.offload(steps)
+        if offloaded is None:
+            yield from steps
+            return
+        while not offloaded.done():
             yield
-            if writer.buffered_bytes >= FILE_STEP_BYTES:
-                writer.end_file()
-                yield
-        self._written_bytes = None
-        snapshot.close()
-        writer.end_file()
-        yield
-        old = self._manifest
-        self._completed(writer.finish())
-        if old is not None:
-            folder = checkpoint_path(self._folder, old.number)
-            for file in old.files:
-                if file.size >= FILE_STEP_BYTES:
-                    yield
-                    self._disk.remove(f"{folder}/{file.name}")
-            self._disk.remove(folder)
-
-    def _completed(self, manifest: stored.Manifest) -> None:
-        self._manifest, self._checkpoint_bytes = manifest, sum(file.size for file in manifest.files)
+        offloaded.result()
 
     def _trim(self) -> Iterator[None]:
         """Delete the log before the checkpoint, and the directories of this node's former incarnations."""
-        assert self._manifest is not None
+        manifest = self._writer.manifest
+        assert manifest is not None
         for number in segments(self._disk, self._folder):
-            if number < self._manifest.number:
+            if number < manifest.number:
                 self._disk.remove(segment_path(self._folder, number))
                 yield
         node = directory_of(self._me).rpartition(".")[0]
@@ -274,7 +289,7 @@ class DiskJournal:
             if (
                 owner == node
                 and int(incarnation) < self._me.incarnation
-                and name not in self._manifest.state.members
+                and name not in manifest.state.members
             ):
                 self._disk.remove(f"{self._generation}/{name}/{MANIFEST}")
                 self._disk.remove(f"{self._generation}/{name}")

@@ -15,20 +15,23 @@ import shutil
 import stat
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from posixpath import basename, dirname
 from zlib import crc32
 
-from crescando.durability.checkpoint import MANIFEST
+from crescando._threads import Future
 from crescando.durability.disk import TEMP_SUFFIX, sync_directory, sync_file, unwritable
 from crescando.durability.format import MARKER
 from crescando.durability.lock import DirectoryLock, replaced
+from crescando.durability.manifest import MANIFEST
 from crescando.errors import DiskError
+from crescando.runtime.scan_threads import ScanThreads
 
 _APPEND = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | getattr(os, "O_BINARY", 0)
 
 _Stamp = tuple[int, int, int] | None
 """The device, inode and change time of a file; None if it does not exist."""
@@ -88,9 +91,10 @@ class LocalDisk(LocalSource):
     After one failed write it refuses all others: a later fsync can succeed although data was dropped.
     """
 
-    def __init__(self, lock: DirectoryLock) -> None:
+    def __init__(self, lock: DirectoryLock, thread: ScanThreads | None = None) -> None:
         super().__init__(lock.root)
         self.lock = lock
+        self._thread = thread
         self._refusal: DiskError | None = None
         self._mutex = threading.RLock()
         self._open_files: dict[str, _OpenFile] = {}  # At most one for each subdirectory.
@@ -103,11 +107,15 @@ class LocalDisk(LocalSource):
     def write(self, path: str, data: bytes | memoryview) -> None:
         with self._writing(path):
             self._make_directory(dirname(path))
-            with open(path + TEMP_SUFFIX, "wb", opener=self._open) as file:
+            descriptor = self._open(path + TEMP_SUFFIX, _CREATE)
+        try:  # Without the mutex, so that the log does not wait for a checkpoint.
+            with open(descriptor, "wb") as file:
                 file.write(data)
                 file.flush()
-                sync_file(file.fileno())
-            self._check(self._marker_path)
+                sync_file(descriptor)
+        except OSError as error:
+            raise self._refuse(path, error) from error
+        with self._writing(path):
             self._rename(path + TEMP_SUFFIX, path)
             if path == MARKER:
                 self._marker_checksum = crc32(data)
@@ -135,15 +143,17 @@ class LocalDisk(LocalSource):
             except (OSError, DiskError) as error:
                 raise self._refuse(path, error) from error
 
-    def link(self, source: str, target: str) -> None:
+    def link(self, source: str, target: str, names: Sequence[str]) -> None:
         with self._writing(target):
-            self._make_directory(dirname(target))
+            self._make_directory(target)
             root = self.lock.descriptor
-            try:
-                os.link(self.lock.locate(source), self.lock.locate(target), src_dir_fd=root, dst_dir_fd=root)
-            except OSError:  # The file system has no hard links.
-                self.write(target, self.read(source))
-            self._sync_directory(dirname(target))
+            for name in names:
+                old, new = f"{source}/{name}", f"{target}/{name}"
+                try:
+                    os.link(self.lock.locate(old), self.lock.locate(new), src_dir_fd=root, dst_dir_fd=root)
+                except OSError:  # The file system has no hard links.
+                    self.write(new, self.read(old))
+            self._sync_directory(target)
 
     def move(self, source: str, target: str) -> None:
         with self._writing(target):
@@ -163,8 +173,22 @@ class LocalDisk(LocalSource):
                 self._marker_checksum = None
             self._sync_directory(dirname(path))
 
+    def offload(self, steps: Iterator[None]) -> Future[None] | None:
+        if self._thread is None:
+            return None
+        future = Future[None]()
+
+        def finish(_: object, error: Exception | None) -> None:
+            if error is None:
+                future.set_result(None)
+            else:
+                future.set_exception(error)
+
+        self._thread.submit(lambda: list(steps), finish)
+        return future
+
     def close(self) -> None:
-        """Wait for the write in progress and refuse later ones, so that the directory can be unlocked."""
+        """Refuse all further changes, so that the directory can be unlocked."""
         with self._mutex:
             self._refusal = DiskError(str(self.root), "the store is closed")
             while self._open_files:

@@ -15,15 +15,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
+from typing import NamedTuple
 
 from crescando._logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, schemas_of, settled
-from crescando.durability.checkpoint import MANIFEST, load_records, read_chunks
+from crescando.durability.checkpoint import CheckpointReader, copy_rows, load_records
 from crescando.durability.disk import TEMP_SUFFIX, ReadableDisk, damaged
 from crescando.durability.entries import step_of
 from crescando.durability.gaps import describe_gaps, find_gap, may_lack_chunks
 from crescando.durability.log import segment_path, segments
+from crescando.durability.manifest import MANIFEST
+from crescando.durability.progress import Progress, Report
 from crescando.durability.replay import Stream, batches, merge_logs, reclaiming
 from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine
@@ -47,10 +50,17 @@ class MissingReplicaError(DiskError):
     nodes: tuple[str, ...] = ()
 
 
+class Reusable(NamedTuple):
+    """The checkpoint from which an engine was filled, and whether that has exactly the engine's rows."""
+
+    checkpoint: CheckpointReader
+    is_exact: bool
+
+
 class Recovery:
     """The content of one generation, across one or more data directories; generation 0 is empty.
 
-    With `partial`, a key range without a replica is empty instead of an error.
+    With `partial`, a key range without a replica is empty instead of an error. `report` receives progress.
 
     Attributes
     ----------
@@ -69,9 +79,17 @@ class Recovery:
         If a manifest is damaged, or some key range has no complete replica.
     """
 
-    def __init__(self, sources: Sequence[ReadableDisk], generation: int, *, partial: bool = False) -> None:
+    def __init__(
+        self,
+        sources: Sequence[ReadableDisk],
+        generation: int,
+        *,
+        partial: bool = False,
+        report: Report | None = None,
+    ) -> None:
         self.sources, self.generation = sources, generation
         root = generation_path(generation)
+        self.progress = Progress(f"recovering {sources[0].describe(root) if sources else root}", report)
         folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
         found = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
         found.sort(key=lambda each: (-each.position, each.name))  # The same order on every node.
@@ -115,38 +133,50 @@ class Recovery:
 
     def restore(
         self, me: ProcessId, ranges: Scope, engine: Engine, scratch: Callable[[], Engine]
-    ) -> StoredReplica | None:
-        """Fill an empty engine; return the replica whose checkpoint holds exactly these rows, if any."""
-        reusable, is_first = None, True
-        for replica, part in self._parts(me, ranges).items():
-            target = engine if is_first else scratch()
-            _rebuild(target, replica, part, self._tail(replica), self.state)
-            if is_first:
+    ) -> Reusable | None:
+        """Fill an empty engine with some key ranges."""
+        reusable = None
+        # The first part is read into the engine itself, so that its files can be reused.
+        for replica, part in sorted(self._parts(me, ranges).items(), key=lambda x: not _is_local(x[0], me)):
+            target = engine if reusable is None else scratch()
+            checkpoint = _rebuild(target, replica, part, self._tail(replica), self.state, self.progress)
+            if reusable is None:
                 engine.set_ranges(ranges)
                 is_unchanged = replica.manifest.state.tables == self.state.tables and not (
                     replica.has_log or replica.manifest.loads or any(self._tail(replica))
                 )
-                reusable = replica if is_unchanged and merged(ranges) == replica.scope else None
+                reusable = Reusable(
+                    checkpoint, is_unchanged and merged(ranges) == merged(part) == replica.scope
+                )
             else:
-                _copy(target, part, engine)
-            is_first = False
-        if is_first:
+                copy_rows(target, part, engine)
+        if reusable is None:
             self._create_tables(engine, ranges)
         return reusable
 
     def restore_tables(
         self, me: ProcessId, tables: set[int], engine: Engine, scratch: Callable[[], Engine]
-    ) -> None:
+    ) -> Reusable | None:
         """Fill an empty engine with some tables of a store whose routing plug-in places whole tables."""
-        self._create_tables(engine, (FULL_RING,))
+        reusable, schemas = None, schemas_of(self.state)
         for replica in sorted(self._complete, key=lambda each: (-each.position, not _is_local(each, me))):
             held = {table for table in tables if replica.name in self.state.holders[table]}
-            if held:
-                tables, source = tables - held, scratch()
-                _rebuild(source, replica, (FULL_RING,), self._tail(replica), self.state)
-                for table in sorted(self.state.holders.keys() - held):
-                    source.drop_table(table)
-                _copy(source, (FULL_RING,), engine)
+            if not held:
+                continue
+            tables, target = tables - held, engine if reusable is None else scratch()
+            checkpoint = _rebuild(
+                target, replica, (FULL_RING,), self._tail(replica), self.state, self.progress
+            )
+            for table in sorted(schemas.keys() - held):
+                target.drop_table(table)
+                target.create_table(schemas[table])
+            if reusable is None:
+                reusable = Reusable(checkpoint, is_exact=False)
+            else:
+                copy_rows(target, (FULL_RING,), engine)
+        if reusable is None:
+            self._create_tables(engine, (FULL_RING,))
+        return reusable
 
     def _create_tables(self, engine: Engine, ranges: Scope) -> None:
         engine.set_ranges(ranges)
@@ -189,13 +219,6 @@ def _final_state(replicas: Sequence[StoredReplica]) -> stored.State:
     return latest.advanced(_final_state(others), others[0].position)
 
 
-def _copy(source: Engine, scope: Scope, target: Engine) -> None:
-    snapshot = source.image(scope)
-    for index in range(snapshot.n_chunks):
-        target.import_chunk(snapshot.chunk(index))
-    snapshot.close()
-
-
 def _has_joined_unseen(replica: StoredReplica, found: Sequence[StoredReplica]) -> bool:
     """Return whether a process joined after the logs of all holders of rows end.
 
@@ -225,16 +248,19 @@ def _has_data(source: ReadableDisk, folder: str) -> bool:
     return len(names) > 1 or segments(source, folder) != [1] or bool(source.read(segment_path(folder, 1)))
 
 
-def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream, final: stored.State) -> None:
+def _rebuild(
+    engine: Engine,
+    replica: StoredReplica,
+    scope: Scope,
+    tail: Stream,
+    final: stored.State,
+    progress: Progress,
+) -> CheckpointReader:
     """Load a checkpoint, replay the log and `tail`, abort open loads, and adopt the tables of `final`."""
     manifest = replica.manifest
-    engine.set_ranges(scope)
+    checkpoint, n_replayed = CheckpointReader(replica.source, replica.folder, manifest, progress), 0
+    checkpoint.fill(engine, scope)
     tables: Mapping[int, TableSchema] = schemas_of(manifest.state)
-    for schema in tables.values():
-        engine.create_table(schema)
-    engine.import_chunk(load_records(manifest.loads))
-    for chunk in read_chunks(replica.source, replica.folder, manifest, scope):
-        engine.import_chunk(chunk)
     loads = {load.begin.load for load in manifest.loads}
     for step in reclaiming(engine, batches(chain(replica.since_checkpoint(), tail), tables)):
         if isinstance(step, tuple):
@@ -244,6 +270,8 @@ def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream,
             _change_tables(engine, tables, after)
             tables = after
             continue
+        n_replayed += len(step)
+        progress.update(f"replayed {n_replayed:,} writes of the log")
         for failed in (each for result in engine.execute(step) for each in result.failed if each.number > 0):
             raise damaged(
                 replica.source,
@@ -254,6 +282,7 @@ def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream,
     engine.execute([step_of(stored.LoadEvent("abort", load), replica.position) for load in sorted(loads)])
     engine.import_chunk(load_records(()))
     _change_tables(engine, tables, schemas_of(final))
+    return checkpoint
 
 
 def _change_tables(

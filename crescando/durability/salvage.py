@@ -23,13 +23,8 @@ def dump(me: ProcessId, engine: Engine, position: int, state: stored.State, held
     """Return a directory with a checkpoint of an idle engine."""
     disk, folder = MemoryDisk(), f"{generation_path(0)}/{directory_of(me)}"
     manifest = stored.Manifest(LogWriter(disk, folder).number, position, state, held)
-    writer, snapshot = CheckpointWriter(disk, folder, manifest), engine.image(held)
-    try:
-        for index in range(snapshot.n_chunks):
-            writer.add(snapshot.chunk(index))
-    finally:
-        snapshot.close()
-    writer.finish()
+    for _ in CheckpointWriter(disk, folder).begin(engine, manifest, held):
+        pass
     return disk
 
 

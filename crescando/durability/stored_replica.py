@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from crescando._logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.catalog import scope_of, with_counters
-from crescando.durability.checkpoint import read_manifest
 from crescando.durability.disk import ReadableDisk
 from crescando.durability.log import DamagedLogError, LogReader, Segment, segment_path, segments
+from crescando.durability.manifest import read_manifest
 from crescando.durability.replay import Stream, entries_of
 from crescando.scopes import common, merged
 
@@ -27,8 +27,8 @@ class StoredReplica:
         As of the end of its log or, with `damage`, of the part before the damage.
     horizon : int
         The log has every entry above this position. Earlier ones may be trimmed or lost.
-    commits : dict of str to int
-        The position at which each load in the log was committed or sealed.
+    commits : dict of LoadEvent to int
+        The commits and seals in the log, with their positions.
     damage : DamagedLogError or None
         Why the log cannot be read from the checkpoint to its end.
     torn_segment : str
@@ -40,7 +40,7 @@ class StoredReplica:
         self.position = self.horizon = manifest.position
         self.state, self.scope = manifest.state, scope_of(manifest.ranges)
         self.complete_loads = manifest.complete_loads or ()
-        self.commits: dict[str, int] = {}
+        self.commits: dict[stored.LoadEvent, int] = {}
         self.damage: DamagedLogError | None = None
         self.has_log = False
         self.torn_segment = ""
@@ -153,7 +153,7 @@ class StoredReplica:
         for entry in record.entries:
             self.position = max(self.position, entry.position)
             if isinstance(entry, stored.Change):
-                self.commits |= {x.load: entry.position for x in entry.loads if x.kind in ("commit", "seal")}
+                self.commits |= {x: entry.position for x in entry.loads if x.kind in ("commit", "seal")}
 
     def _note_end(self, segment: Segment) -> None:
         if segment.is_torn:

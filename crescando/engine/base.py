@@ -10,19 +10,23 @@ Each operation has a *scope*: the key ranges for which this process reports its 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
-from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
+from typing import Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.buffers import IncomingBuffer, OutgoingBuffer, require
 from crescando.engine.expressions.aggregate import States, column_bytes
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import LoadRecords
 from crescando.engine.statement.operations import DataEntry, Entry
+from crescando.engine.statement.partition import carries_positions, ring_positions
 from crescando.engine.statement.shape import Column, Scalar, Shape
 from crescando.engine.write_results import Written
 from crescando.errors import PluginError
 from crescando.schema import TableSchema
+from crescando.segment_format import Layout
 from crescando.types import KeyRange, ProcessId, Scope
 
 I64 = NDArray[np.int64]
@@ -265,9 +269,46 @@ class TransferChunk(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
     history: bytes = b""
 
     @property
+    def n_rows(self) -> int:
+        """The number of rows."""
+        return len(self.position)
+
+    @property
     def n_bytes(self) -> int:
         """Approximate memory use in bytes."""
         return self.position.nbytes + sum(map(column_bytes, self.columns)) + len(self.history)
+
+
+class EncodedChunk(msgspec.Struct, frozen=True, array_like=True, tag="segment"):
+    """The rows of a `TransferChunk` as serialised `EncodedRows`. Plug-ins neither send nor receive it."""
+
+    table: int
+    version: int
+    load: str
+    n_rows: int
+    data: bytes
+
+    @property
+    def n_bytes(self) -> int:
+        """The size of its data."""
+        return len(self.data)
+
+    def rows(self, schema: TableSchema) -> EncodedRows:
+        """Return the rows with their ring positions; raises `MalformedRowsError`."""
+        require(self.version == schema.version, f"it has schema version {self.version}, not {schema.version}")
+        rows = EncodedRows.from_bytes(self.data)
+        if rows.positions is None:
+            require(not (self.load or carries_positions(schema)), "the ring positions are missing")
+            types = [column.type for column in schema.columns]
+            require(rows.types[: len(types)] == types, "its columns have the wrong types")
+            rows.positions = ring_positions(schema, rows[schema.column_names.index(schema.partition_key)])
+        return rows
+
+    def decoded(self, schema: TableSchema) -> TransferChunk:
+        """Return the chunk in the form that every engine imports."""
+        rows = self.rows(schema)
+        assert rows.positions is not None
+        return TransferChunk(self.table, self.version, rows.positions, tuple(rows), self.load)
 
 
 class Image(Protocol):
@@ -541,6 +582,66 @@ class TidyingEngine(Protocol):
         The engine can be used at each yield. Tidying affects no result.
         """
         ...
+
+
+class StoredTable(NamedTuple):
+    """A table's rows in their stored form. `buffers` are in the layout's order, by their identity.
+
+    Of two buffers with the same identity, the shorter is a prefix of the longer.
+    """
+
+    table: int
+    layout: Layout
+    buffers: dict[Hashable, OutgoingBuffer]
+
+
+class StoredImage(Protocol):
+    """A snapshot of all visible and staged rows of an engine, and of its load ``records``."""
+
+    records: LoadRecords
+
+    def tables(self) -> list[StoredTable]:
+        """Describe the tables that have rows. Any thread may do so and read their buffers, until `close`."""
+        ...
+
+    def close(self) -> None:
+        """Release the snapshot. Called once, while the engine is not in use."""
+        ...
+
+
+class EncodedImage(Image, Protocol):
+    """The range snapshot of a `SegmentEngine`."""
+
+    def encoded_chunk(self, index: int) -> EncodedChunk | TransferChunk:
+        """Like `chunk`, but leave the rows in their stored encoding."""
+        ...
+
+
+class SegmentEngine(Protocol):
+    """An engine that exchanges rows in their stored form (`segment_format`). Plug-ins are not asked to."""
+
+    def import_chunk(self, chunk: EncodedChunk | TransferChunk) -> None:
+        """Import a chunk of an `EncodedImage`."""
+        ...
+
+    def stored_image(self) -> StoredImage:
+        """Take a snapshot for a checkpoint, without copying rows."""
+        ...
+
+    def restore_table(
+        self, table: int, layout: Layout, buffers: Sequence[IncomingBuffer]
+    ) -> dict[int, Hashable]:
+        """Fill an empty table with those rows of a `StoredTable` that lie in the engine's key ranges.
+
+        Returns the identities of the buffers that it has read, by index. Raises `ValueError` or `LookupError`
+        if the layout is malformed.
+        """
+        ...
+
+
+def is_segment_engine(engine: object) -> TypeGuard[SegmentEngine]:
+    """Return whether an engine implements `SegmentEngine`."""
+    return getattr(engine, "stores_segments", False)
 
 
 class Lane(NamedTuple):

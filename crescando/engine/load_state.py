@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import msgspec
+import numpy as np
 
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import (
     ATTEMPT_MAX,
     JOBS_MAX,
@@ -30,6 +33,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
+from crescando.engine.statement.shape import Column
 from crescando.engine.validate import StaleShape, validate_load, validate_rows
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
@@ -161,8 +165,11 @@ def check_stage(work: Stage, begin: Begin, schema: TableSchema) -> None:
         raise LoadRefused("invalid", BAD_ATTEMPT)
     if not 0 <= work.chunk <= NUMBER_MAX:
         raise LoadRefused("invalid", f"chunk numbers must be from 0 to {NUMBER_MAX}")
+    columns = work.columns
+    if isinstance(columns, EncodedRows):  # Only their types remain to be checked.
+        columns = [Column(kind, np.zeros(0, PHYSICAL[kind])) for kind in columns.types]
     try:
-        validate_rows(begin.columns, schema, work.columns)
+        validate_rows(begin.columns, schema, tuple(columns))
     except StaleShape as error:
         raise LoadRefused("schema", str(error)) from error
     except StatementError as error:

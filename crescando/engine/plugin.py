@@ -29,7 +29,7 @@ from crescando.engine.base import (
 )
 from crescando.engine.changes import Captured, ChangeCapture
 from crescando.engine.parallel import Workers
-from crescando.engine.statement.load_steps import Commit, LoadStep
+from crescando.engine.statement.load_steps import Commit, LoadStep, Stage
 from crescando.engine.statement.operations import Entry, is_join
 from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import JoinShape, Operation, Shape
@@ -87,6 +87,15 @@ def _refused(entry: Operation | LoadStep, kind: str, message: str) -> Results:
     return Results(ProcessId("", ""), entry.sender, entry.position, failed=(failed,))
 
 
+def _with_tuples(entry: Entry) -> Entry:
+    """Convert a `Row` or `EncodedRows` to the tuple that the plug-in contract specifies."""
+    if isinstance(entry, Operation):
+        return replace(entry, parameters=tuple(entry.parameters))
+    if isinstance(entry, LoadStep) and isinstance(entry.work, Stage):
+        return replace(entry, work=replace(entry.work, columns=tuple(entry.work.columns)))
+    return entry
+
+
 def _commits_removals(entry: Entry) -> bool:
     return isinstance(entry, LoadStep) and isinstance(entry.work, Commit) and entry.work.has_removals
 
@@ -122,6 +131,9 @@ class _PluginProxy:
 class _EngineAdapter(_PluginProxy):
     """Supplies defaults for optional methods and refuses work that needs a missing capability."""
 
+    stores_segments = False
+    """Even a plug-in that derives from the scan engine gets its rows through the documented methods."""
+
     def __init__(self, inner: Any, plugin: Plugin) -> None:
         super().__init__(inner, plugin)
         self._capabilities = capabilities(inner)
@@ -143,10 +155,7 @@ class _EngineAdapter(_PluginProxy):
         return partial(self._call, name) if callable(getattr(self._inner, name, None)) else None
 
     def execute(self, entries: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
-        # The plug-in contract specifies tuples, so convert any single-row `Row`.
-        entries = [
-            replace(x, parameters=tuple(x.parameters)) if isinstance(x, Operation) else x for x in entries
-        ]
+        entries = list(map(_with_tuples, entries))
         if self.removals_refusal and any(map(_commits_removals, entries)):
             # Staging refuses such loads, so this is another engine's log. Skipping it would lose the load.
             raise PluginError(self.removals_refusal)

@@ -157,6 +157,8 @@ class ClusterFile:
         The host whose nodes the launcher runs. If empty, it runs the whole cluster.
     unused : tuple of str
         Names that ``count`` and ``standby`` cover, but that have no entry.
+    has_scan_threads : bool
+        Whether it sets ``storages.scan_threads``. Otherwise the storage nodes of a host divide its cores.
     """
 
     path: Path
@@ -173,6 +175,7 @@ class ClusterFile:
     given_up: tuple[str, ...] = ()
     host: str = ""
     unused: tuple[str, ...] = ()
+    has_scan_threads: bool = False
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -343,6 +346,7 @@ def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         path=path,
         name=name,
         spec=spec,
+        has_scan_threads="scan_threads" in groups["storages"],
         entries=_with_monitoring(entries, tables.get("monitoring", {})),
         certificates=Path(cluster.get("certificates", "certs")),
         restart=cluster.get("restart", True),

@@ -235,6 +235,8 @@ class ReadFile(msgspec.Struct, frozen=True, array_like=True, tag="read-file"):
     view: str
     path: str
     offset: Number
+    size: Number = 0
+    """The most bytes to return, or 0 for as many as one reply holds."""
 
 
 class FileContent(msgspec.Struct, frozen=True, array_like=True, tag="file-content"):

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from crescando.engine.base import Failed, TransferChunk
+from crescando.engine.base import EncodedChunk, Failed, TransferChunk
 from crescando.engine.write_results import Written
 from crescando.protocol.loads import LateChunk
 from crescando.routing.control import MessageId
@@ -72,7 +72,7 @@ class TransferPart(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
 
     copy: TransferId
     number: int
-    content: RetainedOutcomes | TransferChunk | LateChunk | Fragment
+    content: RetainedOutcomes | TransferChunk | EncodedChunk | LateChunk | Fragment
 
     @property
     def n_bytes(self) -> int:

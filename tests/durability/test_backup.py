@@ -16,8 +16,8 @@ import pytest
 
 import crescando
 from crescando.backend.loop_backend import LoopBackend
+from crescando.backups import backup as backups
 from crescando.cli.main import main
-from crescando.durability import backup as backups
 from crescando.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError
 from crescando.spec import ClusterSpec, StorageLimits
@@ -186,7 +186,7 @@ def killed(function, n_calls, command, directory, db):
 import os, sys
 from crescando.cli.main import main
 from crescando.client.bulk.load import Load
-from crescando.durability import backup
+from crescando.backups import backup
 original, calls = {function}, iter(range({n_calls}, -1, -1))
 {function} = lambda *x: original(*x) if next(calls) else os.kill(os.getpid(), {signal.SIGKILL})
 main(sys.argv[1:])
@@ -198,7 +198,7 @@ main(sys.argv[1:])
 @pytest.mark.slow
 def test_killed_backup_is_not_restored_and_can_be_repeated(tmp_path):
     sample.write_crashed(tmp_path / "db")
-    killed("backup._pinned_chunks", 2, "backup", tmp_path / "saved", tmp_path / "db")
+    killed("backup.BackupWriter.add", 2, "backup", tmp_path / "saved", tmp_path / "db")
     assert list(tmp_path.glob("saved/**/*.parquet"))
     with crescando.open() as store:
         with pytest.raises(DiskError, match="incomplete backup"):

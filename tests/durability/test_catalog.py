@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import crescando
-from crescando.durability import backup as backups
+from crescando.backups import backup as backups
 from crescando.errors import ConstraintError, SpecError
 from crescando.routing.events import TableChanged
 from crescando.spec import ClusterSpec

@@ -49,8 +49,8 @@ def edit(old, new):
     [
         ("log-*", flip, r"log-000002: the log is corrupt at offset \d+"),
         ("log-*", os.remove, "log-000002: this log segment is missing"),
-        ("*.parquet", flip, r"\.parquet: .* checksum"),
-        ("*.parquet", os.remove, r"\.parquet: cannot be read"),
+        ("*.rows", flip, r"\.rows: .* checksum"),
+        ("*.rows", os.remove, r"\.rows: cannot be read"),
         ("manifest.json", flip, "manifest.json: the manifest"),
         ("manifest.json", os.remove, "manifest.json: cannot be read"),
         ("store.json", edit("embedded", "node"), "belongs to a cluster node"),

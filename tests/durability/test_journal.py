@@ -46,8 +46,8 @@ def test_columns_change_while_a_checkpoint_is_written(tmp_path, monkeypatch, eng
             assert store.table("t").select(where="a = 1").dicts() == [{"a": 1, "b": "y", "k": 5}]
 
 
-def test_staged_rows_count_towards_a_checkpoint_once_their_load_ends(tmp_path):
-    spec = ClusterSpec(durability=Durability(checkpoint_bytes=20_000, checkpoint_s=3600))
+def test_logged_rows_count_towards_a_checkpoint_once_their_load_ends(tmp_path):
+    spec = ClusterSpec(engine="kv", durability=Durability(checkpoint_bytes=15_000, checkpoint_s=3600))
     with crescando.open(tmp_path, spec=spec, timeout_s=60) as store:
         table = store.create_table("t", like={"k": [1]}, primary_key="k")
         (folder,) = tmp_path.glob("generation-*/*")

@@ -4,7 +4,6 @@ import shutil
 from pathlib import Path
 
 import numpy as np
-import pyarrow.parquet as pq
 import pytest
 
 import crescando
@@ -40,14 +39,14 @@ def test_rows_survive_a_crash_and_every_later_shape(tmp_path, first):
             expected["events"], position = [*expected["events"], (3,)], result.position
 
 
-def test_close_leaves_parquet_and_an_empty_log(tmp_path):
+def test_close_leaves_a_checkpoint_and_an_empty_log(tmp_path):
     with crescando.open(tmp_path, sync="os") as store:
         sample.write(store)
         assert str(tmp_path) in repr(store)
     (log,) = tmp_path.rglob("log-*")
-    (folder,) = tmp_path.rglob("*-kinds")
     assert log.stat().st_size == 0
-    assert sorted(tuple(row.values()) for row in pq.read_table(folder).to_pylist()) == sample.ROWS["kinds"]
+    with crescando.open(tmp_path) as store:
+        assert sample.contents(store) == sample.ROWS
 
 
 @pytest.mark.parametrize("storages", [1, 2])

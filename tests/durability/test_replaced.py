@@ -139,7 +139,7 @@ def test_no_operation_reaches_the_successor_even_without_the_checks(tmp_path, mo
         monkeypatch.setattr(LocalDisk, "_check_file", lambda self, file: None)
         disk.append("a/log", b"rows", sync=True)
         disk.write("c/d/file", b"rows")
-        disk.link("c/d/file", "e/file")
+        disk.link("c/d", "e", ["file"])
         disk.move("a", "c/a")
         disk.remove("b")
         assert (disk.read("c/a/log"), disk.names("")) == (b"rows", ["c", "e", "store.lock"])

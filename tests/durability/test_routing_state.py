@@ -12,7 +12,7 @@ from crescando.routing import BaseConfig, Refusal
 from crescando.routing.control import Denied, Restore
 from crescando.session.store import Session
 
-backups = importlib.import_module("crescando.durability.backup")
+backups = importlib.import_module("crescando.backups.backup")
 
 
 class Vault(BaseConfig, frozen=True):

@@ -74,7 +74,7 @@ def test_outdated_marker_does_not_discard_a_checkpoint(tmp_path):
     marker.write_text(marker.read_text().replace('"generation":1', '"generation":0'))
     with pytest.raises(DiskError, match="is older than"):
         crescando.open(tmp_path)
-    assert list(tmp_path.rglob("*.parquet"))
+    assert list(tmp_path.rglob("*.rows"))
 
 
 @pytest.mark.parametrize(("generation", "start"), [(1, "b"), (2, "b"), (5, "b")])

@@ -8,9 +8,9 @@ import pytest
 
 import crescando
 from crescando.cluster.embedded import Cluster
-from crescando.durability import log, recovery
-from crescando.durability.journal import DiskJournal
+from crescando.durability import journal, log, recovery
 from crescando.durability.recovery import Recovery
+from crescando.durability.row_files import RowFiles
 from crescando.errors import DiskError
 from crescando.roles.storage.persistence import Persistence
 from tests.durability.accidents import ACCIDENTS, after_accident, folders_of
@@ -105,6 +105,22 @@ def test_rewrite_is_not_replayed_without_its_rows(tmp_path):
     assert_refused(tmp_path, r"s1\.1/log-000001 ends .* a committed load")
 
 
+@pytest.mark.parametrize("shape", [{"replication": 2}, {"routing": "broadcast"}], ids=str)
+def test_replica_from_before_a_large_load_is_not_completed_from_logs(tmp_path, monkeypatch, caplog, shape):
+    monkeypatch.setattr(journal, "LOGGED_LOAD_BYTES", 0)
+    monkeypatch.setattr(journal.DiskJournal, "_trim", lambda self: iter(()))
+    folder = tmp_path / "generation-000001/s1.1"
+    with crescando.open(tmp_path, storages=2, **shape) as store:
+        insert(store, range(30))
+        before, load = files_in(folder), store.begin_load("t", job="large")
+        load.commit([stage(store, load, 0, {"k": list(range(30, 60))})])
+    put(folder, before)
+    with crescando.open(tmp_path, storages=2, **shape) as store:
+        assert replicas_agree(store)
+        assert store.table("t").count() == 60
+    assert "before the last rows of a committed load" in caplog.text
+
+
 def test_idle_process_is_not_taken_for_a_short_one(tmp_path):
     with crescando.open(tmp_path, storages=3) as store:
         insert(store, range(30))
@@ -119,7 +135,7 @@ def test_progress_does_not_prevent_the_reuse_of_checkpoints(tmp_path, monkeypatc
     with crescando.open(tmp_path, storages=3, replication=2) as store:
         insert(store, range(30))
         checkpoint(store, "s1", "s2", "s3")
-    monkeypatch.delattr(DiskJournal, "_begin_checkpoint")
+    monkeypatch.delattr(RowFiles, "_end_file")
     with crescando.open(tmp_path, storages=3, replication=2) as store:
         assert store.table("t").count() == 30
 

@@ -84,12 +84,12 @@ def work(store, folder, rng, *, moves):
 
 def interrupted(data):
     """Return what the files show to have been in progress."""
-    paths = [*data.rglob("generation-*"), *data.rglob("checkpoint-*")]
-    found = {path.name.partition("-")[0] for path in paths if sum(x.parent == path.parent for x in paths) > 1}
-    return [
-        "kills",
-        *({"generation": "in recovery", "checkpoint": "in a checkpoint"}[each] for each in found),
-    ]
+    found = ["kills"]
+    for pattern, activity in (("generation-*", "in recovery"), ("log-*", "in a checkpoint")):
+        parents = [path.parent for path in data.rglob(pattern)]
+        if len(set(parents)) < len(parents):
+            found.append(activity)
+    return found
 
 
 def child(folder, seed):

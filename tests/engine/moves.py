@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.base import Image, TransferChunk
+from crescando.engine.base import Image, TransferChunk, is_segment_engine
 from crescando.engine.digest import combine, digest_columns
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.load_steps import LoadStep
@@ -237,6 +237,10 @@ class Moving(Layout):
         piece = travelled(copying.image.chunk(copying.n_taken))
         if piece.records is None:
             copying.told.add(piece, copying.schemas[piece.table])
+            if hasattr(copying.image, "encoded_chunk") and copying.n_taken % 3:
+                piece = copying.image.encoded_chunk(copying.n_taken)
+                if not is_segment_engine(copying.beside):
+                    piece = piece.decoded(copying.schemas[piece.table])
         copying.beside.import_chunk(piece)
         copying.n_taken += 1
         self.counted.pieces += 1

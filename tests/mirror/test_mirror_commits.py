@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.backups.backup import backup, restore
 from crescando.catalog.names import EXTENDED_KEY
 from crescando.catalog.namespaces import namespaces_of
-from crescando.durability.backup import backup, restore
 from crescando.errors import (
     ClosedError,
     ConstraintError,

@@ -90,7 +90,7 @@ def findings():
 
 
 def holders():
-    return {path.parts[1] for path in Path().glob("data/*/generation-*/**/*.parquet")}
+    return {path.parts[1] for path in Path().glob("data/*/generation-*/**/*.rows")}
 
 
 @full_only

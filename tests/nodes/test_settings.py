@@ -12,7 +12,7 @@ import json
 import pkgutil
 import re
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import cache
 from pathlib import Path
 
@@ -25,8 +25,10 @@ from crescando.engine.kv import KvEngine
 from crescando.errors import CrescandoError
 from crescando.nodes.client_limits import remote_limits
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.credentials import certificate_for
+from crescando.nodes.credentials import certificate_for, observer_credentials
+from crescando.nodes.discovery import Connections
 from crescando.nodes.monitor.endpoints import MonitoringServer
+from crescando.nodes.monitor.health import fetch_health
 from crescando.nodes.server.node import Node
 from crescando.protocol.discovery import NodeStatus
 from crescando.spec import ClientLimits, ClusterSpec, StorageLimits, SuperTiming
@@ -368,3 +370,20 @@ def test_every_other_key_of_a_cluster_file_has_its_effect(tmp_path, monkeypatch)
             effects[f"{table}.port"] = ("127.0.0.1", port) in bound
             effects[f"{table}.standby"] = bool(cluster.address_of(standby))
     assert sorted(x for x in effects if effects[x]) == sorted(set(documented_keys()) - TESTED_ELSEWHERE)
+
+
+def test_storage_nodes_divide_the_cores_and_polling_keeps_its_connections(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("crescando.nodes.server.node.usable_cores", lambda: 7)
+    file = dataclasses.replace(
+        write_cluster(tmp_path, routers=1, storages=3, supers=1), data_dir=tmp_path / "data"
+    )
+    dialled, dial = [], SocketTransport.connect
+    with running(file) as nodes, closing(Connections()) as connections:
+        assert [node._team.width for node in nodes if node.me.role == "storage"] == [2, 2, 2]
+        monkeypatch.setattr(SocketTransport, "connect", lambda *x: dialled.append(x[0]) or dial(*x))
+        for _ in range(3):
+            health = fetch_health(file, observer_credentials(file.certificates), connections)
+            assert all(node.described for node in health.nodes)
+        ((_, transport),) = connections._clients.values()
+        assert dialled.count(transport) == len(nodes)

@@ -5,7 +5,7 @@ import random
 import pytest
 
 import crescando
-from crescando.durability import backup
+from crescando.backups import backup
 from crescando.errors import NotSupportedError, RefusedError, UnknownTableError
 from crescando.query import view_renaming
 from crescando.query.views import create_view_statement

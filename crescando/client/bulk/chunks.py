@@ -18,19 +18,20 @@ from numpy.typing import NDArray
 
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import place_rows
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
+from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError, TypeMismatchError
-from crescando.expressions.values.columns import null_column, take
+from crescando.expressions.values.columns import RowSplit, null_column, split_column
 from crescando.schema import TableSchema
-from crescando.types import Scope
+from crescando.types import RING_MAX, Scope
 
-ROWS_MAX = 32_768
+ROWS_MAX = 65_536
 """Maximum rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
 
 BUFFER_ROWS = 2 * ROWS_MAX
-"""The buffer is flushed at this many rows, or at `BUFFER_BYTES`."""
+"""The buffer is flushed at this many rows, at `BUFFER_BYTES`, or with a full chunk for each key range."""
 
 BUFFER_BYTES = 32 << 20
 
@@ -54,8 +55,6 @@ class ChunkBuffer:
         self.schema = schema
         self._definitions = tuple(schema.column(name) for name in columns)
         self._fills_missing = write in ("insert", "overwrite")
-        # Used only for encoding. The kind of write is in the load's log entry.
-        self._shape = Shape(Kind.INSERT, schema.id, schema.version)
         self._buffered: list[tuple[Column, ...]] = []
         self._n_rows = self._n_bytes = 0
         self.on_rows: Callable[[tuple[Column, ...]], None] | None = None
@@ -78,7 +77,10 @@ class ChunkBuffer:
         self._buffered.append(columns)
         self._n_rows += len(columns[0])
         self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in columns)
-        if self._n_rows < BUFFER_ROWS and self._n_bytes < BUFFER_BYTES:
+        # The range of the reference tables is a single position.
+        n_ranges = sum(high - low > 1 for low, high in pairwise((0, *sorted(boundaries), RING_MAX)))
+        n_rows_max = min(BUFFER_ROWS, ROWS_MAX * n_ranges)
+        if self._n_rows < n_rows_max and self._n_bytes < BUFFER_BYTES:
             return iter(())
         return self.flush(boundaries)
 
@@ -99,7 +101,8 @@ class ChunkBuffer:
             # Positions are random, so they can be reassigned in ascending order to make each chunk a slice.
             positions.sort()
         columns = with_positions(self.schema, columns, positions)
-        # The margin avoids encoding a chunk only to split it.
+        # Values usually shrink to less than half. The margin avoids encoding a chunk only to split it.
+        n_bytes -= sum(column.values.nbytes for column in columns[: len(self._definitions)]) // 2
         size = min(ROWS_MAX, max(1, 3 * CHUNK_BYTES_MAX * n_rows // (4 * n_bytes)))
         for part in _split_rows(positions, np.array(sorted(boundaries), np.uint64), size):
             yield from self._chunks_of(columns, positions, part)
@@ -113,11 +116,14 @@ class ChunkBuffer:
     ) -> Iterator[LoadChunk]:
         start, stop = int(rows[0]), int(rows[-1]) + 1
         is_slice = stop - start == len(rows)
+        split = RowSplit.of(rows, np.zeros(len(rows), np.uint8), 1)
         taken = tuple(
-            column.slice(start, stop) if is_slice and not column.type.is_textual else take(column, rows)
+            column.slice(start, stop)
+            if is_slice and not _needs_own_strings(column, len(rows))
+            else split_column(column, split)[0]
             for column in columns
         )
-        payload = encode_parameters(self._shape, taken)
+        payload = EncodedRows.of(taken).to_bytes()
         if len(payload) <= CHUNK_BYTES_MAX:
             yield LoadChunk(len(rows), ranges_of_positions(positions[rows]), payload)
         elif len(rows) == 1:
@@ -152,12 +158,17 @@ class ChunkBuffer:
         return tuple(completed)
 
 
+def _needs_own_strings(column: Column, n_rows: int) -> bool:
+    """Return whether a chunk of some of a column's rows might use only a small part of its dictionary."""
+    return column.type.is_textual and (n_rows < len(column) or n_rows < len(column.strings))
+
+
 def _split_rows(
     positions: NDArray[np.uint64], boundaries: NDArray[np.uint64], size: int
 ) -> Iterator[NDArray[np.int64]]:
     """Split the row indices by key range, and after every `size` rows."""
     range_of = boundaries.searchsorted(positions, side="right")
-    order = range_of.argsort(kind="stable")
+    order = range_of.astype(np.min_scalar_type(len(boundaries))).argsort(kind="stable")
     for start, stop in pairwise([0, *np.bincount(range_of).cumsum().tolist()]):
         for first in range(start, stop, size):
             yield order[first : min(first + size, stop)]

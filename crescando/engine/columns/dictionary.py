@@ -73,6 +73,9 @@ _DECODED_BYTES_MAX = 4 << 20
 _COPY_BYTES = 1 << 20
 """A dictionary is rebuilt in steps of about this size, which bounds temporary memory."""
 
+_HASHED_STRINGS = 1 << 17
+"""A hash table is rebuilt in steps of this many strings, for the same reason."""
+
 _LOAD_SIXTHS = 5
 """The hash table's maximum load factor, in sixths."""
 
@@ -82,6 +85,13 @@ _SLOTS_MIN = 8
 def hash_strings(heap: U8, starts: I64, lengths: I64) -> U64:
     """Return the hashes under which dictionaries store strings."""
     return kernels.selected(fingerprint_slices)(heap, starts, lengths)
+
+
+def code_dtype(n_codes: int) -> np.dtype[Any]:
+    """Return the narrowest dtype for the codes of a dictionary with `n_codes` entries."""
+    if n_codes <= 1 << 8:
+        return np.dtype(np.uint8)
+    return np.dtype(np.int16 if n_codes <= 1 << 15 else np.int32)
 
 
 def _code_bits(table: U32) -> int:
@@ -103,6 +113,28 @@ _SORT_OVERHEAD = 512
 _NO_BYTES: U8 = np.zeros(0, np.uint8)
 _NO_RANKS: I32 = np.zeros(0, np.int32)
 _NOT_SORTED = _SortOrder(np.zeros(0, np.int32), np.zeros(0, np.uint64))
+
+
+class Heap(NamedTuple):
+    """Consecutive strings, with offsets in either layout. It stays valid while their dictionary grows."""
+
+    data: U8
+    offsets: NDArray[Any]
+    n_strings: int
+    longest: int
+
+    @staticmethod
+    def of(strings: StringArray) -> Heap:
+        """Return the strings of an array."""
+        data = strings.heap[strings.offsets.item(0) : strings.offsets.item(-1)]
+        return Heap(data, strings.offsets, len(strings), int(np.diff(strings.offsets).max(initial=0)))
+
+    def lengths(self, start: int, stop: int) -> NDArray[Any]:
+        """Return the lengths of a range of strings."""
+        if self.offsets.itemsize > 1:
+            return np.diff(self.offsets[start : stop + 1])
+        groups = self.offsets.reshape(-1, GROUP_BYTES)[start // GROUP : -(-stop // GROUP)]
+        return groups[:, -GROUP:].ravel()[start % GROUP :][: stop - start]
 
 
 class Lineage:
@@ -166,6 +198,21 @@ class Dictionary:
         else:
             # The empty string is not hashed until the first lookup, which often never comes.
             self.n_strings, self._offsets = 1, np.zeros(2, np.uint32)
+
+    @staticmethod
+    def from_heap(heap: U8, lengths: NDArray[Any], *, binary: bool) -> Dictionary:
+        """Take over a padded heap of one or more distinct strings, without hashing them."""
+        dictionary = Dictionary(binary=binary)
+        dictionary._heap, dictionary.n_strings, dictionary.longest = heap, len(lengths), int(lengths.max())
+        if len(lengths) > DECODED_MAX and dictionary.longest <= LENGTH_MAX and len(heap) < NARROW_BYTES:
+            dictionary._offsets = _grouped_offsets(lengths)
+        else:
+            dictionary._offsets = offsets_of(lengths.astype(np.int64))
+        return dictionary
+
+    def heap(self) -> Heap:
+        """Return the current strings, which any thread may read."""
+        return Heap(self._heap[: self._end], self._offsets, self.n_strings, self.longest)
 
     def __len__(self) -> int:
         return self.n_strings
@@ -388,11 +435,7 @@ class Dictionary:
     def _convert_offsets(self, grouped: bool) -> None:
         """Rewrite the offsets in the grouped or the plain layout; see `kernels.string_offsets`."""
         _, lengths = self._slices(np.arange(self.n_strings))
-        if grouped:
-            self._offsets = np.zeros(grouped_size(self.n_strings), np.uint8)
-            write_offsets(self._offsets, 0, 0, lengths)
-        else:
-            self._offsets = offsets_of(lengths)
+        self._offsets = _grouped_offsets(lengths) if grouped else offsets_of(lengths)
 
     def find(self, string: StrOrBytes) -> int:
         """Return a string's code, or -1."""
@@ -486,8 +529,11 @@ class Dictionary:
         """Rebuild the hash table with `size` slots."""
         n = self.n_strings
         table = np.zeros(size, np.uint32)
-        hashes = hash_strings(self._heap, *self._slices(np.arange(n)))
-        kernels.selected(insert_codes)(table, _code_bits(table), hashes, 0)
+        for first in range(0, n, _HASHED_STRINGS):
+            hashes = hash_strings(
+                self._heap, *self._slices(np.arange(first, min(first + _HASHED_STRINGS, n)))
+            )
+            kernels.selected(insert_codes)(table, _code_bits(table), hashes, first)
         self.descriptor.clear()
         self._table = table
         self._n_hashed = n
@@ -586,6 +632,15 @@ class Dictionary:
             self._translations.clear()
         self._translations[key] = (other, len(self), len(other), codes)
         return codes
+
+
+def _grouped_offsets(lengths: NDArray[Any]) -> U8:
+    groups = np.zeros((len(lengths) // GROUP + 1, GROUP_BYTES), np.uint8)
+    full, rest = np.split(lengths, [len(lengths) - len(lengths) % GROUP])
+    groups[:-1, -GROUP:] = full.reshape(-1, GROUP)
+    groups[-1, -GROUP:][: len(rest)] = rest
+    groups.view("<u4")[1:, 0] = full.reshape(-1, GROUP).sum(axis=1, dtype=np.uint32).cumsum()
+    return groups.reshape(-1)
 
 
 def _size_for(n_strings: int) -> int:

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import EncodedColumn
+from crescando.engine.columns.encoded import ColumnData, EncodedColumn
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.kernels.packing import divide, pack, pack_bytes, take_bytes, widen, widen_bytes
 from crescando.engine.kernels.rows import DIVIDED, SIGNED
@@ -65,6 +65,9 @@ class FrameOfReference(EncodedColumn):
         indices = np.ascontiguousarray(rows, np.int64)
         kernels.selected(take_bytes)(self.numbers, indices, self.base, max(self.scale, 1), values)
         return values if self.scale > 0 else _divided(values, self.scale)
+
+    def __len__(self) -> int:
+        return len(self.numbers)
 
     def item(self, row: int) -> Any:
         """Return the value of one row as a Python number."""
@@ -120,6 +123,15 @@ class FrameOfReference(EncodedColumn):
         """Return a column of other numbers with the same base and scale."""
         return FrameOfReference(numbers, self.base, self.scale, self.dtype)
 
+    def emptied(self, capacity: int) -> FrameOfReference:
+        """Return an uninitialised column in the same encoding."""
+        return self.with_numbers(_allocate(capacity, self.width))
+
+    def accepts(self, other: FrameOfReference) -> bool:
+        """Return whether the numbers of another column can be assigned to this one's as they are."""
+        is_same_frame = (self.base, self.scale) == (other.base, other.scale)
+        return is_same_frame and self.numbers.ndim == other.numbers.ndim and self.width >= other.width
+
     def encode(self, values: NDArray[Any], valid: Mask | None) -> Numbers | None:
         """Encode values as stored numbers, or return None if a non-NULL one does not fit."""
         return _encode(values, valid, self.base, self.scale, self.width)
@@ -127,11 +139,8 @@ class FrameOfReference(EncodedColumn):
 
 def _encode(values: NDArray[Any], valid: Mask | None, base: int, scale: int, width: int) -> Numbers | None:
     if scale < 0:
-        values = values if valid is None else np.where(valid, values, 0.0)
-        with np.errstate(invalid="ignore", over="ignore"):
-            integers = np.rint(values * -scale).astype(np.int64)
-        # Compare bits, which distinguishes the two zeros and rejects NaN.
-        if not bool((_divided(integers, scale).view(np.int64) == values.view(np.int64)).all()):
+        integers = _multiplied(values if valid is None else np.where(valid, values, 0.0), scale)
+        if integers is None:
             return None
         values, valid, scale = integers, None, 1
     numbers = _allocate(len(values), width)
@@ -141,9 +150,22 @@ def _encode(values: NDArray[Any], valid: Mask | None, base: int, scale: int, wid
     return numbers if packer(wide, mask, base, scale, numbers) else None
 
 
+def _multiplied(values: NDArray[Any], scale: int) -> NDArray[np.int32] | None:
+    """Return the numbers that stand for floats, or None if one has none."""
+    with np.errstate(invalid="ignore", over="ignore"):
+        integers = (values if scale == -1 else np.rint(values * -scale)).astype(np.int32)
+    restored = integers.astype(np.float64) if scale == -1 else _divided(integers, scale)
+    # Compare bits, which distinguishes the two zeros and rejects NaN.
+    return integers if (restored.view(np.int64) == values.view(np.int64)).all() else None
+
+
+def number_dtype(width: int) -> np.dtype[Any]:
+    """Return the dtype with which `Numbers` of a width are allocated."""
+    return np.dtype(_DTYPES[width]) if width in _DTYPES else np.dtype((np.uint8, (width,)))
+
+
 def _allocate(capacity: int, width: int) -> Numbers:
-    dtype = _DTYPES.get(width)
-    return np.empty((capacity, width), np.uint8) if dtype is None else np.empty(capacity, dtype)
+    return np.empty(capacity, number_dtype(width))
 
 
 def _as_integers(numbers: Numbers) -> NDArray[Any]:
@@ -164,6 +186,51 @@ def _divided(numbers: NDArray[Any], scale: int) -> NDArray[np.float64]:
 def can_encode(kind: DataType) -> bool:
     """Return whether this encoding supports a type."""
     return (kind.descriptor.stored is int and PHYSICAL[kind].itemsize > 1) or kind is DataType.FLOAT64
+
+
+def is_valid_frame(kind: DataType, width: int, base: int, scale: int) -> bool:
+    """Return whether a column of a type can have these parameters."""
+    itemsize = PHYSICAL[kind].itemsize
+    if not can_encode(kind) or width not in _WIDTHS or 2 * width > itemsize:
+        return False
+    if kind is DataType.FLOAT64:
+        return base == 0 and scale in _DIVISORS
+    return base >> 8 * itemsize - 1 in (0, -1) and scale in (_SCALES if kind.is_timestamp else (1,))
+
+
+def take_encoded(column: ColumnData, rows: NDArray[Any] | slice) -> FrameOfReference | NDArray[Any]:
+    """Return some rows of any column, without decoding a frame of reference."""
+    return column.with_numbers(column.numbers[rows]) if isinstance(column, FrameOfReference) else column[rows]
+
+
+def narrowed(kind: DataType, values: NDArray[Any], valid: Mask | None) -> FrameOfReference | NDArray[Any]:
+    """Return values in their narrowest frame of reference, or as they are if none fits."""
+    values = np.ascontiguousarray(values, PHYSICAL[kind])
+    if not can_encode(kind):
+        return values
+    if kind is DataType.FLOAT64:
+        floats = values if valid is None else np.where(valid, values, 0.0)
+        # The first values rule out most scales.
+        for scale in (each for each in _DIVISORS if _multiplied(floats[:64], each) is not None):
+            if (integers := _multiplied(floats, scale)) is not None:
+                return _narrowest(integers, 0, scale, values)
+        return values
+    base, (scale, *_) = _base_and_scales(kind, values, valid)
+    differences = values - base if valid is None else (values - base) * valid
+    return _narrowest(differences if scale == 1 else differences // scale, base, scale, values)
+
+
+def _narrowest(
+    integers: NDArray[Any], base: int, scale: int, values: NDArray[Any]
+) -> FrameOfReference | NDArray[Any]:
+    """Store the numbers of `values` in the fewest bytes. This needs no kernel, since clients compile none."""
+    width = max(int(integers.max(initial=0)), ~int(integers.min(initial=0))).bit_length() // 8 + 1
+    if 2 * width > values.itemsize:
+        return values
+    numbers = integers.astype(_DTYPES.get(width, np.int32))
+    if width not in _DTYPES:
+        numbers = np.stack([numbers.view(np.uint8)[byte::4] for byte in range(width)], axis=1)
+    return FrameOfReference(numbers, base, scale, values.dtype)
 
 
 def placeholder(kind: DataType, capacity: int) -> FrameOfReference:

@@ -8,12 +8,14 @@ With too many of these, the segment falls back to plain codes. NULL rows decode 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.buffers import IncomingBuffer, OutgoingBuffers, require
 from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.sort_keys import I64, Mask
@@ -165,3 +167,32 @@ class SequentialCodes(EncodedColumn):
         n_words = -(-n_rows // _WORD_ROWS)
         bitmap = [(array, array.itemsize * n_words) for array in (self._words, self._bases)]
         return [*bitmap, *((array, array.nbytes) for array in (self._rows, self._codes))]
+
+    def write(self, n_rows: int, buffers: OutgoingBuffers) -> tuple[int, ...]:
+        """Add the stored form of the first rows to some buffers, and return its indexes."""
+        n_words, n_exceptions = -(-n_rows // _WORD_ROWS), self._exception_rows.searchsorted(n_rows)
+        bitmap = buffers.add(self._words[:n_words]), buffers.add(self._bases[:n_words])
+        return *bitmap, buffers.add(self._rows[:n_exceptions]), buffers.add(self._codes[:n_exceptions])
+
+    @staticmethod
+    def read(
+        buffers: Sequence[IncomingBuffer], n_rows: int, capacity: int, n_strings: int
+    ) -> SequentialCodes:
+        """Validate and return a stored column, whose codes must be below `n_strings`."""
+        require(n_rows, "sequential codes have no rows")
+        n_words, n_words_max = -(-n_rows // _WORD_ROWS), -(-capacity // _WORD_ROWS)
+        words = buffers[0].array(np.uint64, n_words, n_words_max)
+        bases = buffers[1].array(np.int32, n_words, n_words_max)
+        rows = buffers[2].array(np.int32, buffers[2].size // 4)
+        codes = buffers[3].array(np.int32, len(rows))
+        if n_used := n_rows % _WORD_ROWS:
+            words[n_words - 1] &= np.uint64((1 << n_used) - 1)
+        highest = bases[:n_words] + np.bitwise_count(words[:n_words]).astype(np.int64)
+        require((bases[:n_words] >= np.append(0, highest[:-1])).all(), "sequential codes do not ascend")
+        require(
+            (np.diff(rows.astype(np.int64), prepend=-1, append=n_rows) > 0).all(), "exceptions do not ascend"
+        )
+        last = int(highest[-1])
+        are_inside = last < n_strings and codes.min(initial=0) >= 0 and codes.max(initial=0) < n_strings
+        require(are_inside, "a code lies outside its dictionary")
+        return SequentialCodes(words, bases, last, rows, codes)

@@ -11,7 +11,7 @@ Benchmarks for the thresholds: ``bench-application``, ``bench-shared`` and ``ben
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
 from itertools import chain
 from math import inf
@@ -23,8 +23,9 @@ from msgspec.structs import replace
 
 from crescando._moved import OldEngineMethods
 from crescando.engine import kernels
-from crescando.engine.base import Cancelled, Engine, Explained, Failed, Results, TransferChunk
+from crescando.engine.base import Cancelled, EncodedChunk, Engine, Explained, Failed, Results, TransferChunk
 from crescando.engine.changes import Captured
+from crescando.engine.columns.buffers import IncomingBuffer
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.constants import Constants
@@ -35,7 +36,8 @@ from crescando.engine.memory import UNRESERVED_BYTES, Pool
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import executors
-from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
+from crescando.engine.scan.bulk.intake import load_chunk
+from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.cycle_guard import ReadsCancelled
@@ -85,12 +87,14 @@ from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import Column, JoinShape, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.snapshot import TableSnapshot
+from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersions
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_results import Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
+from crescando.segment_format import Layout
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
 
 READ_BYTES_MAX = 4 << 30
@@ -148,6 +152,9 @@ class ScanEngine(OldEngineMethods):
         `execute_or_defer` defers joins, and the scans of tables with at least this many rows.
     """
 
+    stores_segments = True
+    """Whether it is a `SegmentEngine`."""
+
     supports_global_keys = True
     """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
 
@@ -166,7 +173,7 @@ class ScanEngine(OldEngineMethods):
         self._executed = int(NO_POSITION)
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
-        self._range_snapshots: tuple[weakref.ref[ScanRangeSnapshot], ...] = ()
+        self._range_snapshots: tuple[weakref.ref[ScanRangeSnapshot | ScanStoredImage], ...] = ()
         self._versions = TableVersions[ScanVersion]()
         self._to_compact: set[int] = set()
         self._captured: frozenset[int] = frozenset()
@@ -232,9 +239,9 @@ class ScanEngine(OldEngineMethods):
             other.create_table(table.schema)
         return other
 
-    def import_chunk(self, chunk: TransferChunk) -> None:
+    def import_chunk(self, chunk: TransferChunk | EncodedChunk) -> None:
         """Add a chunk transferred from another engine; see `Engine.import_chunk`."""
-        if chunk.records is not None:
+        if isinstance(chunk, TransferChunk) and chunk.records is not None:
             self._loads.restore(chunk.records)
             return
         table = self._tables.get(chunk.table)
@@ -264,11 +271,27 @@ class ScanEngine(OldEngineMethods):
         """Take a snapshot of key ranges; see `Engine.image`."""
         check_owned(scope, self._ranges)
         snapshot = ScanRangeSnapshot(self._tables.values(), scope, self._loads.records())
+        self._account_for(snapshot)
+        return snapshot
+
+    def stored_image(self) -> ScanStoredImage:
+        """Take a snapshot for a checkpoint; see `SegmentEngine`."""
+        snapshot = ScanStoredImage(self._tables.values(), self._loads.records())
+        self._account_for(snapshot)
+        return snapshot
+
+    def restore_table(
+        self, table: int, layout: Layout, buffers: Sequence[IncomingBuffer]
+    ) -> dict[int, Hashable]:
+        """Fill an empty table from a checkpoint; see `SegmentEngine`."""
+        self._before_change(table)
+        return restore_table(self._tables[table], layout, buffers, self._workers)
+
+    def _account_for(self, snapshot: ScanRangeSnapshot | ScanStoredImage) -> None:
         self._range_snapshots = (
             *(each for each in self._range_snapshots if each() is not None),
             weakref.ref(snapshot),
         )
-        return snapshot
 
     def pin(self, tables: Sequence[int]) -> ScanPin:
         """Pin the current state of whole tables; see `Engine.pin`."""
@@ -853,7 +876,7 @@ class ScanEngine(OldEngineMethods):
         }
 
     def _retained_bytes(
-        self, snapshots: Iterable[ScanRangeSnapshot | ScanVersion | TableSnapshot | None]
+        self, snapshots: Iterable[ScanRangeSnapshot | ScanStoredImage | ScanVersion | TableSnapshot | None]
     ) -> int:
         """Return the memory that these snapshots retain and the live tables do not use."""
         kept: dict[int, int] = {}

@@ -16,6 +16,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import Enum, IntEnum
 
 import msgspec
@@ -124,7 +125,7 @@ class Stage(msgspec.Struct, frozen=True, array_like=True, tag="load-stage"):
     partition: int
     attempt: int
     chunk: int
-    columns: tuple[Column, ...]
+    columns: Sequence[Column]
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True, tag="load-commit"):

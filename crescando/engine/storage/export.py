@@ -1,4 +1,4 @@
-"""Copy the rows of a key range out of segments into plain columns, for digests and range transfers.
+"""Copy the rows of a key range out of segments into plain columns, for digests.
 
 Each column is copied once, into an array of its final size. Rows loaded together are usually adjacent, so
 they are copied as slices where possible.
@@ -69,16 +69,6 @@ class RowSelection(NamedTuple):
             stop = start + run.stop - run.start
             target[start:stop] = array[run.start - base : run.stop - base]
             start = stop
-
-    def source_row(self, index: int) -> int:
-        """Return the row number in the source of the selected row `index`."""
-        if not self.runs:
-            return int(self.rows[index])
-        for run in self.runs:
-            if index < run.stop - run.start:
-                return int(run.start) + index
-            index -= run.stop - run.start
-        raise IndexError(index)
 
 
 _NO_ROWS: I64 = np.zeros(0, np.int64)

@@ -13,14 +13,14 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.derived_positions import PositionRule
 from crescando.engine.columns.descriptor import DescribedColumns, Descriptor
-from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dictionary import Dictionary, code_dtype
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import BitColumn, ColumnData, EncodedColumn, describe_column
 from crescando.engine.columns.frame_of_reference import (
@@ -50,17 +50,18 @@ _LISTED_ROWS_MAX = 256
 _NO_POSITIONS: U64 = np.zeros(0, np.uint64)
 
 
-def code_dtype(n_codes: int) -> np.dtype[Any]:
-    """Return the narrowest dtype for the codes of a dictionary with `n_codes` entries."""
-    if n_codes <= 1 << 8:
-        return np.dtype(np.uint8)
-    return np.dtype(np.int16 if n_codes <= 1 << 15 else np.int32)
+class _Footprint(NamedTuple):
+    """The arrays of a segment with `n_rows`, which statistics would otherwise list many times a second."""
+
+    n_rows: int
+    n_bytes: int
+    array_ids: set[int]
 
 
 class SegmentSnapshot(SegmentData):
     """A copy-on-write snapshot of a segment."""
 
-    __slots__ = ("__weakref__", "_ids", "_lent", "is_open", "versions", "zones")
+    __slots__ = ("__weakref__", "_bytes", "_lent", "is_open", "versions", "zones")
 
     def __init__(self, segment: Segment) -> None:
         self.data = dict(segment.data)
@@ -72,26 +73,26 @@ class SegmentSnapshot(SegmentData):
         self.zones, self.versions = segment.zones, dict(segment.versions)
         self.is_open = True
         """Whether it still references arrays."""
-        self._ids: frozenset[int] | None = None
+        self._bytes: dict[int, int] = {}
         self._lent = [(x, state) for x in segment._histories.values() if (state := x.lend(self.n_rows))]
 
     def shares(self, array: NDArray[Any]) -> bool:
         """Return whether the snapshot references this array."""
         # The ids cannot be reused while the snapshot keeps the arrays alive.
-        if self._ids is None:
-            self._ids = frozenset([id(each) for each, _ in self._arrays(0)])
-        return id(array) in self._ids
+        return id(array) in (self._bytes or self.array_bytes())
 
     def array_bytes(self) -> dict[int, int]:
         """Return the bytes that the snapshot's rows occupy in each array, by array id."""
-        return {id(array): n_bytes for array, n_bytes in self._arrays(self.n_rows)}
+        if not self._bytes:
+            self._bytes.update({id(array): n_bytes for array, n_bytes in self._arrays(self.n_rows)})
+        return self._bytes
 
     def close(self) -> None:
         """Release the arrays, so that the segment can modify them in place again."""
         self.data, self.valid, self.alive = {}, {}, None
         self._positions = _NO_POSITIONS
         self.n_rows = self.n_dead = 0
-        self.is_open, self._ids = False, None
+        self.is_open, self._bytes = False, {}
         while self._lent:
             history, state = self._lent.pop()
             history.take_back(state)
@@ -159,8 +160,8 @@ class Segment(SegmentData):
         self._zones: Zones | None = None
         self.versions: dict[int, int] = {}
         """By column id, the number of updates that `zones` has recorded."""
-        self._sizes: list[tuple[int, int]] = []
-        """Cached row count and bytes. Replaced after a change, so a racing reader fills the old list."""
+        self._sizes: list[_Footprint] = []
+        """Caches one. It is replaced after a change, so a racing reader fills the old list."""
         self._origin: SegmentSnapshot | None = None
         """Keeps a part of a split segment from writing to the arrays that it shares with the others."""
         self.drain_rank: int | None = None
@@ -250,7 +251,14 @@ class Segment(SegmentData):
 
     def array_ids(self) -> set[int]:
         """Return the ids of the underlying arrays, to detect sharing with snapshots."""
-        return {id(array) for array, _ in self._arrays(0)}
+        return self._footprint().array_ids
+
+    def _footprint(self) -> _Footprint:
+        sizes, n_rows = self._sizes, max(self.n_rows, self._high_water)
+        if not sizes or sizes[0].n_rows != n_rows:
+            arrays = {id(array): n_bytes for array, n_bytes in self._arrays(n_rows)}
+            sizes[:] = [_Footprint(n_rows, sum(arrays.values()), set(arrays))]
+        return sizes[0]
 
     def _is_shared(self, array: NDArray[Any]) -> bool:
         # A replaced array never returns, so the newest open snapshot shares all that the older ones do.
@@ -262,10 +270,9 @@ class Segment(SegmentData):
     @property
     def n_bytes(self) -> int:
         """Resident size in bytes. Pages that were never written take no memory and are not counted."""
-        sizes, locator, n_rows = self._sizes, self._locator, max(self.n_rows, self._high_water)
-        if not sizes or sizes[0][0] != n_rows:
-            sizes[:] = [(n_rows, sum([n_bytes for _, n_bytes in self._arrays(n_rows)]))]
-        n_bytes = sizes[0][1] + (0 if locator is None else locator.n_bytes)
+        n_rows, n_bytes, _ = self._footprint()
+        if (locator := self._locator) is not None:
+            n_bytes += locator.n_bytes
         if (bounded := self._zones) is not None:
             n_bytes += bounded.n_bytes
         for history in list(self._histories.values()) if self._histories else ():
@@ -388,14 +395,23 @@ class Segment(SegmentData):
             bits.packed[row >> 3] ^= 1 << (row & 7)
         return True
 
-    def store(self, column_id: int, rows: I64 | slice, values: NDArray[Any], valid: Mask | None) -> None:
+    def store(
+        self, column_id: int, rows: I64 | slice, values: NDArray[Any] | FrameOfReference, valid: Mask | None
+    ) -> None:
         """Write values of one column, re-encoding it if needed. Indexes update rows; a slice appends."""
         column = self.data[column_id]
         if len(values) == 0:
             return
         if not isinstance(rows, slice):
             self.note_update((column_id,), rows)
-        if column_id in self.string_columns:
+        if isinstance(values, FrameOfReference):
+            if not self.n_rows and not isinstance(column, RunLengthColumn):
+                column = values.emptied(self.capacity)
+            if not (isinstance(column, FrameOfReference) and column.accepts(values)):
+                values = values[:]
+        if isinstance(values, FrameOfReference):
+            values = values.numbers
+        elif column_id in self.string_columns:
             column = self._fit_codes(column_id, rows, values, valid)
         elif isinstance(column, FrameOfReference):
             column, values = self._fit_numbers(column_id, column, values, valid)
@@ -544,7 +560,8 @@ class Segment(SegmentData):
         """Replace each dictionary code ``c`` of a column with ``codes[c]``."""
         recoded = codes[self.data[column_id][: self.n_rows]]
         self.data[column_id] = self._encode_codes(column_id, recoded, dtype)
-        self._sizes, self._zones, self.versions = [], None, {}
+        self._sizes = []
+        self._note_rewrite(column_id)
         if self._locator is not None and column_id in self._locator.key_ids:
             self._locator = None
 
@@ -574,7 +591,14 @@ class Segment(SegmentData):
             if column_id in columns:
                 del columns[column_id]
         self._histories.pop(column_id, None)
-        self._sizes, self._zones, self.versions = [], None, {}
+        self._sizes = []
+        self._note_rewrite(column_id)
+
+    def _note_rewrite(self, column_id: int) -> None:
+        """Forget all bounds after a change of a whole column. A checkpoint can still reuse the others."""
+        if self._zones is not None:
+            self._zones = Zones(self._zones.row_order)
+            self.versions = self.versions | {column_id: self.versions.get(column_id, 0) + 1}
 
     def mark_deleted(self, rows: I64) -> None:
         """Turn live rows into tombstones."""
@@ -582,7 +606,7 @@ class Segment(SegmentData):
         if self.alive is None:
             self.alive, self._sizes = np.ones(self.capacity, np.bool_), []
         elif self._is_shared(self.alive):
-            self.alive = self.alive.copy()
+            self.alive, self._sizes = self.alive.copy(), []
         self.alive[rows] = False
         self.n_dead += len(rows)
 

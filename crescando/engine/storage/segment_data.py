@@ -49,6 +49,11 @@ class SegmentData:
             return self._positions
         return self._derived_positions()
 
+    @property
+    def stores_positions(self) -> bool:
+        """Whether the ring positions are stored, not derived."""
+        return self._positions is not None
+
     def _derived_positions(self) -> DerivedPositions:
         rule = self._position_rule
         assert rule is not None

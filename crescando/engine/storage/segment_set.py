@@ -12,7 +12,7 @@ need splitting or merging, and `drain` later moves their rows in short steps, li
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from operator import attrgetter, itemgetter
 from typing import Any, Self
 
@@ -22,14 +22,18 @@ from numpy.typing import NDArray
 from crescando.engine.columns.derived_positions import PositionRule
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.frame_of_reference import take_encoded
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
+from crescando.engine.statement.encoded_rows import EncodedValues
 from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from crescando.types import KeyRange, Scope
 
 U64 = NDArray[np.uint64]
+
+NewColumns = Mapping[int, Value | EncodedValues]
 
 SEGMENT_ROWS_MIN, SEGMENT_ROWS_MAX = 256, 1 << 20
 """Segment capacities grow between these limits, so that small tables stay small."""
@@ -115,16 +119,22 @@ class SegmentSet:
         before, self._ranges = zip(self._ranges, self.segments, strict=True), ranges
         self.segments = [[] for _ in ranges]
         for old, segments in before:
-            overlapping = [index for index, each in enumerate(ranges) if coverage((each,), old) != NONE]
-            is_whole = len(overlapping) == 1 and coverage((ranges[overlapping[0]],), old) == WHOLE
             for rank in range(len(segments)):
-                segment = segments.pop(0)
-                if is_whole:
-                    self._add_segment(segment, overlapping[0])
-                elif overlapping and segment.n_rows > segment.n_dead:
-                    self._split_segment(segment, overlapping, rank)
-                    while not lazily and self.drain(SEGMENT_ROWS_MAX):
-                        pass
+                self.place(segments.pop(0), old, rank, lazily=lazily)
+
+    def place(self, segment: Segment, old: KeyRange, rank: int = 0, *, lazily: bool = False) -> None:
+        """Add those rows of a segment of the key range `old` that lie in the current ranges."""
+        overlapping = [index for index, each in enumerate(self._ranges) if coverage((each,), old) != NONE]
+        if len(overlapping) == 1 and coverage((self._ranges[overlapping[0]],), old) == WHOLE:
+            self._add_segment(segment, overlapping[0])
+        elif overlapping and segment.n_rows > segment.n_dead:
+            self._split_segment(segment, overlapping, rank)
+            while not lazily and self.drain(SEGMENT_ROWS_MAX):
+                pass
+
+    def new_segment(self, range_index: int, capacity: int) -> Segment:
+        """Return an empty segment with this set's columns, without adding it."""
+        return Segment(range_index, capacity, self.types, self._position_rule)
 
     def _add_segment(self, segment: Segment, range_index: int) -> None:
         segment.range_index = range_index
@@ -212,7 +222,7 @@ class SegmentSet:
                     stop = min(start + n_rows_max, segment.n_rows)
                     yield Block(segment, start, stop, self.types, self.dictionaries)
 
-    def append(self, range_index: int, columns: dict[int, Value], positions: U64) -> None:
+    def append(self, range_index: int, columns: NewColumns, positions: U64) -> None:
         """Append rows to one key range. `columns` has every column, with codes of this set's dictionaries."""
         done = 0
         while done < len(positions):
@@ -222,7 +232,7 @@ class SegmentSet:
             source = slice(done, done + count)
             for column_id, value in columns.items():
                 valid = None if value.valid is None else value.valid[source]
-                segment.store(column_id, target, value.data[source], valid)
+                segment.store(column_id, target, take_encoded(value.data, source), valid)
             segment.store_positions(target, positions[source])
             segment.n_rows += count
             done += count
@@ -231,7 +241,7 @@ class SegmentSet:
         """Return the index of the key range that contains each position, or -1."""
         return range_index_of(positions, self._ranges)
 
-    def add_rows(self, range_indexes: I64, columns: dict[int, Value], positions: U64) -> None:
+    def add_rows(self, range_indexes: I64, columns: NewColumns, positions: U64) -> None:
         """Append each row to the key range given by `range_indexes`. Missing columns are NULL."""
         if len(range_indexes) == 0:
             return
@@ -269,7 +279,7 @@ class SegmentSet:
         total = sum(segment.capacity for segment in segments if segment.drain_rank is None)
         grown = GROWTH * total if total >= SMALL_ROWS else total
         capacity = min(max(grown, _next_power_of_two(n_rows), SEGMENT_ROWS_MIN), SEGMENT_ROWS_MAX)
-        segments.append(Segment(range_index, capacity, self.types, self._position_rule))
+        segments.append(self.new_segment(range_index, capacity))
         return segments[-1]
 
     def compact_segments(self) -> None:
@@ -305,7 +315,7 @@ class SegmentSet:
                 if not merged or merged[-1].n_rows == merged[-1].capacity:
                     capacity = max(_next_power_of_two(left), SEGMENT_ROWS_MIN)
                     capacity = min(capacity, SEGMENT_ROWS_MAX)
-                    merged.append(Segment(last.range_index, capacity, self.types, self._position_rule))
+                    merged.append(self.new_segment(last.range_index, capacity))
                 count = merged[-1].copy_rows(each, rows)
                 rows, left = rows[count:], left - count
         return [*(each for each in full if each not in moving), *merged, last]
@@ -319,9 +329,9 @@ def _mergeable(segments: list[Segment]) -> list[Segment]:
     return sparse + small if len(small) > 1 else sparse
 
 
-def _physical(value: Value) -> list[Any]:
+def _physical(value: Value | EncodedValues) -> list[Any]:
     """Return numbers or codes as Python objects, with None for NULL."""
-    data: list[Any] = value.data.tolist()
+    data: list[Any] = value.data[:].tolist()
     if value.valid is None:
         return data
     return [each if is_valid else None for each, is_valid in zip(data, value.valid.tolist(), strict=True)]

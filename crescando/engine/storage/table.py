@@ -17,7 +17,7 @@ from weakref import WeakSet
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dictionary import Dictionary, code_dtype
 from crescando.engine.columns.runs import RunLengthColumn
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.system_columns import (
@@ -26,10 +26,10 @@ from crescando.engine.columns.system_columns import (
     STAGED_ATTEMPT,
     STAGED_ROW,
 )
-from crescando.engine.expressions.values import Value, new_dictionary
+from crescando.engine.expressions.values import new_dictionary
 from crescando.engine.statement.partition import position_rule
-from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot, code_dtype
-from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, SegmentSet
+from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
+from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, NewColumns, SegmentSet
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
@@ -69,13 +69,21 @@ class StagedRows(SegmentSet):
         self.is_sealed = False
         self.chunks: set[tuple[int, int]] = set()
 
-    def add_rows(self, range_indexes: I64, columns: dict[int, Value], positions: U64) -> None:
+    def add_rows(self, range_indexes: I64, columns: NewColumns, positions: U64) -> None:
         """Append rows and record their chunks; see `SegmentSet.add_rows`."""
         super().add_rows(range_indexes, columns, positions)
         if len(range_indexes):
-            attempt, row = columns[STAGED_ATTEMPT].data, columns[STAGED_ROW].data
-            begins = np.append(True, (attempt[1:] != attempt[:-1]) | (row[1:] >> 32 != row[:-1] >> 32))
-            self.chunks.update(zip(attempt[begins].tolist(), (row[begins] >> 32).tolist(), strict=True))
+            self._note_chunks(columns[STAGED_ATTEMPT].data[:], columns[STAGED_ROW].data[:])
+
+    def note_segment(self, segment: Segment) -> None:
+        """Record the chunks of a segment that is added as a whole."""
+        rows = slice(0, segment.n_rows)
+        self._note_chunks(segment.data[STAGED_ATTEMPT][rows], segment.data[STAGED_ROW][rows])
+
+    def _note_chunks(self, attempt: I64, row: I64) -> None:
+        chunk = row >> 32
+        begins = np.append(True, (attempt[1:] != attempt[:-1]) | (chunk[1:] != chunk[:-1]))
+        self.chunks.update(zip(attempt[begins].tolist(), chunk[begins].tolist(), strict=True))
 
     def writable_segment(self, range_index: int, n_rows: int) -> Segment:
         """Return a segment with free capacity; a new one stores the load order run-length encoded."""
@@ -133,7 +141,7 @@ class ScanTable(SegmentSet):
         self.n_collections = 0  # Dictionary rebuilds so far.
         self.n_changed = 0
         """Roughly how many rows may have left unused strings since the last `reclaim`."""
-        self._gc_thresholds: dict[int, int] = {}  # By column: the dictionary size for the next search.
+        self.cleanup_sizes: dict[int, int] = {}  # By column: the dictionary size for the next search.
         self._is_shadow = main is not None
         self._shadows: WeakSet[ScanTable] = WeakSet()
         if main is not None:
@@ -215,7 +223,7 @@ class ScanTable(SegmentSet):
 
     def schedule_gc(self) -> None:
         """Request a search for unused strings, even if the dictionaries do not grow."""
-        self._gc_thresholds.clear()
+        self.cleanup_sizes.clear()
         self.n_changed += self.n_stored + 1
 
     def note_load(self, *, has_only_added: bool) -> None:
@@ -223,7 +231,7 @@ class ScanTable(SegmentSet):
         if self.n_changed or not has_only_added:
             self.schedule_gc()
         else:
-            self._gc_thresholds = {column: 2 * len(each) for column, each in self.dictionaries.items()}
+            self.cleanup_sizes = {column: 2 * len(each) for column, each in self.dictionaries.items()}
 
     def adopt(self, other: ScanTable) -> None:
         """Take over the key ranges and rows of a shadow table that has caught up."""
@@ -250,7 +258,7 @@ class ScanTable(SegmentSet):
                 if column_id in each.types:
                     each.drop_column(column_id)
             self.dictionaries.pop(column_id, None)
-            self._gc_thresholds.pop(column_id, None)
+            self.cleanup_sizes.pop(column_id, None)
         for column_id in sorted(after.keys() - before.keys()):
             kind = self.types[column_id] = after[column_id]
             if kind.is_textual:
@@ -287,7 +295,7 @@ class ScanTable(SegmentSet):
         grown: list[int] = []
         for column, dictionary in self.dictionaries.items():
             n = dictionary.n_strings
-            if n > GC_STRINGS_MIN and n > self._gc_thresholds.get(column, 0):
+            if n > GC_STRINGS_MIN and n > self.cleanup_sizes.get(column, 0):
                 grown.append(column)
         return grown if grown and not self.shares_dictionaries else []
 
@@ -378,7 +386,7 @@ class ScanTable(SegmentSet):
                 dictionary.subset(kept) if len(kept) else Dictionary(binary=dictionary.binary)
             )
             self.n_collections += 1
-        self._gc_thresholds[column_id] = max(2 * len(kept), 3 * len(dictionary) // 2, GC_STRINGS_MIN)
+        self.cleanup_sizes[column_id] = max(2 * len(kept), 3 * len(dictionary) // 2, GC_STRINGS_MIN)
 
 
 class _FrozenTable(ScanTable):
@@ -389,7 +397,7 @@ class _FrozenTable(ScanTable):
         vars(self).update(vars(live))
         self.types, self.dictionaries = dict(live.types), dict(live.dictionaries)
         self.segments, self.staged = [[] for _ in live.ranges], {}
-        self._gc_thresholds, self._is_shadow = {}, False
+        self.cleanup_sizes, self._is_shadow = {}, False
 
     def compact(self) -> None:
         """Do nothing."""

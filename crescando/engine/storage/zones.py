@@ -4,7 +4,8 @@ A scan computes these *ends* (`kernels.zones`) of a column when it first needs t
 ones. An update only records its zone and its *version*, the count of the column's updates. A scan of any
 version, in any thread, therefore knows which zones to read again. Ends ignore NULL, but not tombstones.
 
-A segment and its snapshots share a `Zones` for as long as no row moves and no code changes.
+A segment and its snapshots share a `Zones` for as long as no row moves and no code changes. Checkpoints use
+the versions too, to find the columns that have changed.
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ class _Computed:
 class Zones:
     """The known bounds of a segment's columns, and the last update of each zone."""
 
-    def __init__(self) -> None:
+    def __init__(self, row_order: object = None) -> None:
+        self.row_order = row_order or object()
+        """Stays the same, and the versions keep counting, for as long as no row moves."""
         self.identity = object()
         """Stands for it without retaining its memory."""
         self._computed: dict[tuple[int, int], _Computed] = {}

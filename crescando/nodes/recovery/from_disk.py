@@ -158,7 +158,7 @@ class DiskRecovery:
             for node in sorted(holders, key=lambda node: node != own)
         ]
         try:
-            recovery = await asyncio.to_thread(Recovery, sources, self._generation)
+            recovery = await asyncio.to_thread(Recovery, sources, self._generation, report=self._report)
         except MissingReplicaError as error:
             self._require(error.nodes)
             raise self._refusal(self._uncovered(error.nodes)) from error
@@ -182,6 +182,9 @@ class DiskRecovery:
                 ", ".join(recovery.missing),
             )
         return recovery
+
+    def _report(self, progress: str) -> None:
+        self._poller.activity = progress
 
     def _require(self, nodes: Collection[str]) -> None:
         """Start over if the logs name nodes that no roster has, and make all wait for them."""

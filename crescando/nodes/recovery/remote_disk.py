@@ -6,8 +6,7 @@ import asyncio
 import math
 from contextlib import suppress
 
-from crescando.durability.disk import Disk, MemoryDisk
-from crescando.durability.local_disk import LocalDisk
+from crescando.durability.disk import Disk
 from crescando.errors import DiskError
 from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.protocol.discovery import DiscoveryReply, FileContent, ReadFile, node_of
@@ -22,13 +21,13 @@ class PeerLostError(Exception):
 
 def serve_file(disk: Disk, request: ReadFile) -> FileContent:
     """Answer a request for a directory listing or a chunk of a file within a generation."""
-    assert isinstance(disk, LocalDisk | MemoryDisk)
     if not request.path.startswith("generation-") or ".." in request.path.split("/") or "\0" in request.path:
         return FileContent(is_refused=True)
     try:
         if request.offset < 0:
             return FileContent(names=tuple(disk.names(request.path)))
-        return FileContent(data=disk.read(request.path, request.offset, CHUNK_BYTES))
+        size = request.size if 0 < request.size < CHUNK_BYTES else CHUNK_BYTES
+        return FileContent(data=disk.read(request.path, request.offset, size))
     except DiskError as error:
         return FileContent(problem=error.problem)
 
@@ -45,11 +44,15 @@ class RemoteSource:
     def names(self, path: str) -> list[str]:
         return list(self._request(path, -1).names)
 
-    def read(self, path: str) -> bytes:
-        chunks = [self._request(path, 0).data]
-        while len(chunks[-1]) == CHUNK_BYTES:
-            chunks.append(self._request(path, len(chunks) * CHUNK_BYTES).data)
-        return b"".join(chunks)
+    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
+        data = bytearray()
+        while len(data) != size:
+            n_wanted = CHUNK_BYTES if size < 0 else min(CHUNK_BYTES, size - len(data))
+            chunk = self._request(path, offset + len(data), n_wanted).data
+            data += chunk
+            if len(chunk) < n_wanted:
+                break
+        return bytes(data)
 
     async def _reply_to(self, request: ReadFile) -> DiscoveryReply | None:
         """Repeat a read whose connection was lost, which does not mean that the node has left."""
@@ -70,8 +73,8 @@ class RemoteSource:
                 pending.cancel()
                 return None
 
-    def _request(self, path: str, offset: int) -> FileContent:
-        reply = self._wait_for(ReadFile(self._view, path, offset))
+    def _request(self, path: str, offset: int, size: int = 0) -> FileContent:
+        reply = self._wait_for(ReadFile(self._view, path, offset, size))
         if not isinstance(reply, FileContent) or reply.is_refused:
             raise PeerLostError(f"{self._node} left the recovery")
         if reply.problem:

@@ -26,9 +26,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando._logs import get_logger
+from crescando.cgroups import usable_cores
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
-from crescando.durability.checkpoint import load_writer
 from crescando.durability.directory import DataDirectory, locked
 from crescando.durability.roster_file import ROSTER, RosterFile
 from crescando.durability.set_aside import set_aside_paths
@@ -75,7 +75,8 @@ from crescando.transport.base import NetworkTransport
 from crescando.transport.causes import error_message
 from crescando.transport.credentials import Credentials
 from crescando.types import ProcessId
-from crescando.warming import warm_kernels
+from crescando.warming import hasten, warm_kernels
+from crescando.warming.cache import FOR_LOADS
 
 logger = get_logger(__name__)
 
@@ -183,8 +184,6 @@ class Node:
 
     def start(self) -> None:
         """Listen, and start the process in the background; raises `SpecError` if the address is unusable."""
-        if self._directory is not None:
-            load_writer()
         listening = self._run(self._listen())
         try:
             listening.result(LISTEN_S)
@@ -210,6 +209,7 @@ class Node:
         self._launch_task = asyncio.current_task()
         if self.me.role == "storage" and self._components.uses_kernels:
             warm_kernels(compiles=self._compiles)
+            hasten(FOR_LOADS)  # A node receives or recovers its rows before it serves them.
         if founds:
             start = await self._startup.found()
         if start is None:
@@ -259,8 +259,14 @@ class Node:
     def _relaunch(self, start: ProcessStart | None) -> None:
         self._launch_future = self._run(self._launch(start))
 
+    def _n_local_storages(self) -> int:
+        return max(1, sum(x.role == "storage" and x.host == self._entry.host for x in self._entries()))
+
     def _make_engine(self) -> Engine:
-        self._team = self._team or HelperPool(self.file.spec.scan_threads)
+        share = max(1, usable_cores() // self._n_local_storages())
+        self._team = self._team or HelperPool(
+            self.file.spec.scan_threads if self.file.has_scan_threads else share
+        )
         return self._components.make_engine(
             self._team, self.me.node, durable=self._directory is not None, reuse=self.file.spec.reuse
         )
@@ -294,8 +300,7 @@ class Node:
         processes = Processes(
             self._loop, self._transport, self._scanner, self._team or SERIAL, meter, has_clients=False
         )
-        n_local = sum(x.role == "storage" and x.host == self._entry.host for x in self._entries())
-        processes.run(core, engine, ended=self.ended.set, n_local=max(1, n_local))
+        processes.run(core, engine, ended=self.ended.set, n_local=self._n_local_storages())
         # Assigned last, because other threads look the process up.
         self._processes = processes
 

@@ -68,7 +68,7 @@ from crescando.roles.storage.deliveries import MALFORMED, DeliveryDecoder
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
 from crescando.roles.storage.maintenance import MaintenancePacer, MaintenanceWork, SizeJob
-from crescando.roles.storage.persistence import Journal, LogConfig, Persistence
+from crescando.roles.storage.persistence import POLL_S, Journal, LogConfig, Persistence
 from crescando.roles.storage.publication import published_writes
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admitted
@@ -413,11 +413,12 @@ class Storage:
             self.transfers.on_executed(result.transferred)
         if self.persistence is not None and result.journal is not None:
             self.persistence.on_executed(result.journal)
+            self.staging.is_disk_behind = result.journal.is_behind
 
     def on_waiting_scan(self) -> None:
         """Record that a scan which bypasses the log waits for the running cycle, so clients are active."""
         if self._cycle_budget is None:
-            self._pacer.on_operations(0.0, self._now_s)
+            self._pacer.on_waiting_scan(self._now_s)
 
     def _on_maintained(self, now_s: float) -> None:
         self._pacer.on_maintenance(now_s - self._busy_since_s, now_s)
@@ -557,6 +558,8 @@ class Storage:
         if not self.pins.is_idle:
             out.send += self.pins.take_to_send(now_s)
             out.wake_at_s, is_active = earliest(out.wake_at_s, self.pins.wake_at_s), True
+        if self._is_checkpointing:
+            out.wake_at_s, is_active = earliest(out.wake_at_s, now_s + POLL_S), True
         self._expiry_s = earliest(caches.wake_at_s, self.staging.expiry_s)
         out.wake_at_s = earliest(out.wake_at_s, self._leased_reads.wake_at_s, self.certifier.wake_at_s)
         # Queued steps and the running cycle can create side work too.
@@ -587,10 +590,14 @@ class Storage:
         return self.pins.has_slow_work
 
     @property
+    def _is_checkpointing(self) -> bool:
+        return self.persistence is not None and self.persistence.status.is_writing
+
+    @property
     def _has_maintenance(self) -> bool:
         if self._size_requests or self._transfer_worker.wants_tidying:
             return True
-        if self.persistence is not None and self.persistence.status.is_writing:
+        if self._is_checkpointing and self._journal is not None and not self._journal.is_waiting:
             return True
         return not self.transfers.is_idle and self.transfers.has_work
 
@@ -612,6 +619,7 @@ class Storage:
         if not self._has_maintenance:
             return self._next_cycle()
         has_other_work = self._has_operations or self._has_other_work
+        self._pacer.is_repairing = self.transfers.is_repairing
         if self._pacer.claim_cycle(now_s, has_other_work=has_other_work):
             return self._maintenance_cycle(now_s)
         if has_other_work:

@@ -7,7 +7,8 @@ runs in the scan thread.
 Invariants:
 
 - While both have work, cycles of operations and of maintenance alternate at worst, so neither starves.
-- Maintenance pauses between its cycles only while clients are active.
+- Maintenance pauses between its cycles in proportion to the time that clients use.
+- A repair that restores replicas gets a third of the time at least.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from math import inf
+from math import exp, inf
 
 from crescando.engine.base import Engine
 from crescando.roles.storage.bulk.migration_worker import (
@@ -34,13 +35,16 @@ TARGET_MIN_S = 0.001
 """A shorter cycle of maintenance would be mostly overhead."""
 
 ACTIVE_S = 0.2
-"""Clients count as active for this long after an operation."""
+"""Clients count as active for this long after an operation. Their load is averaged over that time."""
+
+FULL_LOAD = 0.5
+"""The share of the scan thread's time from which clients count as busy; they need other threads too."""
 
 PAUSE_FACTOR = 3
-"""The pause after a cycle of maintenance, relative to its duration. Other processes may need the CPU too."""
+"""The pause after a cycle of maintenance, relative to its duration, while clients are busy."""
 
 PAUSE_MAX_S = 0.03
-"""Replay and checkpoints make up for the writes of a pause, so longer pauses would lengthen their cycles."""
+"""Replay makes up for the writes of a pause, so longer pauses would lengthen its cycles."""
 
 
 class MaintenancePacer:
@@ -52,19 +56,25 @@ class MaintenancePacer:
         The end of the current pause.
     n_cycles : int
         The cycles of maintenance so far.
+    is_repairing : bool
+        Whether the maintenance restores lost replicas.
     """
 
     def __init__(self, target_max_s: float) -> None:
         self.due_s = -inf
         self.n_cycles = 0
+        self.is_repairing = False
         self._target_max_s = target_max_s
-        self._active_until_s = -inf
+        self._active_s = -inf
+        self._load = 0.0  # As of `_active_s`.
+        self._owed_s = 0.0  # To a repair, for the last cycle of operations.
         self._operations_s = 0.0
         self._has_yielded = False
 
     def claim_cycle(self, now_s: float, *, has_other_work: bool) -> bool:
         """Return whether pending maintenance gets the next cycle. It yields to other work once."""
-        if now_s >= self.due_s and (self._has_yielded or not has_other_work):
+        is_owed = self.is_repairing and self._owed_s > 0
+        if is_owed or (now_s >= self.due_s and (self._has_yielded or not has_other_work)):
             self._has_yielded = False
             return True
         self._has_yielded |= has_other_work
@@ -72,19 +82,30 @@ class MaintenancePacer:
 
     def target_s(self, now_s: float) -> float:
         """Return the time after which a cycle of maintenance begins no further step."""
-        if now_s >= self._active_until_s:
+        if now_s >= self._active_s + ACTIVE_S:
             return self._target_max_s
         return min(self._target_max_s, max(TARGET_MIN_S, BULK_SHARE * self._operations_s))
 
     def on_operations(self, took_s: float, now_s: float) -> None:
         """Record the end of a cycle, or of a slice of a scan, that served clients."""
-        self._operations_s, self._active_until_s = took_s, now_s + ACTIVE_S
+        self._load = self._load_at(now_s) + took_s / ACTIVE_S
+        self._operations_s, self._active_s = took_s, now_s
+        self._owed_s = min(self._owed_s, 0.0) + BULK_SHARE * took_s
+
+    def on_waiting_scan(self, now_s: float) -> None:
+        """Record that a scan which bypasses the cycles needs a pause. Its load is unknown."""
+        self._load, self._active_s = max(self._load_at(now_s), FULL_LOAD), now_s
 
     def on_maintenance(self, took_s: float, now_s: float) -> None:
         """Record the end of a cycle of maintenance."""
         self.n_cycles += 1
-        if now_s < self._active_until_s:
-            self.due_s = now_s + min(PAUSE_FACTOR * took_s, PAUSE_MAX_S)
+        self._owed_s = max(self._owed_s - max(took_s, TARGET_MIN_S), -took_s)
+        if now_s < self._active_s + ACTIVE_S:
+            factor = (1 if self.is_repairing else PAUSE_FACTOR) * min(self._load_at(now_s) / FULL_LOAD, 1.0)
+            self.due_s = now_s + min(factor * took_s, PAUSE_MAX_S)
+
+    def _load_at(self, now_s: float) -> float:
+        return self._load * exp((self._active_s - now_s) / ACTIVE_S)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ Invariants:
 
 - A delivery is confirmed only after it is logged, so a stable write is on every live replica's disk.
 - A received range is reported ready only after a checkpoint contains it; then its sender deletes it.
-- A load is reported complete only after its chunks are logged.
+- A load is reported complete only after its chunks are in the log or in a checkpoint.
 - The log before a checkpoint is kept until every other member has logged past it, because recovery completes
   one process's log from the others.
 """
@@ -25,6 +25,9 @@ from crescando.engine.statement.operations import Entry
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.routing.control import HaveLoad, MessageId, Ready, Sync
 from crescando.types import NO_POSITION, Scope
+
+POLL_S = 0.005
+"""The interval at which a process checks whether the disk's thread has finished."""
 
 SYNC_ROUNDS = 2
 """Rounds of `Sync` messages that must become stable before a trim.
@@ -73,10 +76,19 @@ class JournalStatus:
     is_writing: bool = False
     is_due: bool = False
     is_dirty: bool = False
+    unsaved_loads: frozenset[str] = frozenset()
+    """The loads with chunks that only a checkpoint will make durable."""
+    is_behind: bool = False
+    """Whether such chunks arrive faster than checkpoints write them."""
 
 
 class Journal(Protocol):
     """The disk of one storage process. Only the scan thread calls it; any error stops the process."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether `advance` could only wait for another thread. Any thread may ask."""
+        ...
 
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
         """Perform a step between two operations; `held` are the ranges in the engine."""
@@ -125,6 +137,8 @@ class Persistence:
         self._ready_after_this: list[Ready] = []
         """`Ready` messages that wait for the next checkpoint, and for the one in progress."""
         self._rounds = self._round_number = 0
+        self._unsaved: list[HaveLoad] = []
+        """The reports of loads that wait for a checkpoint."""
 
     def request_checkpoint(self) -> None:
         """Take a checkpoint if anything was logged since the last one began."""
@@ -157,7 +171,7 @@ class Persistence:
             self.logged = self._covered
         for step in self._steps:
             if isinstance(step, Deferred):
-                self._submit(step.message)
+                self._on_logged(step.message)
             elif isinstance(step, Checkpoint):
                 self._phase = "writing"
             elif isinstance(step, Trim):
@@ -167,13 +181,24 @@ class Persistence:
         if self._phase == "writing" and not status.is_writing:
             for message in self._ready_after_this:
                 self._submit(message)
+            while self._unsaved:
+                self._put(Deferred(self._unsaved.pop(0)))
             self._phase, self._rounds, self._round_number = "syncing", 0, 0
+
+    def _on_logged(self, message: msgspec.Struct) -> None:
+        if isinstance(message, HaveLoad) and str(message.load) in self.status.unsaved_loads:
+            self._unsaved.append(message)
+        else:
+            self._submit(message)
 
     @property
     def may_advance(self) -> bool:
         """Whether a checkpoint is due or in progress."""
         return (
-            self._phase != "idle" or self._is_requested or self.status.is_due or bool(self._ready_after_next)
+            self._phase != "idle"
+            or self._is_requested
+            or self.status.is_due
+            or bool(self._ready_after_next or self._unsaved)
         )
 
     def advance(self, *, acknowledged: int, is_alone: bool, receiving: Container[MessageId] = ()) -> None:
@@ -188,7 +213,9 @@ class Persistence:
             else:
                 self._rounds, self._round_number = self._rounds + 1, self._submit(Sync())
         has_received = any(each.change not in receiving for each in self._ready_after_next)
-        if self._phase == "idle" and (self._is_requested or has_received or self.status.is_due):
+        if self._phase == "idle" and (
+            self._is_requested or has_received or self._unsaved or self.status.is_due
+        ):
             self._phase, self._is_requested = "queued", False
             self._ready_after_this, self._ready_after_next = self._ready_after_next, []
             self._put(Checkpoint())

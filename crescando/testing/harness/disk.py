@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 
 from crescando.errors import DiskError
 
@@ -37,10 +37,11 @@ class SimulatedDisk:
             {name[len(prefix) :].partition("/")[0] for name in self.durable if name.startswith(prefix)}
         )
 
-    def read(self, path: str) -> bytes:
+    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
         if path not in self.durable:
             raise DiskError(path, "does not exist")
-        return self.durable[path] + self._unsynced.get(path, b"")
+        data = self.durable[path] + self._unsynced.get(path, b"")
+        return data[offset : None if size < 0 else offset + size]
 
     def write(self, path: str, data: bytes | memoryview) -> None:
         self.interrupt()
@@ -53,8 +54,12 @@ class SimulatedDisk:
         if sync:
             self.durable[path] += self._unsynced.pop(path)
 
-    def link(self, source: str, target: str) -> None:
-        self.write(target, self.read(source))
+    def link(self, source: str, target: str, names: Sequence[str]) -> None:
+        for name in names:
+            self.write(f"{target}/{name}", self.read(f"{source}/{name}"))
+
+    def offload(self, steps: Iterator[None]) -> None:
+        return None
 
     def move(self, source: str, target: str) -> None:
         self.interrupt()

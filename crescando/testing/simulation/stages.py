@@ -12,8 +12,19 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, cast
 
 import msgspec
+import numpy as np
 
-from crescando.engine.base import DeferredScan, DeferringEngine, Engine, Image, TidyingEngine, TransferChunk
+from crescando.engine.base import (
+    DeferredScan,
+    DeferringEngine,
+    EncodedChunk,
+    EncodedImage,
+    Engine,
+    Image,
+    TidyingEngine,
+    TransferChunk,
+)
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.routing.control import MessageId
@@ -283,12 +294,24 @@ class WatchedSnapshot:
     def n_chunks(self) -> int:
         return len(self._cuts)
 
-    def chunk(self, index: int) -> TransferChunk:
-        inner, start = self._cuts[index]
-        chunk = self.inner.chunk(inner)
+    def _note_export(self, index: int) -> None:
         self._stages.note("first_chunk", self._change, self._engine.owner)
         if 2 * (index + 1) >= self.n_chunks:
             self._stages.note("half", self._change, self._engine.owner)
+
+    def encoded_chunk(self, index: int) -> EncodedChunk | TransferChunk:
+        inner, start = self._cuts[index]
+        chunk = cast("EncodedImage", self.inner).encoded_chunk(inner)
+        self._note_export(index)
+        if isinstance(chunk, TransferChunk):
+            return chunk
+        rows = EncodedRows.from_bytes(chunk.data).take(np.arange(chunk.n_rows)[start : start + CHUNK_ROWS])
+        return msgspec.structs.replace(chunk, n_rows=rows.n_rows, data=rows.to_bytes())
+
+    def chunk(self, index: int) -> TransferChunk:
+        inner, start = self._cuts[index]
+        chunk = self.inner.chunk(inner)
+        self._note_export(index)
         rows = slice(start, start + CHUNK_ROWS)
         columns = tuple(
             msgspec.structs.replace(

@@ -126,7 +126,7 @@ main(arguments)
 """
 
 POINTS = {
-    "backup": ["crescando.durability.checkpoint", "CheckpointWriter", "add", "backup", "copy"],
+    "backup": ["crescando.backups.parquet", "BackupWriter", "add", "backup", "copy"],
     "load": ["crescando", "Load", "commit", "load", "in.csv", "--table=busy"],
     "ddl": [
         "crescando.backend.loop_backend",

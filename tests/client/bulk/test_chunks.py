@@ -11,7 +11,7 @@ import pytest
 from crescando.client.bulk.chunks import ChunkBuffer
 from crescando.client.data.inference import schema_from
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.shape import Kind, Shape, decode_parameters
+from crescando.engine.statement.encoded_rows import EncodedRows
 
 
 @pytest.mark.parametrize("n_batches", [1, 2, 7])
@@ -40,7 +40,7 @@ def test_chunks_are_the_rows_in_their_physical_types(n_batches: int, borders: tu
 
     found: Counter[tuple[object, ...]] = Counter()
     for chunk in cut:
-        columns = decode_parameters(Shape(Kind.INSERT, schema.id, schema.version), chunk.payload)
+        columns = EncodedRows.from_bytes(chunk.payload)
         for column in columns:
             assert column.values.dtype == PHYSICAL[column.type]
         found.update(zip(*(column.to_list() for column in columns), strict=True))

@@ -14,8 +14,8 @@ from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.execution import dispatcher as progress
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import LoadCount
-from crescando.engine.statement.shape import Kind, Shape, decode_parameters
 from crescando.engine.write_results import Count
 from crescando.errors import (
     LOAD_GONE,
@@ -80,7 +80,7 @@ class Slow:
         keys: list[int] = []
         for request, _ in self.sent:
             assert isinstance(request.load, StagedChunk)
-            columns = decode_parameters(Shape(Kind.INSERT, -1, 0), request.load.payload)
+            columns = EncodedRows.from_bytes(request.load.payload)
             keys += columns[0].values.tolist()
         return sorted(keys)
 
@@ -131,6 +131,7 @@ def test_only_an_active_writer_renews_the_lease(slow: Slow, monkeypatch: pytest.
     now_s = 100.0
     monkeypatch.setattr(progress.time, "monotonic", lambda: now_s)
     monkeypatch.setattr("crescando.client.bulk.chunks.BUFFER_ROWS", 1_000)
+    monkeypatch.setattr("crescando.client.bulk.chunks.ROWS_MAX", 1_000)
     staged, renewed_s = part(slow), []
     for _ in range(20):
         # So few rows that none are sent yet.

@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando import col
+from crescando.backups.backup import backup, restore
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.durability.backup import backup, restore
 from crescando.errors import CrescandoError, RefusedError
 
 SCHEMA = (

@@ -25,7 +25,7 @@ from crescando.types import FULL_RING, ProcessId
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, Desk, insert
 
-PIECE_S, OPERATIONS_S, IDLE_S = 0.003, 0.002, 0.005
+PIECE_S, IDLE_S = 0.003, 0.005
 PIECE = TransferChunk(1, 1, np.zeros(1, np.uint64), ())
 CHANGE = MessageId(ProcessId("client", "c", 1), 2)
 SENT = (TransferId(CHANGE, 0), TransferId(CHANGE, 1))
@@ -89,11 +89,19 @@ def test_a_cycle_overruns_by_at_most_a_step_and_every_transfer_advances() -> Non
 
 
 @pytest.mark.parametrize(
-    ("interval_s", "low", "high"), [(None, 0.99, 1.01), (0.02, 0.2, 0.3), (0.001, 0.15, 0.3)]
+    ("interval_s", "operations_s", "is_repair", "low", "high"),
+    [
+        (None, 0, False, 0.99, 1.01),
+        (0.02, 0.001, False, 0.7, 0.95),
+        (0.001, 0.002, False, 0.15, 0.3),
+        (0.001, 0.05, False, 0.05, 0.15),
+        (0.001, 0.05, True, 0.33, 0.5),
+    ],
 )
-def test_the_share_of_maintenance(interval_s, low, high, monkeypatch):
+def test_the_share_of_maintenance(interval_s, operations_s, is_repair, low, high, monkeypatch):
     desk, n_ranges = Desk(), 100
     desk.run()
+    desk.core.transfers.is_repairing = is_repair
 
     def weigh(scope):
         desk.now_s += PIECE_S
@@ -108,7 +116,8 @@ def test_the_share_of_maintenance(interval_s, low, high, monkeypatch):
             work, began_s = desk.work.pop(), desk.now_s
             result = work.run(desk.engine, lambda: desk.now_s)
             assert desk.now_s - began_s <= (0 if work.operations else IDLE_S + PIECE_S)
-            desk.now_s += OPERATIONS_S if work.operations else 0
+            result.took_s = operations_s if work.operations else 0
+            desk.now_s += result.took_s
             desk.core.on_executed(result, desk.now_s)
         else:
             desk.now_s = min(output.wake_at_s, arrival_s)

@@ -8,9 +8,11 @@ from itertools import repeat
 from typing import Any
 
 import msgspec
+import numpy as np
 import pytest
 
 from crescando.engine.base import TransferChunk
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.errors import InvariantError
 from crescando.roles.storage.bulk.migration import RangeTransfers
 from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer
@@ -118,11 +120,12 @@ def lose_rows_on_their_way(patch: pytest.MonkeyPatch) -> None:
         told = original(self, parcel)
         if parcel.number % 3 == 2 and self._to_import and self._to_import[-1] is parcel.content:
             piece = parcel.content
-            columns = tuple(
-                msgspec.structs.replace(column, values=column.values[:0], valid=None)
-                for column in piece.columns
-            )
-            self._to_import[-1] = TransferChunk(piece.table, piece.version, piece.position[:0], columns)
+            if isinstance(piece, TransferChunk):
+                columns = tuple(column.slice(0, 0) for column in piece.columns)
+                self._to_import[-1] = TransferChunk(piece.table, piece.version, piece.position[:0], columns)
+            else:
+                empty = EncodedRows.from_bytes(piece.data).take(np.arange(0))
+                self._to_import[-1] = msgspec.structs.replace(piece, n_rows=0, data=empty.to_bytes())
         return told
 
     original = IncomingTransfer.on_chunk

@@ -56,6 +56,8 @@ class Outage:
 class _ObservedJournal:
     """A journal that records the positions written to it, and when their commit returns."""
 
+    is_waiting = False
+
     def __init__(self, inner: Journal, world: DurableCluster, *, is_founder: bool) -> None:
         self.pending: list[int] = []
         self.committed: list[int] = []
@@ -110,7 +112,7 @@ class DurableCluster(LoadingCluster):
         if config.is_member(me):
             for schema in config.tables:
                 engine.create_table(schema)
-            journal.initialize(config, -1, engine, None)
+            list(journal.initialize(config, -1, engine, None))
         disk.interrupt = partial(self._interrupt, me)
         self._disks.append(disk)
         self._journals[me] = _ObservedJournal(journal, self, is_founder=config.is_member(me))

@@ -17,9 +17,10 @@ from typing import Any
 import numpy as np
 
 from crescando.engine.base import Engine
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.partition import ring_positions
 from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
+from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.errors import LOAD_PARTLY, RefusedError
 from crescando.protocol.requests import LOAD_REPEAT, LoadEnd, Request, StagedChunk, WriteOutcome, load_digest
 from crescando.roles.client.tracking.records import Completion
@@ -280,7 +281,7 @@ class LoadingCluster(ElasticCluster):
         schema = self.workload.schema
         shape = Shape(Kind.UPDATE, schema.id, 1)
         sent = columns[:1] if write == "delete" else columns
-        payload = encode_parameters(Shape(Kind.INSERT, schema.id, 1), sent)
+        payload = EncodedRows.of(sent).to_bytes()
         digest = load_digest(payload)
         self.rows_of_chunks[digest] = tuple(rows) if write != "delete" else tuple((k, 0, 0) for k in keys)
         chunk = StagedChunk(load, partition, attempt, index, len(rows), digest, payload)

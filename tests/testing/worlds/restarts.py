@@ -14,8 +14,8 @@ from dataclasses import replace
 from functools import partial
 
 from crescando.composition.durable import resume_assembly
-from crescando.durability.checkpoint import MANIFEST
 from crescando.durability.directory import DataDirectory, read_marker
+from crescando.durability.manifest import MANIFEST
 from crescando.durability.recovery import MissingReplicaError, Recovery, generation_path
 from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine

@@ -384,6 +384,11 @@ def _attach(table: ScanTable, staged: StagedRows) -> None:
             else:
                 if segment.is_sparse:
                     segment.compact()
-                # Keep the last segment last, since appended rows go there.
-                visible.insert(max(len(visible) - 1, 0), segment)
+                # Appended rows go to the last segment, which should thus have the most room.
+                is_last = not visible or _room(segment) >= _room(visible[-1])
+                visible.insert(len(visible) if is_last else -1, segment)
         segments.clear()
+
+
+def _room(segment: Segment) -> int:
+    return segment.capacity - segment.n_rows

@@ -1,6 +1,6 @@
 """Execute the steps of bulk loads in the scan engine.
 
-Staged rows are validated and encoded on arrival, and kept in segments that scans do not see. The `publish`
+Staged rows are validated on arrival, and kept in segments that scans do not see. The `publish`
 module makes them visible.
 """
 
@@ -20,8 +20,10 @@ from crescando.engine.columns.system_columns import (
 from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.load_executor import LoadExecutor
 from crescando.engine.load_state import pack_attempt, pack_row
+from crescando.engine.scan.bulk.intake import with_table_codes
 from crescando.engine.scan.bulk.publish import ScanStepCounts, commit, drop_losers, publish, seal
-from crescando.engine.scan.write.inserts import row_errors, to_stored
+from crescando.engine.scan.write.inserts import row_errors
+from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.statement.load_steps import (
     Begin,
     Commit,
@@ -38,7 +40,7 @@ from crescando.engine.storage.table import (
     ScanTable,
     StagedRows,
 )
-from crescando.schema import DataType
+from crescando.schema import ColumnDef, DataType
 from crescando.types import KeyRange
 
 
@@ -88,7 +90,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         """Validate and stage a chunk's rows in the owned key ranges; rows staged before are only counted."""
         table = self._tables[begin.table]
         schema = table.schema
-        supplied = dict(zip(begin.columns, work.columns, strict=False))
+        supplied = EncodedRows.of(work.columns)
         positions = row_positions(schema, begin.columns, work.columns)
         range_indexes = table.range_index_of(positions)
         rows: I64 = np.arange(len(range_indexes))
@@ -100,20 +102,31 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         if is_duplicate.any():
             counts.add(LoadCount.STAGED, range_indexes[rows[is_duplicate]])
             rows = rows[~is_duplicate]
-        selected: I64 | slice = slice(None) if len(rows) == len(range_indexes) else rows
-        values = {i: to_stored(column, selected, table.dictionaries.get(i)) for i, column in supplied.items()}
-        for key_id in table.key_ids if schema.primary_key else ():
-            values[key_id] = normalise_zero(values[key_id])
-        range_indexes, positions = range_indexes[selected], positions[selected]
-        errors = row_errors(table, values, len(rows))
-        values[STAGED_ATTEMPT] = Value(DataType.INT64, np.full(len(rows), part))
-        values[STAGED_ROW] = Value(DataType.INT64, first + rows)
+        if len(rows) < supplied.n_rows:
+            supplied, range_indexes, positions = supplied.take(rows), range_indexes[rows], positions[rows]
+        values = with_table_codes(table, begin.columns, supplied)
+
+        def decoded(column_id: int) -> Value:
+            kind, data, valid, _ = values[column_id]
+            return Value(kind, data[:], valid, None, table.dictionaries.get(column_id))
+
+        for key_id in table.key_ids:
+            if table.types[key_id].is_float:
+                values[key_id] = values[key_id]._replace(data=normalise_zero(decoded(key_id)).data)
+        checked = [
+            column.id
+            for column in schema.columns
+            if column.id in values and _may_be_invalid(column, values[column.id], schema.partition_key)
+        ]
+        errors = row_errors(table, {column_id: decoded(column_id) for column_id in checked}, len(rows))
+        values[STAGED_ATTEMPT] = EncodedValues(DataType.INT64, np.full(len(rows), part))
+        values[STAGED_ROW] = EncodedValues(DataType.INT64, first + rows)
         if not schema.primary_key:
-            values[HIDDEN_POSITION] = Value(DataType.INT64, np.full(len(rows), position))
-            values[HIDDEN_ORDINAL] = Value(DataType.INT64, rows)
+            values[HIDDEN_POSITION] = EncodedValues(DataType.INT64, np.full(len(rows), position))
+            values[HIDDEN_ORDINAL] = EncodedValues(DataType.INT64, rows)
         if errors.any():
             bad, kept = errors.nonzero()[0], (errors == 0).nonzero()[0]
-            keys = [values[key_id].take(bad) for key_id in table.declared_ids]
+            keys = [decoded(key_id).take(bad) for key_id in table.declared_ids]
             counts.reject(LoadCount.STAGED, range_indexes[bad], keys, errors[bad])
             table.n_changed += len(bad)  # Their strings have been added.
             values = {column_id: value.take(kept) for column_id, value in values.items()}
@@ -124,3 +137,12 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
     def _export(self, begin: Begin, key_range: KeyRange) -> Sequence[Column] | None:
         table = self._tables.get(begin.table)
         return None if table is None else export_staged(table.staged[begin.load], key_range)
+
+
+def _may_be_invalid(column: ColumnDef, values: EncodedValues, partition_key: str) -> bool:
+    """Return whether `row_errors` has anything to test in a column, which must then be decoded."""
+    if values.valid is not None and not column.nullable:
+        return True
+    return column.type.descriptor.bounds is not None or (
+        column.type.is_float and column.name == partition_key
+    )

@@ -43,6 +43,7 @@ from crescando.roles.storage.bulk.migration_worker import (
 from crescando.roles.storage.bulk.staging import PendingChunk
 from crescando.routing.control import DropChange, MessageId, Ready
 from crescando.routing.store import StoreConfig, Transfer
+from crescando.schema import TableSchema
 from crescando.scopes import common
 from crescando.types import ProcessId, Scope
 
@@ -104,6 +105,8 @@ class RangeTransfers:
         self._connect_at_s: dict[ProcessId, float] = {}
         """The time of the next connection attempt to each required peer."""
         self._is_behind = False
+        self.is_repairing = False
+        """Whether it has transfers while some rows lack a replica."""
         self._to_submit: list[Ready | DropChange] = []
         self._to_send: list[tuple[ProcessId, Any]] = []
         self._to_reset: list[ProcessId] = []
@@ -121,6 +124,7 @@ class RangeTransfers:
         peers = self._peers()
         active = {TransferId(each.change, each.number): each for each in config.transfers(self.me)}
         self._release_ended(active, at)
+        self.is_repairing = bool(active) and _lacks_replicas(config)
         current = config.owned_arcs(self.me), config.wanted(self.me), config.borders()
         before, self._layout = self._layout, current
         # A standby has no ranges to update.
@@ -128,7 +132,7 @@ class RangeTransfers:
             self._put(SetRanges(*current), at)
         for transfer_id, transfer in active.items():
             if transfer.receiver == self.me:
-                self._update_incoming(transfer_id, transfer, at, now_s)
+                self._update_incoming(transfer_id, transfer, config.tables, at, now_s)
             elif transfer_id not in self._completed:
                 self._update_outgoing(transfer_id, transfer, at, now_s)
         for peer in sorted(peers - self._peers()):
@@ -149,7 +153,14 @@ class RangeTransfers:
                 self._completed.add(transfer_id)
         self._completed.intersection_update(active)
 
-    def _update_incoming(self, transfer_id: TransferId, transfer: Transfer, at: int, now_s: float) -> None:
+    def _update_incoming(
+        self,
+        transfer_id: TransferId,
+        transfer: Transfer,
+        tables: Sequence[TableSchema],
+        at: int,
+        now_s: float,
+    ) -> None:
         incoming = self._incoming.get(transfer_id)
         if incoming is None:
             incoming = self._incoming[transfer_id] = IncomingTransfer(
@@ -159,7 +170,7 @@ class RangeTransfers:
         if not incoming.has_begun and not common(incoming.missing, transfer.awaited):
             incoming.begin(now_s)
             borders = () if self._layout is None else self._layout[2]
-            self._put(OpenShadow(transfer_id, incoming.scope, incoming.missing, borders, at), at)
+            self._put(OpenShadow(transfer_id, incoming.scope, incoming.missing, borders, at, tables), at)
             if incoming.needs_connection and incoming.sender in self._connected:
                 self._to_send.append((incoming.sender, incoming.on_connected()))
 
@@ -379,3 +390,7 @@ class RangeTransfers:
         """The time of the next connection attempt, retry or timeout."""
         transfers_s = (each.wake_at_s for each in self._incoming.values())
         return earliest(*self._connect_at_s.values(), *transfers_s)
+
+
+def _lacks_replicas(config: StoreConfig) -> bool:
+    return any(len(each.owners) < each.replication for each in config.replica_sets())

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections import deque
 
-from crescando.engine.base import TransferChunk
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.process import earliest
 from crescando.protocol.codec import decode
@@ -29,7 +28,7 @@ from crescando.protocol.migration import (
     TransferPart,
 )
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.bulk.migration_worker import ImportChunks, ShadowState
+from crescando.roles.storage.bulk.migration_worker import Chunk, ImportChunks, ShadowState
 from crescando.roles.storage.bulk.staging import step_of
 from crescando.routing.control import DropChange, Ready
 from crescando.types import ProcessId, Scope
@@ -76,7 +75,7 @@ class IncomingTransfer:
         self._next = 0
         self._head: TransferHeader | None = None
         self._state: ShadowState | None = None
-        self._to_import: deque[TransferChunk] = deque()
+        self._to_import: deque[Chunk] = deque()
         self._late: deque[LoadStep] = deque()
         self._pending_sizes: deque[int] = deque()
         """The size of each chunk that has arrived and is not yet imported."""

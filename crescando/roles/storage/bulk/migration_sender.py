@@ -165,7 +165,7 @@ class OutgoingTransfer:
             return
         for chunk in exported.chunks:
             if self._next >= self._n_counted:
-                self._sent_rows += len(chunk.position)
+                self._sent_rows += chunk.n_rows
                 self._sent_bytes += chunk.n_bytes
                 self._n_counted = self._next + 1
             self._enqueue(TransferPart(self.transfer_id, self._next, chunk))

@@ -18,9 +18,19 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeGuard, TypeVar
+from typing import TypeGuard, TypeVar, cast
 
-from crescando.engine.base import CapabilityError, Engine, Image, Results, TidyingEngine, TransferChunk
+from crescando.engine.base import (
+    CapabilityError,
+    EncodedChunk,
+    EncodedImage,
+    Engine,
+    Image,
+    Results,
+    TidyingEngine,
+    TransferChunk,
+    is_segment_engine,
+)
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, Interleaved, Operations
 from crescando.engine.statement.shape import Kind, Operation
@@ -33,6 +43,8 @@ from crescando.scopes import common, covers, cut, merged, subtract
 from crescando.types import Scope
 
 T = TypeVar("T")
+
+Chunk = TransferChunk | EncodedChunk
 
 _READ = Kind.READ
 
@@ -92,6 +104,7 @@ class OpenShadow:
     missing: Scope
     borders: tuple[int, ...]
     at: int = -1
+    tables: Sequence[TableSchema] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +141,7 @@ class ImportChunks:
     """Import chunks into a shadow engine; `late` are load chunks that the sender's snapshot lacked."""
 
     transfer_id: TransferId
-    chunks: tuple[TransferChunk, ...]
+    chunks: tuple[Chunk, ...]
     is_last: bool
     late: tuple[LoadStep, ...] = ()
 
@@ -150,7 +163,7 @@ class ExportedChunks:
 
     transfer_id: TransferId
     first: int
-    chunks: tuple[TransferChunk, ...]
+    chunks: tuple[Chunk, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,9 +232,11 @@ class _Shadow:
     missing: Scope
     engine: Engine | None
     """None after adoption, or if no shadow engine was opened."""
+    tables: dict[int, TableSchema] = field(default_factory=dict)
+    """The schemas of its chunks."""
     log: deque[_ReplayEntry] = field(default_factory=deque)
     log_bytes: int = 0
-    chunks: deque[TransferChunk] = field(default_factory=deque)
+    chunks: deque[Chunk] = field(default_factory=deque)
     late: deque[LoadStep] = field(default_factory=deque)
     has_all_chunks: bool = False
     n_imported: int = 0
@@ -330,7 +345,8 @@ class TransferWorker:
             case SetRanges():
                 self._set_ranges(step, engine)
             case OpenShadow():
-                shadow = self._shadows[step.transfer_id] = _Shadow(step.scope, step.missing, None)
+                tables = {schema.id: schema for schema in step.tables}
+                shadow = self._shadows[step.transfer_id] = _Shadow(step.scope, step.missing, None, tables)
                 self.feeds.expect(step.missing, step.at)
                 try:
                     shadow.engine = engine.shadow(cut(step.missing, step.borders)) if step.missing else None
@@ -410,7 +426,7 @@ class TransferWorker:
         start = self._turn % len(jobs) if jobs else 0
         for work in jobs[start:] + jobs[:start]:
             if isinstance(work, ExportChunks):
-                chunks = self._export(work, budget)
+                chunks = self._export(work, engine, budget)
                 self._exported.append(ExportedChunks(work.transfer_id, work.first, chunks))
             else:
                 self._replayed += self._advance_shadow(work, engine, budget, operations_max)
@@ -433,10 +449,11 @@ class TransferWorker:
             sum(map(_bytes_of, self._shadows.values())) if measures else 0,
         )
 
-    def _export(self, request: ExportChunks, budget: TimeBudget) -> tuple[TransferChunk, ...]:
+    def _export(self, request: ExportChunks, engine: Engine, budget: TimeBudget) -> tuple[Chunk, ...]:
         snapshot = self._snapshots.get(request.transfer_id)
-        chunks: list[TransferChunk] = []
+        chunks: list[Chunk] = []
         if snapshot is not None:
+            read = cast(EncodedImage, snapshot).encoded_chunk if is_segment_engine(engine) else snapshot.chunk
             n_bytes, history = 0, self._histories[request.transfer_id]
             while (at := request.first + len(chunks)) < snapshot.n_chunks + len(
                 history
@@ -444,9 +461,7 @@ class TransferWorker:
                 if not budget.allows(is_first=not chunks):
                     break
                 is_rows = at < snapshot.n_chunks
-                chunks.append(
-                    budget.spend(partial(snapshot.chunk, at)) if is_rows else history[at - snapshot.n_chunks]
-                )
+                chunks.append(budget.spend(partial(read, at)) if is_rows else history[at - snapshot.n_chunks])
                 n_bytes += chunks[-1].n_bytes
         return tuple(chunks)
 
@@ -459,13 +474,9 @@ class TransferWorker:
         is_first = True
         while shadow.chunks and budget.allows(is_first=is_first):
             chunk = shadow.chunks.popleft()
-            budget.spend(
-                partial(self.feeds.import_chunk, chunk, engine)
-                if chunk.history
-                else partial(target.import_chunk, chunk)
-            )
+            budget.spend(partial(self._import, chunk, shadow, engine))
             shadow.n_imported += 1
-            shadow.n_rows += len(chunk.position)
+            shadow.n_rows += chunk.n_rows
             is_first = False
         if shadow.chunks or not shadow.has_all_chunks:
             return ()
@@ -489,6 +500,19 @@ class TransferWorker:
             shadow.engine = None
             self._held = merged((*self._held, *shadow.missing))
         return replayed
+
+    def _import(self, chunk: Chunk, shadow: _Shadow, engine: Engine) -> None:
+        target = shadow.engine
+        assert target is not None
+        if isinstance(chunk, TransferChunk):
+            if chunk.history:
+                self.feeds.import_chunk(chunk, engine)
+            else:
+                target.import_chunk(chunk)
+        elif is_segment_engine(target):
+            target.import_chunk(chunk)
+        else:
+            target.import_chunk(chunk.decoded(shadow.tables[chunk.table]))
 
     def _prepare(self, target: Engine, late: deque[LoadStep], log: deque[_ReplayEntry]) -> Iterator[None]:
         """Do in steps what would otherwise lengthen the first replay, or a client's first operation."""

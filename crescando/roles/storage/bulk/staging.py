@@ -21,9 +21,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-import msgspec
-
 from crescando.engine.base import Failed
+from crescando.engine.columns.buffers import MalformedRowsError
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import (
     REMOVALS,
     Abort,
@@ -37,7 +37,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import Kind, Shape, decode_parameters
+from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import LOAD_GONE
 from crescando.process import earliest
 from crescando.protocol.loads import (
@@ -73,9 +73,6 @@ HAVE_LOADS_MAX = 8
 """Limit per load on the sets of attempts for which `HaveLoad` is logged; further requests get no reply."""
 
 WHOLE: Scope = (FULL_RING,)
-
-_ROWS = Shape(Kind.INSERT, -1, 0)
-"""The shape with which a chunk's columns are encoded."""
 
 STAGING = Shape(Kind.UPSERT, -1, 0)
 LOAD_CONTROL = Shape(Kind.UPSERT, -1, 1)
@@ -175,6 +172,8 @@ class LoadStaging:
         self._to_send: list[tuple[ProcessId, Any]] = []
         self._now_s = 0.0
         self.n_late = 0
+        self.is_disk_behind = False
+        """Whether so many staged rows await a checkpoint that new chunks are refused, as backpressure."""
         self.removals_refusal = ""
         """Why the engine cannot match rows by a global key, or an empty string."""
 
@@ -277,6 +276,8 @@ class LoadStaging:
             known.until_s = self._now_s + self._limits.stage_s
             self._buffered.move_to_end(digest)
             return ""
+        if self.is_disk_behind:
+            return f"{self.me}: staged rows are waiting to be written to disk"
         if not self._make_room(digest, len(payload)):
             return f"{self.me}: {self._unordered_bytes:,} bytes of chunks are waiting to be ordered"
         self._buffer(digest, payload, is_ordered=False)
@@ -582,8 +583,8 @@ def step_of(
 ) -> LoadStep | Failed:
     """Return the engine step that stages a chunk, or a failure if its data is malformed."""
     try:
-        columns = decode_parameters(_ROWS, payload)
-    except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
+        columns = EncodedRows.from_bytes(payload)
+    except MalformedRowsError:
         return Failed(number, at, scope, "invalid", (), "the chunk data is malformed")
     work = Stage(str(chunk.load), chunk.partition, chunk.attempt, chunk.chunk, columns)
     return LoadStep(at, sender, number, scope, work)

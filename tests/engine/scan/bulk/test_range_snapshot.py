@@ -175,12 +175,6 @@ class TestPieces:
         assert len(column.strings) == 1
         assert digest_of(image) == bench.engine.digest(1, FULL_RING)
 
-    def test_rows_of_many_small_segments_share_a_piece(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 256)
-        bench = loaded(5_000)
-        assert len(bench.engine._tables[1].segments[0]) > 10
-        assert bench.engine.image((FULL_RING,)).n_chunks == 1
-
     def test_only_rows_of_the_scope_are_given(self) -> None:
         bench = loaded()
         scope = (KeyRange(0, RING_MAX // 5), KeyRange(RING_MAX // 3, RING_MAX // 2))
@@ -245,7 +239,7 @@ class TestBeside:
         assert [bench.engine.digest(1, arc) for arc in (LOW, HIGH)] == wanted
         remove(bench, 10, 1_000)
         # As when as many again have come.
-        bench.engine._tables[1]._gc_thresholds.clear()
+        bench.engine._tables[1].cleanup_sizes.clear()
         bench.read(None)
         assert len(bench.engine._tables[1].dictionaries[2]) < 20
 

@@ -10,8 +10,9 @@ import numpy as np
 import pytest
 
 from crescando.engine.base import Failed
+from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import Commit, LoadStep, Seal, Stage
-from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
+from crescando.engine.statement.shape import Column
 from crescando.protocol.loads import (
     CHUNK_BYTES_MAX,
     ChunkAck,
@@ -46,7 +47,7 @@ HERE: Scope = (KeyRange(0, 100),)
 
 def rows(*keys: int) -> bytes:
     columns = (Column(DataType.INT64, np.array(keys, np.int64)),)
-    return encode_parameters(Shape(Kind.INSERT, 0, 1), columns)
+    return EncodedRows.of(columns).to_bytes()
 
 
 ONE_LOAD = Loads((Load(LOAD, 0, "j", 0, "insert", "fail", (0,), 60_000),))
@@ -132,7 +133,7 @@ def test_bytes_that_lie_about_their_digest_end_the_session() -> None:
 
 def test_there_is_a_budget_for_bytes_that_nobody_has_ordered_and_they_expire() -> None:
     host = Host(StorageLimits(stage_bytes=len(rows(1)) + 10, stage_s=60.0))
-    first, second = rows(1), rows(2)
+    first, second = sorted((rows(1), rows(2)), key=load_digest)
     host.say(WORKER, ChunkData(load_digest(first), first))
     host.say(WORKER, ChunkData(load_digest(second), second))
     refused = host.turn()[1][1]

@@ -26,6 +26,8 @@ from msgspec.structs import replace
 
 from crescando._threads import Future
 from crescando.backend.loop_backend import LoopBackend
+from crescando.backups.parquet import BackupWriter, portable_column
+from crescando.backups.routing_state import RoutingRestore, with_routing
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import ENTRY_KINDS, RESTORED, marker_of
 from crescando.catalog.sequences import counter_key, sequences_of
@@ -34,14 +36,14 @@ from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import procedure
 from crescando.durability.catalog import schemas_of, settled, table_of
-from crescando.durability.checkpoint import CheckpointWriter, portable_table, read_chunks, read_manifest
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.format import VERSION, Counter, Manifest, Marker, State
 from crescando.durability.local_disk import LocalDisk, LocalSource
 from crescando.durability.lock import DirectoryLock
+from crescando.durability.manifest import read_manifest
+from crescando.durability.parquet import read_chunks
+from crescando.durability.progress import Progress
 from crescando.durability.recovery import generation_path
-from crescando.durability.routing_state import RoutingRestore, with_routing
-from crescando.engine.base import TransferChunk
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
 from crescando.protocol.loads import RESTORE_JOB
@@ -161,21 +163,16 @@ def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], tuple[int, 
 
 
 def _write_checkpoint(store: Session, pinned: Pinned, state: State, disk: LocalDisk) -> Manifest:
-    writer = CheckpointWriter(
-        disk, _FOLDER, Manifest(1, pinned.position, state, (FULL_RING,)), portable_table
-    )
-    for table in state.tables:
-        for chunk in () if table.view else _pinned_chunks(store, pinned, pinned.ticket.schema(table.name)):
-            writer.add(chunk)
+    writer = BackupWriter(disk, _FOLDER, Manifest(1, pinned.position, state, (FULL_RING,)))
+    progress, tables = Progress(f"backing up to {disk.root}"), [x for x in state.tables if not x.view]
+    for number, table in enumerate(tables, 1):
+        n_done = 0
+        for part in pinned.parts(table.name):
+            for page in filter(len, store.read_pinned(pinned.ticket, part)):
+                writer.add(table.id, page._columns)
+                n_done += len(page)
+                progress.update(f"wrote {n_done:,} rows of table {table.name!r} ({number} of {len(tables)})")
     return writer.finish()
-
-
-def _pinned_chunks(store: Session, pinned: Pinned, schema: TableSchema) -> Iterator[TransferChunk]:
-    for part in pinned.parts(schema.name):
-        for page in filter(len, store.read_pinned(pinned.ticket, part)):
-            columns = page._columns
-            # A restore computes the ring positions again.
-            yield TransferChunk(schema.id, schema.version, np.zeros(len(page), np.uint64), tuple(columns))
 
 
 def _discard(lock: DirectoryLock) -> None:
@@ -220,7 +217,7 @@ def _restore(store: Session, disk: LocalSource, manifest: Manifest, routing: Rou
     empty = [x for x in schemas if x.name not in catalog or _lacks_rows(store, x, job, summary)]
     if not (empty or any(_missing(x, catalog[x.name]) for x in schemas)):
         raise _exists(min(x.name for x in schemas))
-    created = []
+    created, progress = [], Progress(f"restoring {disk.root}")
     try:
         routing.apply()
         for schema in sorted((x for x in new if x.kind in _BEFORE_TABLES), key=_rank):
@@ -240,7 +237,7 @@ def _restore(store: Session, disk: LocalSource, manifest: Manifest, routing: Rou
                 for x in schema.columns
                 if x.id in counted or x.sequence_id >= 0
             }
-            _load(store, schema, saved, job, _rows(disk, manifest, schema, targets))
+            _load(store, schema, saved, job, _rows(disk, manifest, schema, targets, progress))
         _add_constraints(store, [x for x in schemas if not x.view], targets)
         for schema in (x for x in new if x.view and x.kind not in _BEFORE_TABLES):
             store.create_table(schema)
@@ -349,11 +346,18 @@ def _exists(table: str) -> SpecError:
 
 
 def _rows(
-    disk: LocalSource, manifest: Manifest, schema: TableSchema, targets: Mapping[int, TableSchema]
+    disk: LocalSource,
+    manifest: Manifest,
+    schema: TableSchema,
+    targets: Mapping[int, TableSchema],
+    progress: Progress,
 ) -> Iterator[Sequence[Column]]:
     files = tuple(file for file in manifest.files if file.table == schema.id)
     has_ids = (schema.name, schema.column_names) == (_OLD_COUNTERS, ("table_id", "last_key"))
-    for chunk in read_chunks(disk, _FOLDER, replace(manifest, files=files), (FULL_RING,)):
+    n_done, n_rows = 0, sum(file.rows for file in files)
+    for chunk in read_chunks(disk, _FOLDER, replace(manifest, files=files), portable_column):
+        n_done += chunk.n_rows
+        progress.update(f"read {n_done:,} of {n_rows:,} rows of table {schema.name!r}")
         if not has_ids:
             yield chunk.columns
             continue
