@@ -169,17 +169,18 @@ _MODULES = {"agg": "client.agg", "functions": "expressions.functions"}
 
 
 def _import(module: str) -> Any:
-    """Import a module without garbage collections, which would take a fifth of the time and free nothing."""
-    was_enabled, is_new = gc.isenabled(), f"{__name__}.{module}" not in sys.modules
+    """Import a module without garbage collections, which would only delay the program's start."""
+    name = f"{__name__}.{module}"
+    if name in sys.modules or not gc.isenabled():
+        return import_module(name)
     try:
         gc.disable()
-        return import_module(f"{__name__}.{module}")
+        return import_module(name)
     finally:
-        if is_new and not gc.get_freeze_count():  # Move the new objects to the oldest generation unexamined.
+        gc.enable()
+        if not gc.get_freeze_count():  # Move the new objects to the oldest generation unexamined.
             gc.freeze()
             gc.unfreeze()
-        if was_enabled:
-            gc.enable()
 
 
 def __getattr__(name: str) -> Any:
