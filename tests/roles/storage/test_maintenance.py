@@ -20,7 +20,7 @@ from crescando.roles.storage.bulk.migration_worker import (
 )
 from crescando.roles.storage.maintenance import MaintenanceWork
 from crescando.roles.storage.persistence import Checkpoint, JournalStatus, Persistence
-from crescando.routing.control import MessageId, Ready
+from crescando.routing.control import HaveLoad, LoadId, MessageId, Ready, Sync
 from crescando.types import FULL_RING, ProcessId
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, Desk, insert
@@ -138,3 +138,23 @@ def test_one_checkpoint_covers_all_transfers_of_a_change():
     persistence.on_cycle(steps, 1)
     persistence.on_executed(JournalStatus())
     assert submitted == [Ready(CHANGE, 0), Ready(CHANGE, 1)]
+
+
+def test_a_load_waits_for_its_checkpoint_but_not_for_the_previous_trim():
+    steps, submitted, have = [], [], HaveLoad(LoadId(BOB, 1), b"")
+    persistence = Persistence(steps.append, lambda message: submitted.append(message) or len(submitted))
+
+    def cycle(**status):
+        persistence.on_cycle(steps, 1)
+        steps.clear()
+        persistence.on_executed(JournalStatus(**status))
+        persistence.advance(acknowledged=0, is_alone=False)
+
+    cycle(is_due=True)
+    cycle()
+    persistence.submit(have)
+    cycle(unsaved_loads=frozenset({str(have.load)}))
+    assert (steps, submitted) == ([Checkpoint()], [Sync()])
+    cycle()
+    cycle()
+    assert have in submitted
