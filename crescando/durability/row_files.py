@@ -13,9 +13,10 @@ from zlib import crc32
 
 import numpy as np
 
-from crescando.durability.disk import Disk, ReadableDisk, damaged
+from crescando.durability.disk import Disk, ReadableDisk
 from crescando.durability.format import Extent, Extents
 from crescando.engine.columns.buffers import OutgoingBuffer
+from crescando.errors import DiskError
 
 FILE_BYTES = 8 << 20
 """The size of a full file. A sync of the log can wait for that of one file."""
@@ -50,8 +51,11 @@ def read_extent(source: ReadableDisk, folder: str, extent: Extent) -> Iterator[b
         size, checksum = size + len(data), crc32(data, checksum)
         yield data
     if (size, checksum) != (extent.size, extent.crc32):
-        raise damaged(
-            source, path, f"bytes {extent.offset} to {end} do not match the checksum in the manifest"
+        problem = "do not match the checksum in the manifest" if size == extent.size else "are cut short"
+        raise DiskError(
+            source.describe(path),
+            f"bytes {extent.offset} to {end} {problem}; if the rows have other replicas, move "
+            f"{source.describe(folder)} out of the data directory and start again, or else restore a backup",
         )
 
 
