@@ -252,10 +252,11 @@ def test_an_extract_gathers_runs_and_rows() -> None:
     segment.mark_deleted(np.arange(0, 640, 2))
     in_rows = select_rows(segment, None, 0, 640)
 
-    for found in (in_runs, in_rows):
+    live = np.r_[0:50, 60:640]
+    for found, rows in ((in_runs, live), (in_rows, live[1::2])):
         target = np.empty(found.n_rows, np.int32)
         found.gather(segment.data[1], target)
-        assert target.tolist() == [codes[found.source_row(index)] for index in range(found.n_rows)]
+        assert target.tolist() == codes[rows].tolist()
     assert len(in_runs.runs) == 2
     assert not in_rows.runs
 
