@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from crescando.composition import hosting
+from crescando.durability import journal
 from tests.logs import caplog  # noqa: F401
 from tests.scale import FULL, full_only
 
@@ -67,3 +68,12 @@ def logging_as_before() -> Iterator[None]:
     before = logging.root.manager.disable
     yield
     logging.disable(before)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_early_checkpoints():
+    """Tests copy live directories to imitate a crash, which a checkpoint on a slow machine would disturb."""
+    with pytest.MonkeyPatch.context() as patch:
+        share = journal.CHEAP_SHARE
+        patch.setattr(journal, "CHEAP_SHARE", 1.0)
+        yield share

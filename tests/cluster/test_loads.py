@@ -275,7 +275,10 @@ def test_a_load_survives_a_crash_and_an_expansion_between_staging_and_commit() -
 
 
 @pytest.mark.own_placement("counts the chunks for several key ranges", under="reference")
-def test_workers_elsewhere_load_over_tls(store: crescando.Store[Cluster], tmp_path: Path) -> None:
+def test_workers_elsewhere_load_over_tls(
+    store: crescando.Store[Cluster], tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr("crescando.client.bulk.chunks.ROWS_MAX", 20_000)
     Authority.create(tmp_path / "certs", cluster="loaded")
     url = store.serve(tls=tmp_path / "certs")
     load = store.begin_load("seats", job="far", write="upsert")

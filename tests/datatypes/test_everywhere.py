@@ -128,8 +128,8 @@ def test_logs_checkpoints_backups_and_range_moves(store, tmp_path, engine):
         fill(first, "t", is_extreme=True)
         shutil.copytree(tmp_path / "closed", tmp_path / "crashed")
         crescando.backup(first, tmp_path / "backup")
-    assert list(tmp_path.glob("closed/**/*.parquet"))
-    assert not list(tmp_path.glob("crashed/**/*.parquet"))
+    assert list(tmp_path.glob("closed/**/*.rows"))
+    assert not list(tmp_path.glob("crashed/**/*.rows"))
     for name in ("closed", "crashed"):
         with crescando.open(tmp_path / name, engine=engine) as reopened:
             assert stored(reopened.table("t")) == expected

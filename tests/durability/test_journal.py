@@ -8,7 +8,11 @@ import pytest
 import crescando
 from crescando.durability.journal import DiskJournal
 from crescando.spec import ClusterSpec, Durability
+from crescando.testing.harness.disk import SimulatedDisk
+from crescando.types import ProcessId
 from tests.durability.sample import stage
+from tests.engine.workbench import Bench
+from tests.engine.workbench import table as declare
 from tests.nodes.clusters import until
 
 
@@ -57,3 +61,21 @@ def test_logged_rows_count_towards_a_checkpoint_once_their_load_ends(tmp_path):
         assert not (folder / "log-000002").exists()
         load.commit([receipt])
         until((folder / "log-000002").exists, "a checkpoint begins")
+
+
+@pytest.mark.parametrize(("rewritten_mb", "due_s"), [(0, 1.5), (160, 6.5), (10_000, 30.5)])
+def test_replay_time_triggers_a_cheap_checkpoint_sooner(
+    monkeypatch, no_early_checkpoints, rewritten_mb, due_s
+):
+    monkeypatch.setattr("crescando.durability.journal.CHEAP_SHARE", no_early_checkpoints)
+    journal, bench = (
+        DiskJournal(SimulatedDisk(), "g", ProcessId("storage", "s1"), Durability()),
+        Bench(declare()),
+    )
+    journal._writer.files.rewritten_bytes = rewritten_mb << 20
+    journal._set_thresholds()
+    are_due = []
+    for key in range(70):
+        journal.record([bench.insert((key,))], ())
+        are_due.append(journal.commit(0.5).is_due)
+    assert 0.5 * (are_due.index(True) + 1) == due_s

@@ -184,7 +184,9 @@ def test_every_unhealthy_node_is_reported_with_a_fix(
 
 
 def test_what_lies_on_other_hosts_is_no_fault_of_this_one(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(discovery, "describe_all", lambda _, __, nodes: dict.fromkeys(nodes, "no response"))
+    monkeypatch.setattr(
+        discovery, "describe_all", lambda _, __, nodes, ___: dict.fromkeys(nodes, "no response")
+    )
     # Of TEST-NET-1: nobody's address.
     file = write_cluster(tmp_path, routers=1, storages=1, supers=1)
     file.path.write_text(file.path.read_text().replace(file.entry("s1").address, "192.0.2.7:7421"))

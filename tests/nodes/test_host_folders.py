@@ -103,7 +103,7 @@ def roster(monkeypatch):
     roster = roster.changed(NodeRecord("storage", "s5", ("db5", 7421), standing="removed"))
     status = NodeStatus("", 1, 0, (), (), b"", (), readiness="recovery needs s9", roster=roster)
     reply = discovery.NodeReply(status, 0, 0)
-    monkeypatch.setattr(discovery, "describe_all", lambda _, __, nodes: dict.fromkeys(nodes, reply))
+    monkeypatch.setattr(discovery, "describe_all", lambda _, __, nodes, ___: dict.fromkeys(nodes, reply))
     return roster
 
 

@@ -21,6 +21,7 @@ from crescando.nodes.launch.run_directory import RunRecord, find_running, is_ali
 from crescando.nodes.server import lifecycle as running
 from crescando.nodes.server.lifecycle import EXIT_FAILED, EXIT_OK, run_node
 from crescando.process import LEFT
+from crescando.types import ProcessId
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 from tests.scale import full_only
 
@@ -222,6 +223,7 @@ def test_a_node_that_hangs_does_not_outlive_its_launcher() -> None:
 class _Left:
     """A node whose process has left the cluster, since somebody had it leave."""
 
+    me = ProcessId("storage", "s1")
     reason = f"{LEFT}: nobody needs it"
 
     def __init__(self) -> None:
@@ -261,7 +263,7 @@ def test_the_interpreter_is_tuned_before_a_node_is_ready(monkeypatch: pytest.Mon
     monkeypatch.setattr(running, "tune_interpreter", lambda: done.append("tuned"))
 
     run_node(_Ready(), ready=lambda: done.append("ready"), failed=done.append)  # type: ignore[arg-type]
-    assert done == ["tuned", "ready", _Left.reason]
+    assert done == ["tuned", "tuned", "ready", _Left.reason]
 
 
 def test_what_goes_against_each_other_is_refused(

@@ -18,8 +18,8 @@ pytestmark = pytest.mark.simulation
 
 SPEC = ClusterSpec(routers=3, storages=2, supers=3, replication=2, storage=StorageLimits(copy_patience_s=1.0))
 OLD, KEPT, NEW = (ProcessId("storage", f"s{n}", 1) for n in (1, 2, 3))
-N_ROWS = 60_000
-N_BYTES = 28 * N_ROWS
+N_ROWS = 240_000
+N_BYTES = 7 * N_ROWS
 MBIT = 125_000
 
 

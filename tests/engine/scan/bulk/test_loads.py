@@ -40,7 +40,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let what happens to many rows happen to few."""
     monkeypatch.setattr(pieces, "CHUNK_BYTES", 2_048)
     monkeypatch.setattr(kv_pieces, "CHUNK_BYTES", 16_384)
-    monkeypatch.setattr(pieces, "SLICE_ROWS", 8)
+    monkeypatch.setattr(pieces, "CHUNK_ROWS", 64)
     monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 64)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MIN", 16)
