@@ -168,8 +168,11 @@ def _command(directory: Path) -> list[str]:
 
 
 def _warm(compiles: bool) -> None:
-    load_at_s = time.monotonic() + _WAIT_S
     try:
+        # If nothing is cached, even a short program must start the compiler.
+        load_at_s = time.monotonic() + (_WAIT_S if cache.is_probably_ready() else 0)
+        while _urgent is None and time.monotonic() < load_at_s:
+            time.sleep(_WAIT_POLL_S)
         with _loading:
             # Otherwise a standby imports it in the scan thread, when its first rows arrive.
             importlib.import_module("numpy.ma")
@@ -188,8 +191,6 @@ def _warm(compiles: bool) -> None:
             else:
                 time.sleep(_POLL_S)
                 _load_ready(directory)
-        while _urgent is None and time.monotonic() < load_at_s:
-            time.sleep(_WAIT_POLL_S)
         for name in _urgent or ():
             load_module(directory, f"{name}_compiled")
         load(directory)

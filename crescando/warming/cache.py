@@ -63,8 +63,18 @@ def folder() -> Path:
     """
     if fixed := os.environ.get("CRESCANDO_KERNEL_CACHE"):
         return Path(fixed).absolute()
+    return _root() / _key()
+
+
+def _root() -> Path:
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
-    return Path(base).absolute() / "crescando" / "kernels" / _key()
+    return Path(base).absolute() / "crescando" / "kernels"
+
+
+def is_probably_ready() -> bool:
+    """Return whether this interpreter's kernels were compiled, without the cost of importing LLVM."""
+    pattern = f"{sys.implementation.cache_tag}-*-{source_digest(*compiled_modules())}/{_READY}"
+    return not os.environ.get("CRESCANDO_KERNEL_CACHE") and any(_root().glob(pattern))
 
 
 def source_digest(*modules: str) -> str:
