@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
@@ -44,12 +44,19 @@ class _File:
         """Range indexes that cover more rows than this file has, as in one part of a partitioned frame."""
         self.types = dict.fromkeys(self.ranges, pa.int64()) | self.types
 
-    def batches(self, wanted: Sequence[str]) -> Iterator[RowBatch]:
+    def batches(self, wanted: Sequence[str], strings: Collection[str]) -> Iterator[RowBatch]:
+        """Yield some columns. Those that become plain `strings` may keep their dictionary encoding."""
+        encodable = [name for name in strings if self.types.get(name) == pa.string()]
         names, n_rows = [name for name in wanted if name in self.types and name not in self.ranges], 0
         with self._reading():
-            for batch in self._read(names):
+            for batch in self._read(names, encodable):
                 rows = np.arange(n_rows, n_rows + len(batch))
-                columns = {name: decoded(batch[name]) for name in names}
+                columns = {
+                    name: array
+                    if name in encodable and pa.types.is_dictionary(array.type)
+                    else decoded(array)
+                    for name, array in zip(names, map(batch.column, names), strict=True)
+                }
                 for name in self.ranges.keys() & set(wanted):
                     columns[name] = pa.array(self.ranges[name].start + rows * self.ranges[name].step)
                 if len(rows):
@@ -68,19 +75,21 @@ class _File:
             raise FileError(f"{problem} ({str(error).strip()})") from error
 
 
-_Opened = tuple[Any, int | None, Callable[[list[str]], Iterator[Any]]]
+_Opened = tuple[Any, int | None, Callable[[list[str], Collection[str]], Iterator[Any]]]
 """A schema, the row count if known, and a function that yields batches with at least the given columns."""
 
 
 def _open_parquet(source: SourceFile) -> _Opened:
     # Nanoseconds, the default unit of INT96, overflow outside the years 1677 to 2262.
-    file = pq.ParquetFile(
+    open_file = partial(
+        pq.ParquetFile,
         source.seekable(),
         buffer_size=1 << 18,
         pre_buffer=False,
         coerce_int96_timestamp_unit="us",
         page_checksum_verification=True,
     )
+    file = open_file()
 
     # Spark writes instants as INT96, a type that Arrow reads without a zone.
     is_spark = b"org.apache.spark.version" in (file.metadata.metadata or {})
@@ -90,17 +99,33 @@ def _open_parquet(source: SourceFile) -> _Opened:
         fields = [x.with_type(pa.timestamp("us", "UTC")) if x.name in instants else x for x in schema]
         return pa.schema(fields, schema.metadata)
 
-    def read(names: list[str]) -> Iterator[Any]:
-        n_read = 0
+    def read(names: list[str], encodable: Collection[str]) -> Iterator[Any]:
+        n_read, strings = 0, (pa.string(), pa.large_string())
+        encodable = [x.name for x in file.schema_arrow if x.name in encodable and x.type in strings]
         for index in range(file.num_row_groups):
             group = file.metadata.row_group(index)
             n_rows = min(_BATCH_ROWS, 1 + BLOCK_BYTES * group.num_rows // max(1, group.total_byte_size))
-            for batch in file.iter_batches(n_rows, [index], names, use_threads=False):
+            repetitive = [
+                each.path_in_schema
+                for each in map(group.column, range(group.num_columns))
+                if each.path_in_schema in encodable and _is_repetitive(each)
+            ]
+            reader = open_file(metadata=file.metadata, read_dictionary=repetitive) if repetitive else file
+            for batch in reader.iter_batches(n_rows, [index], names, use_threads=False):
                 n_read += len(batch)
                 source.position = source.size * n_read // max(1, file.metadata.num_rows)
                 yield batch.cast(zoned(batch.schema)) if instants.intersection(names) else batch
 
     return zoned(file.schema_arrow), file.metadata.num_rows, read
+
+
+def _is_repetitive(chunk: Any) -> bool:
+    """Return whether a Parquet column chunk is little more than indexes into its dictionary."""
+    # Other encodings cannot be read as a dictionary.
+    is_plain = {"PLAIN", "RLE", "BIT_PACKED", "PLAIN_DICTIONARY", "RLE_DICTIONARY"}.issuperset(
+        chunk.encodings
+    )
+    return bool(is_plain and chunk.total_uncompressed_size < 4 * chunk.num_values)
 
 
 def _open_arrow(source: SourceFile) -> _Opened:
@@ -119,7 +144,7 @@ def _open_arrow(source: SourceFile) -> _Opened:
         stored = pa.ipc.open_stream(file)
         schema = stored.schema
 
-    def read(names: list[str]) -> Iterator[Any]:
+    def read(names: list[str], encodable: Collection[str]) -> Iterator[Any]:
         for batch in stored:
             batch.validate(full=True)  # The IPC reader trusts offsets and indices.
             source.position = source.size * file.tell() // size
@@ -180,7 +205,8 @@ class ColumnarInput:
 
     def batches(self) -> Iterator[RowBatch]:
         """Yield all rows from the start."""
-        return self._read(list(self._types))
+        strings = {name for name, kind in self._types.items() if kind is DataType.STRING} - self._casts
+        return self._read(list(self._types), strings)
 
     def observe(self, batch: RowBatch) -> RowBatch:
         """Return the batch; its values cannot change the types."""
@@ -230,8 +256,10 @@ class ColumnarInput:
     def _warn(self, name: str, problem: str) -> None:
         self._findings.warn(FileError(problem, column=name))
 
-    def _read(self, names: list[str]) -> Iterator[RowBatch]:
-        return self._dataset.batches(lambda source, _: _File(source, self._dataset.format).batches(names))
+    def _read(self, names: list[str], strings: Collection[str] = ()) -> Iterator[RowBatch]:
+        return self._dataset.batches(
+            lambda source, _: _File(source, self._dataset.format).batches(names, strings)
+        )
 
     def _infer(self, name: str, stored: Any) -> DataType:
         """Choose a type. A wide number gets the closest one that holds all its values, or else string."""

@@ -167,6 +167,10 @@ def _split_rows(
     positions: NDArray[np.uint64], boundaries: NDArray[np.uint64], size: int
 ) -> Iterator[NDArray[np.int64]]:
     """Split the row indices by key range, and after every `size` rows."""
+    first_range, last_range = boundaries.searchsorted([positions.min(), positions.max()], side="right")
+    if first_range == last_range:
+        yield from np.split(np.arange(len(positions)), range(size, len(positions), size))
+        return
     range_of = boundaries.searchsorted(positions, side="right")
     order = range_of.astype(np.min_scalar_type(len(boundaries))).argsort(kind="stable")
     for start, stop in pairwise([0, *np.bincount(range_of).cumsum().tolist()]):

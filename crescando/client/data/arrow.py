@@ -6,6 +6,7 @@ pyarrow is imported inside functions because it is slow to load.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Any
@@ -21,6 +22,7 @@ from crescando.engine.columns.string_heap import StringArray, shrink_offsets
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.decimal128 import from_decimal128
 from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
+from crescando.engine.kernels.strings import compact_codes
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.expressions.values.columns import (
@@ -92,6 +94,29 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         if domain_errors(target, values) is None:
             return check_nullable(Column(target, values, valid), definition)
     raise _mismatch(definition, kind, "cast it")
+
+
+def column_from_dictionary(array: Any, definition: ColumnDef) -> Column | None:
+    """Convert an Arrow dictionary of strings without decoding it. Return None for anything else."""
+    pa = sys.modules.get("pyarrow")
+    if definition.type is not DataType.STRING or not isinstance(array, getattr(pa, "DictionaryArray", ())):
+        return None
+    assert pa is not None
+    entries, indices = array.dictionary, array.indices
+    if entries.type not in (pa.string(), pa.large_string()) or indices.type != pa.int32():
+        return None
+    if entries.null_count or indices.null_count == len(array):
+        return None
+    codes, valid = _fill_nulls(pa, indices).copy(), _validity(indices)
+    if codes.min() < 0 or codes.max() >= len(entries):
+        return None
+    if valid is not None:
+        codes[~valid] = codes[valid.argmax()]  # An unused entry need not be valid for the column.
+    used = kernels.selected(compact_codes)(codes, len(entries))
+    strings = _strings_of(entries.cast(pa.large_string()), False).take(used)
+    return check_nullable(
+        Column(DataType.STRING, codes, valid, _check_unicode(strings, definition)), definition
+    )
 
 
 def _as_json(array: Any, definition: ColumnDef) -> Any:

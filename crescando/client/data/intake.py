@@ -14,7 +14,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.arrow import column_from_arrow, is_marked_normal
+from crescando.client.data.arrow import column_from_arrow, column_from_dictionary, is_marked_normal
 from crescando.client.data.sources import Ragged, is_generated, normalise_column, split_columns
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
@@ -111,6 +111,8 @@ def _convert_column(values: object, definition: ColumnDef, nan_is_null: bool | N
     if isinstance(values, Column):  # From a query or a backup. `take` drops unused dictionary entries.
         return coerced_column(take(values, np.arange(len(values))), definition)
     if not isinstance(values, list):
+        if (column := column_from_dictionary(values, definition)) is not None:
+            return column
         keeps_nan = definition.type.is_float and (nan_is_null is not None or not definition.nullable)
         values = normalise_column(definition.name, values, keeps_nan=keeps_nan)
     if isinstance(values, list):

@@ -51,7 +51,7 @@ class EncodedValues(NamedTuple):
         if not kind.is_textual:
             return EncodedValues(kind, narrowed(kind, values, valid), valid)
         dtype, codes = code_dtype(len(column.strings)), None
-        if dtype.itemsize > 1 and len(values):
+        if dtype.itemsize > 1 and 0 < len(values) < 2 * len(column.strings):
             codes = SequentialCodes.of(values, valid, len(values))
         return EncodedValues(kind, values.astype(dtype) if codes is None else codes, valid, column.strings)
 

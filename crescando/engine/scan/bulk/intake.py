@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from crescando.engine.base import EncodedChunk, TransferChunk
 from crescando.engine.columns.buffers import MalformedRowsError
+from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.scan.write.inserts import to_stored
 from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.storage.segment_set import SegmentSet
@@ -22,6 +23,8 @@ def with_table_codes(
     for index, column_id in enumerate(column_ids):
         values = rows.encoded[index]
         if values.type.is_textual:
+            if isinstance(values.data, SequentialCodes):  # Nearly unique strings are probably all new.
+                table.dictionaries[column_id].reserve(len(values.strings))
             codes = to_stored(rows[index], slice(None), table.dictionaries[column_id]).data
             values = EncodedValues(values.type, codes, values.valid)
         columns[column_id] = values
