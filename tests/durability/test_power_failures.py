@@ -47,7 +47,7 @@ def open_on(monkeypatch):
 
     def open_on(disk, **shape):
         monkeypatch.setattr(embedded, "locked", lambda _: nullcontext(disk))
-        spec = ClusterSpec(durability=Durability(checkpoint_bytes=8_000), **shape)
+        spec = ClusterSpec(durability=Durability(checkpoint_bytes=3_000), **shape)
         return crescando.open("simulated", spec=spec, timeout_s=120)
 
     return open_on
@@ -79,7 +79,8 @@ class Workload:
     def load(self):
         n_old = self.random.choice([0, min(self.n_keys, 100)])
         with self.store.begin_load("t", job=f"j{self.n_keys}", rule="replace" if n_old else "fail") as load:
-            receipts = [sample.stage(self.store, load, 0, self._rows(300, n_old))]
+            receipts = [sample.stage(self.store, load, 2, self._rows(10))]  # Small enough to be logged.
+            receipts.append(sample.stage(self.store, load, 0, self._rows(300, n_old)))
             self.random.choice([self.checkpoint, self.move, tuple])()
             load.commit([*receipts, sample.stage(self.store, load, 1, self._rows(600))])
 

@@ -98,10 +98,10 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
 
 def column_from_dictionary(array: Any, definition: ColumnDef) -> Column | None:
     """Convert an Arrow dictionary of strings without decoding it. Return None for anything else."""
-    pa = sys.modules.get("pyarrow")
-    if definition.type is not DataType.STRING or not isinstance(array, getattr(pa, "DictionaryArray", ())):
+    pa: Any = sys.modules.get("pyarrow")
+    is_dictionary = type(array) is getattr(pa, "DictionaryArray", None)
+    if definition.type is not DataType.STRING or not is_dictionary:
         return None
-    assert pa is not None
     entries, indices = array.dictionary, array.indices
     if entries.type not in (pa.string(), pa.large_string()) or indices.type != pa.int32():
         return None
