@@ -122,7 +122,7 @@ class CheckpointReader:
         self._n_bytes += sum(size_of(each.extents) for each in manifest.chunks)
 
     def fill(self, engine: Engine, scope: Scope) -> None:
-        """Give an empty engine the tables, the open loads and the rows within a scope."""
+        """Fill an empty engine with the tables, the open loads and the rows within a scope."""
         self._prepare(engine, scope)
         for rows in self.manifest.tables:
             if is_segment_engine(engine):
