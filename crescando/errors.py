@@ -550,7 +550,7 @@ class TransactionTooLargeError(OperationError):
 
 
 class LostError(OperationError):
-    """All replicas of a key range failed before confirming the operation. Its outcome is unknown."""
+    """Too many replicas of a key range failed before confirming the operation. Its outcome is unknown."""
 
     sqlstate = "40003"
 
@@ -1025,6 +1025,9 @@ class SessionRefusedError(TransportError):
     is_permanent : bool
         Whether retries will fail until a file or setting is changed.
     """
+
+    is_plugin_mismatch = False
+    """Whether the two sides have selected different plug-ins."""
 
     def __init__(self, peer: str, reason: str, is_permanent: bool) -> None:
         super().__init__(peer, reason, is_permanent)

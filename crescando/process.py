@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -157,3 +157,15 @@ class Declaration:
     def kind(self) -> Any:
         """The message's class, without type arguments."""
         return getattr(self.message, "__origin__", self.message)
+
+
+class Usage(NamedTuple):
+    """What the driver of a process has measured. Supervisors use it to distinguish slow from busy."""
+
+    cpu_s: float = 0.0
+    """The CPU time of the operating-system process so far."""
+    disk_s: float = 0.0
+    """The time that an append to its log currently takes."""
+
+
+NO_USAGE = Usage()

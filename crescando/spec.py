@@ -135,6 +135,9 @@ class ClusterSpec:
         Labels of storage nodes, for placement and routing plug-ins: ``{"s1": {"region": "eu"}}``.
     reuse : bool
         Whether storage processes keep the partial results of grouping scans for later queries.
+    min_replicas : int
+        The fewest replicas that may acknowledge a write. Rows with fewer live replicas are read-only, unless
+        the replication itself is lower.
 
     Raises
     ------
@@ -163,6 +166,7 @@ class ClusterSpec:
     placement: Choice | None = None
     labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict, hash=False)
     reuse: bool = True
+    min_replicas: int = 1
 
     def choices(self) -> dict[str, Choice]:
         """Return the selected plug-ins by kind."""
@@ -174,7 +178,7 @@ class ClusterSpec:
         return chosen
 
     def __post_init__(self) -> None:
-        for name in ("routers", "storages", "supers", "replication", "scan_threads"):
+        for name in ("routers", "storages", "supers", "replication", "min_replicas", "scan_threads"):
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int) or value < 1:
                 raise SpecError(f"{name} must be an integer of at least 1, not {value!r}")

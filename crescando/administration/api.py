@@ -17,8 +17,9 @@ from crescando.administration.moves import Move, MoveTracker
 from crescando.administration.plans import MovePlan, describe
 from crescando.administration.progress import Progress, progress_of
 from crescando.administration.queries import AdminQueries
-from crescando.administration.requests import Action, ChangeRequest
+from crescando.administration.requests import REPLICATION_MAX, Action, ChangeRequest
 from crescando.administration.status import ClusterStatus, ProcessStatus, by_role, changes_of, status_of
+from crescando.administration.verification import Verification
 from crescando.administration.worker import Worker
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
@@ -26,11 +27,14 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
-from crescando.routing.control import Command, MessageId
+from crescando.routing.control import Command, MessageId, SetMinReplicas
 from crescando.routing.rubberband.changes import RingChange, RingChanges
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, ProcessId
+
+VERIFY_S = 3600.0
+"""The default wait for a comparison, which yields to the clients' operations."""
 
 CLIENT_NAME = "administration"
 """The name of the client process that sends administrative requests."""
@@ -225,6 +229,26 @@ class Administration:
                 raise SpecError(f"a command and its arguments must be valid strings, not {word!r}")
         done = self._connected_client().order(Command(str(name), tuple(map(str, arguments))), lambda _: None)
         return ControlHandle(self._ensure_connected(), done, lambda _: None, f"the command {name!r}")
+
+    # Replicas.
+
+    def verify(self, *, timeout_s: float = VERIFY_S) -> Verification:
+        """Compare the replicas of all rows at one log position, while clients continue.
+
+        A replica that a majority contradicts is expelled, and repaired like any that has failed.
+        """
+        return self._queries.verify(timeout_s)
+
+    def set_min_replicas(self, count: int, *, timeout_s: float | None = None) -> None:
+        """Set the fewest replicas that may acknowledge a write, until the whole cluster next starts."""
+        if type(count) is not int or not 0 < count <= REPLICATION_MAX:
+            raise SpecError(
+                f"min_replicas must be an integer from 1 to {REPLICATION_MAX:,}, not {count!r:.80}"
+            )
+        done = self._connected_client().order(SetMinReplicas(count), lambda _: None)
+        ControlHandle(self._ensure_connected(), done, lambda _: None, "the change of min_replicas").result(
+            timeout_s
+        )
 
     # Membership.
 

@@ -1,7 +1,7 @@
 """An administrator's blocking requests to the cluster, each with a deadline.
 
 The leader supplies the Config, and storage processes report data sizes and transfer progress. Only `retire`
-changes anything.
+and `verify` change anything.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from crescando._threads import Future
 from crescando.administration.plans import MovePlan, plan_for, within_room
 from crescando.administration.progress import TransferReports
 from crescando.administration.requests import ChangeRequest
+from crescando.administration.verification import Verification, verification_of
 from crescando.backend.loop_backend import LoopBackend
 from crescando.composition.naming import ProcessName, identify
 from crescando.errors import CrescandoError, DeadlineError, refusal_error
 from crescando.protocol.messages import SIZE_RANGES_MAX, Retire, RetireRefused, SizeReply, SizeRequest
 from crescando.protocol.migration import CopyProgress, ProgressReply, ProgressRequest, TransferId
+from crescando.routing.control import Compare
 from crescando.routing.rubberband.changes import RingChanges
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.placement import RangeSize, RangeSizes, cut, cut_at, measured_borders
@@ -42,7 +44,7 @@ PARTS = 16
 REFINEMENT = 4
 """A sub-range is split again while it has more than 1/`REFINEMENT` of the `plans.heavy_ranges` threshold."""
 
-RETIRE_POLL_S = 0.02
+RETIRE_POLL_S, VERIFY_POLL_S = 0.02, 0.1
 
 ROUNDS_MAX = 16
 """Sixteen rounds of 16-way splits reach single positions of the 64-bit ring."""
@@ -144,6 +146,23 @@ class AdminQueries:
             if time.monotonic() > deadline_s:
                 raise DeadlineError(f"{process} did not leave within {timeout_s:.1f} s")
             time.sleep(RETIRE_POLL_S)
+
+    def verify(self, timeout_s: float) -> Verification:
+        """Start a comparison of the replicas, and wait for its verdict or that of a later one."""
+        deadline_s = time.monotonic() + timeout_s
+        wait_reply(self._backend().order(Compare(), lambda _: None), timeout_s, "the lead router")
+        _, config = self.config()
+        number = config.membership.comparison.number
+        while (comparison := config.membership.comparison).verdict.number < number:
+            if time.monotonic() > deadline_s:
+                nodes = ", ".join(sorted(each.node for each in comparison.awaited))
+                raise DeadlineError(
+                    f"{nodes} did not report digests within {timeout_s:g} s; the comparison continues, and "
+                    "'crescando status' shows any difference"
+                )
+            time.sleep(VERIFY_POLL_S)
+            _, config = self.config()
+        return verification_of(config)
 
     def transfer_reports(self, changes: RingChanges) -> TransferReports:
         """Fetch the progress of range transfers from their receivers."""

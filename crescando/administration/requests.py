@@ -125,12 +125,17 @@ class ChangeRequest:
         at, replication = self.at, self.replication or 0
         if at is None:
             at = best_position(
-                config.target, process, weights, permits=config.permits, replication=replication
+                config.target,
+                process,
+                weights,
+                permits=config.permits,
+                replication=replication,
+                crowding=config.crowding,
             )
         return Expand(process, at, replication)
 
     def _rebalance(self, config: Rubberband, ring: Ring, weights: RangeSizes) -> Rebalance:
-        """Choose the permitted move that minimises the largest process; see `GAIN_MIN`."""
+        """Choose the permitted move that best separates replicas, and then minimises the largest process."""
         weights = weights.or_uniform()
         if self.process is not None:
             process = self._ring_member(self.process, config, ring)
@@ -147,16 +152,24 @@ class ChangeRequest:
         if not movable:
             raise SpecError("no process on the ring is responding; retry later")
         moves = [
-            Rebalance(each, best_position(ring, each, weights, permits=config.permits)) for each in movable
+            Rebalance(
+                each, best_position(ring, each, weights, permits=config.permits, crowding=config.crowding)
+            )
+            for each in movable
         ]
         found = [
-            (max(rows_per_process(transformed(ring, move), weights).values()), move.process, move)
+            (
+                config.crowding(move),
+                max(rows_per_process(transformed(ring, move), weights).values()),
+                move.process,
+                move,
+            )
             for move in filter(config.permits, moves)
         ]
         if not found:
             raise SpecError(config.violation(moves[0]))
-        heaviest, _, change = min(found)
-        if heaviest > before * (1 - GAIN_MIN):
+        crowding, heaviest, _, change = min(found)
+        if (crowding, heaviest) > (config.crowding(), before * (1 - GAIN_MIN)):
             raise SpecError(
                 f"moving {' or '.join(map(str, movable))} would not significantly shrink the largest "
                 "process; specify a position, move another process, or expand the ring"
@@ -188,9 +201,8 @@ class ChangeRequest:
 
 
 def _preferred(config: Rubberband, options: Iterator[Transformation]) -> Transformation:
-    """Return the first option that the placement permits, or else the first, whose plan reports why not."""
-    first = next(options)
-    return first if config.permits(first) else next(filter(config.permits, options), first)
+    """Return the permitted option that best separates replicas. The plan of any other reports why not."""
+    return min(options, key=lambda each: (not config.permits(each), config.crowding(each)))
 
 
 def available_storages(config: Rubberband) -> frozenset[ProcessId]:

@@ -3,6 +3,7 @@
 ``expand``, ``contract``, ``replace``, ``rebalance`` and ``replicate`` start a move and wait for it, and
 ``plan`` previews one.
 ``remove`` and ``routers`` change the membership. ``ring``, ``moves``, ``events`` and ``top`` only report.
+``verify`` compares the replicas, and ``min-replicas`` sets how many a write needs.
 """
 
 from __future__ import annotations
@@ -108,6 +109,20 @@ def register(commands: Any) -> None:
         nargs="?",
         help="router name, such as r4; a router to be added must be running as a standby",
     )
+    verify = _add_command(
+        commands, "verify", _verify, "compare the replicas of all rows; exit with status 1 if they differ"
+    )
+    verify.add_argument(
+        "--timeout",
+        type=seconds,
+        metavar="SECONDS",
+        default=MOVE_TIMEOUT_S,
+        help=f"seconds to wait (default: {MOVE_TIMEOUT_S:g})",
+    )
+    minimum = _add_command(
+        commands, "min-replicas", _min_replicas, "set the fewest replicas that may acknowledge a write"
+    )
+    minimum.add_argument("count", type=int, help="holds until the whole cluster next starts")
     _add_command(commands, "ring", _ring, "show the ring's key ranges and their replicas")
     _add_command(commands, "moves", _moves, "show ring changes in progress")
     events = _add_command(commands, "events", _events, "print past cluster events and follow new ones")
@@ -186,6 +201,35 @@ def _plan(args: argparse.Namespace) -> int:
 def _change(args: argparse.Namespace) -> int:
     with _cluster(args) as cluster:
         await_move(getattr(cluster, args.command)(**_options(args, *_OPTIONS)), args)
+        while args.command == "rebalance" and args.process is None and _can_separate(cluster):
+            await_move(cluster.rebalance(), args)
+    return 0
+
+
+def _can_separate(cluster: Any) -> bool:
+    """Return whether another move would put replicas on more hosts."""
+    config = cluster.config()
+    if not config.crowding().n_missing:
+        return False
+    plan = cluster.plan("rebalance")
+    return not plan.refusal and bool(config.crowding(plan.transformation) < config.crowding())
+
+
+def _verify(args: argparse.Namespace) -> int:
+    with _cluster(args) as cluster:
+        result = cluster.verify(timeout_s=args.timeout)
+    print(_json(result) if args.json else result)
+    return 1 if result.differences else 0
+
+
+def _min_replicas(args: argparse.Namespace) -> int:
+    with _cluster(args) as cluster:
+        cluster.set_min_replicas(args.count)
+    message = (
+        f"min_replicas is {args.count} until the whole cluster next starts; to keep it, set "
+        "cluster.min_replicas in the file of every host"
+    )
+    print(_json({"min_replicas": args.count}) if args.json else message)
     return 0
 
 

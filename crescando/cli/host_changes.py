@@ -28,6 +28,7 @@ from crescando.nodes.launch.additions import listing, next_number, rewrite
 from crescando.nodes.launch.host_folders import HOSTS_ROOT, founding_source, nodes_of, revoke, write_folder
 from crescando.nodes.launch.host_names import check_reachable, checked_host
 from crescando.nodes.monitor.readiness import ROUTERS_MIN
+from crescando.transport.credentials import DENIED_FILE
 from crescando.types import FULL_RING
 
 
@@ -40,7 +41,10 @@ def _init(args: argparse.Namespace) -> None:
     checked_days(args.days)
     for path in (args.file, HOSTS_ROOT):
         if path.exists():
-            raise SpecError(f"{path} already exists; use another directory, or: crescando hosts add")
+            raise SpecError(
+                f"{path} already exists; use another directory, or: crescando hosts add; to complete an "
+                "interrupted init, run: crescando hosts renew"
+            )
     replication = min(3, len(hosts)) if args.replication is None else args.replication
     source = founding_source(
         hosts, name=args.name, replication=replication, port=args.port, is_durable=not args.in_memory
@@ -167,7 +171,15 @@ def _survey(path: Path, *, needs_roster: bool) -> tuple[ClusterFile, Survey]:
     file = read_cluster_file(path)
     if file.host:
         raise SpecError(f"{path} belongs to the host {file.host}; run this command on the operator's machine")
-    found = survey(file, client_credentials(file.certificates, ADMIN))
+    credentials = client_credentials(file.certificates, ADMIN)
+    found = survey(file, credentials)
+    lists = [x.described.vitals.denied for x in found.results.values() if isinstance(x, NodeReply)]
+    if lists and (forgotten := frozenset.intersection(*lists) - credentials.denied):
+        _note(
+            f"warning: the nodes deny {len(forgotten)} certificates that {file.certificates / DENIED_FILE} "
+            "lacks, so new folders would accept them again; if this directory is an old copy, take that "
+            "file from a host, and repeat the command"
+        )
     if found.roster is None:
         if needs_roster:
             raise SpecError(f"no node of {path} reports the cluster's roster; see: crescando status")

@@ -17,9 +17,11 @@ from crescando.consensus.base import AtomicBroadcast
 from crescando.consensus.plugin import ConsensusContext
 from crescando.consensus.quorum import Membership
 from crescando.roles.client.core import Client
+from crescando.roles.membership import submit_config
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.persistence import Journal
 from crescando.roles.supervisor.core import Supervisor
+from crescando.roles.supervisor.oversight import Oversight
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import InstanceBatch
@@ -151,6 +153,23 @@ class Assembly:
             timing=self.spec.super_,
             **ring,
         )
+
+    def node_supervisor(
+        self, me: ProcessId, routers: tuple[ProcessId, ...], *, is_durable: bool
+    ) -> Supervisor[Any]:
+        """Return the core of a supervisor whose peers are nodes, which can be slow and can return."""
+        core, healing = self.supervisor(me, routers), self.spec.healing
+        core.healing.awaits_returns = is_durable
+        core.oversight = Oversight(
+            me,
+            self.spec.super_,
+            healing,
+            partial(submit_config, core.multicast, me),
+            pulse_s=self.spec.router.pulse_s,
+            dismisses=isinstance(self.config, Rubberband) and healing.action != "wait",
+            has_recovered=bool(self.config.tables) and self.config.is_member(me),
+        )
+        return core
 
     def _initial_config(self, me: ProcessId) -> StoreConfig | None:
         """Return the initial configuration, or None for a process that receives one when it joins."""

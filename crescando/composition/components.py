@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -81,16 +81,33 @@ class Components:
         _ = self.routing.factory
 
     def founding(
-        self, spec: ClusterSpec, storages: tuple[ProcessId, ...], supers: tuple[ProcessId, ...]
+        self,
+        spec: ClusterSpec,
+        storages: tuple[ProcessId, ...],
+        supers: tuple[ProcessId, ...],
+        hosts: Mapping[str, str] | None = None,
     ) -> Founding:
         """Return the argument of the routing plug-in's ``found``."""
-        return Founding(self.routing, storages, supers, spec.replication, spec.labels, self.placement)
+        return Founding(
+            self.routing,
+            storages,
+            supers,
+            spec.replication,
+            spec.labels,
+            self.placement,
+            spec.min_replicas,
+            hosts or {},
+        )
 
     def make_config(
-        self, spec: ClusterSpec, storages: tuple[ProcessId, ...], supers: tuple[ProcessId, ...]
+        self,
+        spec: ClusterSpec,
+        storages: tuple[ProcessId, ...],
+        supers: tuple[ProcessId, ...],
+        hosts: Mapping[str, str] | None = None,
     ) -> StoreConfig:
         """Return the first Config of a cluster."""
-        config: StoreConfig = self.routing.call(self.founding(spec, storages, supers), method="found")
+        config: StoreConfig = self.routing.call(self.founding(spec, storages, supers, hosts), method="found")
         if missing := [name for name in dir(StoreConfig) if name[0] != "_" and not hasattr(config, name)]:
             raise PluginError(
                 f"{self.routing} returned a {type(config).__name__} that lacks {', '.join(missing)}; "

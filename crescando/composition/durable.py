@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -36,6 +36,7 @@ def resume_assembly(
     position: int,
     nodes: Sequence[str],
     names: InitialProcesses | None = None,
+    hosts: Mapping[str, str] | None = None,
 ) -> Assembly:
     """Return the assembly of a cluster that restarts from the state recovered at a log position.
 
@@ -47,11 +48,13 @@ def resume_assembly(
     initial: StoreConfig
     if state.replication:
         present = tuple(ProcessId("storage", node, 1) for node in nodes)
-        initial = restart_config(components.founding(spec, present, names.supers), state, spec.storages)
+        initial = restart_config(
+            components.founding(spec, present, names.supers, hosts), state, spec.storages
+        )
         names = replace(names, storages=initial.ring.processes)
     else:  # The store is new, or a routing plug-in places its tables.
         feasible = replace(spec, replication=min(spec.replication, len(names.storages)))
-        initial = components.make_config(feasible, names.storages, names.supers)
+        initial = components.make_config(feasible, names.storages, names.supers, hosts)
     config = with_state(initial, state)
     if components.placement is not None:
         # New options must not move stored rows out of their region.

@@ -24,7 +24,9 @@ from crescando.durability.local_disk import LocalDisk, LocalSource
 from crescando.durability.lock import LOCK, DirectoryLock
 from crescando.durability.log import segment_path, segments
 from crescando.durability.manifest import MANIFEST, read_manifest
-from crescando.durability.recovery import Recovery, generation_path
+from crescando.durability.recovery import DamagedCheckpointError, Recovery, generation_path
+from crescando.durability.roster_file import ROSTER
+from crescando.durability.sealed_json import is_intact, sealed
 from crescando.durability.set_aside import (
     HINT,
     SET_ASIDE,
@@ -72,7 +74,8 @@ def read_marker(source: ReadableDisk) -> Marker | None:
         return None
     if MARKER not in names:
         raise DiskError(
-            source.describe(""), f"is not empty and has no {MARKER}; choose a store or an empty directory"
+            source.describe(""),
+            f"is not empty and has no {MARKER}{_node_remedy(names)}; choose a store or an empty directory",
         )
     data = source.read(MARKER)
     try:
@@ -82,13 +85,19 @@ def read_marker(source: ReadableDisk) -> Marker | None:
                 source.describe(MARKER),
                 f"has disk format {version}, but this release reads up to {VERSION}; upgrade crescando",
             )
+        if not is_intact(data):
+            raise msgspec.DecodeError("its checksum is wrong")
         return msgspec.json.decode(data, type=Marker)
     except (msgspec.DecodeError, UnicodeError) as error:
-        raise damaged(source, MARKER, f"is not a valid store marker: {error}") from error
+        raise damaged(source, MARKER, f"is not a valid store marker: {error}{_node_remedy(names)}") from error
+
+
+def _node_remedy(names: set[str]) -> str:
+    return " (if other nodes have the rows, move this directory away)" if ROSTER in names else ""
 
 
 @contextmanager
-def locked(path: str | os.PathLike[str]) -> Iterator[LocalDisk]:
+def locked(path: str | os.PathLike[str], kind: type[LocalDisk] = LocalDisk) -> Iterator[LocalDisk]:
     """Create a data directory if necessary and hold its lock.
 
     Raises
@@ -105,7 +114,7 @@ def locked(path: str | os.PathLike[str]) -> Iterator[LocalDisk]:
         stack.callback(lock.release)
         thread = ScanThreads(1, "crescando-disk")
         stack.callback(thread.close, _CLOSE_S)
-        disk = stack.enter_context(closing(LocalDisk(lock, thread)))
+        disk = stack.enter_context(closing(kind(lock, thread)))
         owner = os.getpid()
         try:
             yield disk
@@ -132,11 +141,11 @@ class DataDirectory:
             raise DiskError(disk.describe(""), _OTHER_KIND.get(self.marker.kind, "is of an unknown kind"))
         self._generation = self.marker.generation
         if marker is None:
-            disk.write(MARKER, msgspec.json.encode(self.marker))
+            self._write_marker(self.marker)
 
     def begin(self, recovery: Recovery) -> None:
         """Start the generation after the recovered one, discarding an interrupted attempt at it."""
-        self._generation = generation = recovery.generation + 1
+        generation = recovery.generation + 1
         self._write_marker(replace(self.marker, prepared=""))
         for number in self._generations():
             if number > generation:
@@ -154,18 +163,23 @@ class DataDirectory:
         if is_ahead:  # That attempt read a disk that is absent now.
             set_aside_generation(self.disk, self.marker.store, generation)
         self.disk.remove(root)
+        self._generation = generation
 
     def recover(
         self, me: ProcessId, config: StoreConfig, recovery: Recovery, make_engine: Callable[[], Engine]
     ) -> tuple[Engine, DiskJournal]:
         """Recover an initial storage process's rows and write its first checkpoint."""
-        engine = make_engine()
-        if recovery.state.routing is None:
-            reusable = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
-        else:
-            reusable = recovery.restore_tables(
-                me, {x.id for x in config.tables if config.stores(me, x.id)}, engine, make_engine
-            )
+        tables = {each.id for each in config.tables if config.stores(me, each.id)}
+        while True:
+            engine = make_engine()
+            try:
+                if recovery.state.routing is None:
+                    reusable = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
+                else:
+                    reusable = recovery.restore_tables(me, tables, engine, make_engine)
+                break
+            except DamagedCheckpointError as error:
+                recovery.exclude(error)
         journal = self.journal(me)
         local = reusable if reusable is not None and reusable.checkpoint.source is self.disk else None
         for _ in journal.initialize(config, recovery.position, engine, local):
@@ -201,6 +215,21 @@ class DataDirectory:
         if paths := set_aside_paths(self.disk):
             _log.warning("%s; %s", describe_set_aside(paths), HINT)
 
+    def check_writable(self) -> None:
+        """Raise `DiskError` unless a small file can be written."""
+        self._write_marker(self.marker)
+
+    def discard_rows(self) -> None:
+        """Delete the current generation, whose writes the cluster must have, and an attempt at the next."""
+        self.disk.remove(generation_path(self.marker.generation))
+        if self._generation > self.marker.generation and not self.marker.prepared:
+            self.disk.remove(generation_path(self._generation))
+
+    def set_rows_aside(self) -> None:
+        """Keep the current generation for the operator, and out of any recovery."""
+        if self.marker.generation in self._generations():
+            set_aside_generation(self.disk, self.marker.store, self.marker.generation)
+
     def _remove_replaced(self) -> None:
         if 0 < self.marker.replaced < self.marker.generation:
             self.disk.remove(generation_path(self.marker.replaced))
@@ -210,5 +239,6 @@ class DataDirectory:
         return [int(number) for number in numbers if number.isdecimal()]
 
     def _write_marker(self, marker: Marker) -> None:
-        self.disk.write(MARKER, msgspec.json.encode(marker))
+        data = msgspec.json.encode(marker)
+        self.disk.write(MARKER, sealed(data) if marker.kind == "node" else data)
         self.marker = marker

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from collections.abc import Iterator, Sequence
@@ -98,11 +99,19 @@ class MemoryDisk:
         return None
 
 
-def unwritable(path: str, error: OSError) -> DiskError:
+class UnwritableError(DiskError):
+    """A write has failed, although the files may be readable."""
+
+    is_full = False
+
+
+def unwritable(path: str, error: OSError) -> UnwritableError:
     """Return the error for a failed write."""
-    return DiskError(
+    failure = UnwritableError(
         path, f"cannot be written: {error.strerror}; check free space and permissions, then reopen the store"
     )
+    failure.is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+    return failure
 
 
 def damaged(source: ReadableDisk, path: str, problem: str) -> DiskError:

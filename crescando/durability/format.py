@@ -60,6 +60,7 @@ class FoundingSettings(Struct, frozen=True):
     supers: int
     replication: int
     is_durable: bool
+    min_replicas: int = 1
 
 
 class Roster(Struct, frozen=True):
@@ -81,6 +82,8 @@ class Layout(Struct, frozen=True):
     replication: int
     routers: tuple[str, ...]
     group_number: int
+    min_replicas: int = 1
+    written: int | None = None
 
 
 class RosterContent(Struct, frozen=True):

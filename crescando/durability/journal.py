@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from crescando._threads import Future
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, state_of, table_of, with_counters
-from crescando.durability.checkpoint import CheckpointWriter, Offload, Steps
+from crescando.durability.checkpoint import CheckpointReader, CheckpointWriter, Offload, Steps
 from crescando.durability.disk import Disk
 from crescando.durability.entries import event_of, statement_of, values_of
 from crescando.durability.log import LogWriter, segment_path, segments
@@ -78,6 +78,8 @@ class DiskJournal:
         self._settings = settings
         self._log = LogWriter(disk, self._folder)
         self._writer = CheckpointWriter(disk, self._folder)
+        self.predecessor: CheckpointReader | None = None
+        """The checkpoint on this disk from which a joining process has its former rows."""
         self._state = stored.State()
         self._schemas: tuple[TableSchema, ...] = ()  # The catalog's tables, from which `_state` was made.
         self._keeps: Scope = ()  # The ranges whose writes this process receives.
@@ -203,6 +205,9 @@ class DiskJournal:
         state, keeps = state_of(step.config, self._stored_tables(step.config)), step.config.wanted(self._me)
         if self._writer.manifest is None:  # This process has just joined and holds nothing.
             self._writer.publish(stored.Manifest(1, step.position, state, (), complete_loads=()))
+            old_rows, self.predecessor = self.predecessor, None
+            if old_rows is not None:
+                self._writer.files.inherit(old_rows.folder, old_rows.manifest.file_sizes, old_rows.extents)
         elif step.loads or (state, keeps) != (self._state, self._keeps):
             old = set(self._state.counters)
             changed = tuple(each for each in state.counters if each not in old)

@@ -8,12 +8,13 @@ Invariants:
 
 - A replica is used only if the other logs continue it without a gap (`gaps`).
 - The rows of a range do not depend on the process that restores it.
+- A process that had left counts only if nothing was written after its log ends.
 - Recovery only reads.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
@@ -34,7 +35,7 @@ from crescando.errors import DiskError
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.schema import TableSchema
 from crescando.scopes import common, merged, subtract
-from crescando.types import FULL_RING, ProcessId, Scope
+from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
 _log = get_logger(__name__)
 
@@ -48,6 +49,20 @@ class MissingReplicaError(DiskError):
     """No up-to-date replica holds some rows; `nodes` are the members whose directories were not found."""
 
     nodes: tuple[str, ...] = ()
+    damage: tuple[DiskError, ...] = ()
+
+
+class DamagedCheckpointError(DiskError):
+    """The rows of a `replica` cannot be read, although its manifest and its log can."""
+
+    replica: StoredReplica
+
+
+class Quiet(NamedTuple):
+    """The routers' evidence that nothing was written from `position` on, once only `members` remained."""
+
+    position: int
+    members: tuple[str, ...]
 
 
 class Reusable(NamedTuple):
@@ -61,6 +76,8 @@ class Recovery:
     """The content of one generation, across one or more data directories; generation 0 is empty.
 
     With `partial`, a key range without a replica is empty instead of an error. `report` receives progress.
+    With `skips_damaged`, a directory with a damaged manifest or log counts as missing; the caller must then
+    prove that it has no acknowledged write that the others lack.
 
     Attributes
     ----------
@@ -71,7 +88,7 @@ class Recovery:
     missing : tuple of str
         The nodes that were members at that position and whose directories were not found.
     damage : list of DiskError
-        The damage in the logs of members, whose rows come from other replicas.
+        Why the directories of some members were skipped.
 
     Raises
     ------
@@ -86,12 +103,18 @@ class Recovery:
         *,
         partial: bool = False,
         report: Report | None = None,
+        skips_damaged: bool = False,
+        quiet: Quiet | None = None,
     ) -> None:
         self.sources, self.generation = sources, generation
         root = generation_path(generation)
         self.progress = Progress(f"recovering {sources[0].describe(root) if sources else root}", report)
         folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
-        found = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
+        skipped: dict[str, DiskError] = {}
+        if skips_damaged:
+            found = list(_read_intact(folders, skipped))
+        else:
+            found = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
         found.sort(key=lambda each: (-each.position, each.name))  # The same order on every node.
         self._replicas = [each for each in found if not _has_joined_unseen(each, found)]
         self.position = max((each.position for each in self._replicas), default=-1)
@@ -99,10 +122,12 @@ class Recovery:
         members = [each for each in self._replicas if each.name in self.state.members]
         absent = [name for name in self.state.members if all(name != x.name for x in members)]
         self.missing = tuple(sorted({name.rpartition(".")[0] for name in absent}))
-        self.damage = [each.damage for each in members if each.damage is not None]
+        self.damage = [error for name, error in skipped.items() if name in absent or not found]
         gaps = {each: gap for each in members if (gap := find_gap(each, found))}
         self._complete = [each for each in members if each not in gaps]
-        lost_ranges = subtract([FULL_RING], merged(x for replica in self._complete for x in replica.scope))
+        if quiet is not None and self.state.routing is None:
+            self._complete += [x for x in self._unchanged(quiet) if common(self._lost_ranges(), x.scope)]
+        lost_ranges = self._lost_ranges()
         present = {replica.name for replica in self._complete if replica.scope}
         lost_holders = {
             x for names in self.state.holders.values() if present.isdisjoint(names) for x in names
@@ -121,11 +146,36 @@ class Recovery:
             if not names:
                 raise cause
             error = MissingReplicaError(cause.path, cause.problem)
-            error.nodes = self.missing
+            error.nodes, error.damage = self.missing, tuple(self.damage)
             raise error
         for replica, gap in gaps.items():
             if replica.scope:
                 _log.warning("%s; recovering its rows from other replicas", gap.description)
+        for cause in skipped.values():
+            _log.warning("%s is damaged; recovering its rows from other replicas", cause.path)
+
+    def _lost_ranges(self) -> list[KeyRange]:
+        return subtract([FULL_RING], merged(x for replica in self._complete for x in replica.scope))
+
+    def _unchanged(self, quiet: Quiet) -> list[StoredReplica]:
+        """Return the former members whose logs reach the position from which nothing was written."""
+        return [
+            each
+            for each in self._replicas
+            if each.name not in (*self.state.members, *quiet.members)
+            and each.position >= quiet.position
+            and all(entry is None or isinstance(entry, stored.Change) for entry in self._tail(each))
+        ]
+
+    def exclude(self, error: DamagedCheckpointError) -> None:
+        """Do without a replica's checkpoint, or raise the error if no other has those rows."""
+        self._complete.remove(error.replica)
+        present = {each.name for each in self._complete}
+        if common(self._lost_ranges(), error.replica.scope):
+            raise error
+        if any(map(present.isdisjoint, self.state.holders.values())):
+            raise error
+        _log.warning("%s is damaged; recovering its rows from other replicas", error.path)
 
     def torn_segments(self, source: ReadableDisk) -> list[str]:
         """Return the log segments in one source whose last record was skipped."""
@@ -139,7 +189,7 @@ class Recovery:
         # The first part is read into the engine itself, so that its files can be reused.
         for replica, part in sorted(self._parts(me, ranges).items(), key=lambda x: not _is_local(x[0], me)):
             target = engine if reusable is None else scratch()
-            checkpoint = _rebuild(target, replica, part, self._tail(replica), self.state, self.progress)
+            checkpoint = rebuild(target, replica, part, self._tail(replica), self.state, self.progress)
             if reusable is None:
                 engine.set_ranges(ranges)
                 is_unchanged = replica.manifest.state.tables == self.state.tables and not (
@@ -164,7 +214,7 @@ class Recovery:
             if not held:
                 continue
             tables, target = tables - held, engine if reusable is None else scratch()
-            checkpoint = _rebuild(
+            checkpoint = rebuild(
                 target, replica, (FULL_RING,), self._tail(replica), self.state, self.progress
             )
             for table in sorted(schemas.keys() - held):
@@ -208,6 +258,21 @@ def _is_local(replica: StoredReplica, me: ProcessId) -> bool:
     return replica.name.rpartition(".")[0] == directory_of(me).rpartition(".")[0]
 
 
+def _read_intact(
+    folders: Sequence[tuple[ReadableDisk, str]], skipped: dict[str, DiskError]
+) -> Iterator[StoredReplica]:
+    """Yield the intact directories that have data, and record the damage of the others by their names."""
+    for source, folder in folders:
+        try:
+            if _has_data(source, folder):
+                replica = StoredReplica.read(source, folder)
+                if replica.damage is not None:
+                    raise replica.damage
+                yield replica
+        except DiskError as error:
+            skipped[folder.rpartition("/")[2]] = error
+
+
 def _final_state(replicas: Sequence[StoredReplica]) -> stored.State:
     """Return the state at the end of all logs, which are sorted by descending position."""
     if not replicas:
@@ -248,7 +313,7 @@ def _has_data(source: ReadableDisk, folder: str) -> bool:
     return len(names) > 1 or segments(source, folder) != [1] or bool(source.read(segment_path(folder, 1)))
 
 
-def _rebuild(
+def rebuild(
     engine: Engine,
     replica: StoredReplica,
     scope: Scope,
@@ -259,7 +324,12 @@ def _rebuild(
     """Load a checkpoint, replay the log and `tail`, abort open loads, and adopt the tables of `final`."""
     manifest = replica.manifest
     checkpoint, n_replayed = CheckpointReader(replica.source, replica.folder, manifest, progress), 0
-    checkpoint.fill(engine, scope)
+    try:
+        checkpoint.fill(engine, scope)
+    except DiskError as cause:
+        error = DamagedCheckpointError(cause.path, cause.problem)
+        error.replica = replica
+        raise error from cause
     tables: Mapping[int, TableSchema] = schemas_of(manifest.state)
     loads = {load.begin.load for load in manifest.loads}
     for step in reclaiming(engine, batches(chain(replica.since_checkpoint(), tail), tables)):

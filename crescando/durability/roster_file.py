@@ -9,6 +9,7 @@ import msgspec
 from crescando._logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.disk import Disk
+from crescando.durability.sealed_json import is_intact, sealed
 from crescando.errors import DiskError
 from crescando.protocol.discovery import Layout
 from crescando.routing.roster import Roster
@@ -36,9 +37,11 @@ class RosterFile:
         if disk is None or ROSTER not in disk.names(""):
             return
         try:
-            saved = msgspec.json.decode(disk.read(ROSTER), type=stored.RosterContent)
+            if not is_intact(data := disk.read(ROSTER)):
+                raise msgspec.DecodeError("its checksum is wrong")
+            saved = msgspec.json.decode(data, type=stored.RosterContent)
             content = msgspec.convert(saved, _Content, from_attributes=True)
-        except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
+        except (msgspec.MsgspecError, DiskError, UnicodeError, RecursionError) as error:
             _log.warning("%s is ignored and will be written again: %s", disk.describe(ROSTER), error)
         else:
             self.roster, self.layout = content.roster, content.layout
@@ -52,7 +55,7 @@ class RosterFile:
             return
         content = msgspec.convert(_Content(roster, layout), stored.RosterContent, from_attributes=True)
         try:
-            self._disk.write(ROSTER, msgspec.json.encode(content))
+            self._disk.write(ROSTER, sealed(msgspec.json.encode(content)))
         except DiskError as error:
             _log.warning("the roster is no longer stored: %s", error)
             if self.layout is not None:  # Recovery would take it for the latest one.

@@ -54,8 +54,7 @@ def read_extent(source: ReadableDisk, folder: str, extent: Extent) -> Iterator[b
         problem = "do not match the checksum in the manifest" if size == extent.size else "are cut short"
         raise DiskError(
             source.describe(path),
-            f"bytes {extent.offset} to {end} {problem}; if the rows have other replicas, move "
-            f"{source.describe(folder)} out of the data directory and start again, or else restore a backup",
+            f"bytes {extent.offset} to {end} {problem}; put the intact file back, or restore a backup",
         )
 
 

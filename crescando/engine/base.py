@@ -9,7 +9,7 @@ Each operation has a *scope*: the key ranges for which this process reports its 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 
 import msgspec
@@ -309,6 +309,26 @@ class EncodedChunk(msgspec.Struct, frozen=True, array_like=True, tag="segment"):
         rows = self.rows(schema)
         assert rows.positions is not None
         return TransferChunk(self.table, self.version, rows.positions, tuple(rows), self.load)
+
+
+class BucketSums(msgspec.Struct, frozen=True, array_like=True):
+    """What the receiver of a transfer has already: by table, the sum of the row hashes in each bucket."""
+
+    seed: int
+    tables: dict[int, bytes]
+
+
+class StaleBuckets(msgspec.Struct, frozen=True, array_like=True, tag="stale"):
+    """The sender's reply: by table, a bitmap of the buckets that differ. All do in a table without one."""
+
+    tables: dict[int, bytes]
+    n_rows: int = 0
+    """An estimate of the rows in the other buckets, which are not sent."""
+
+    @property
+    def n_bytes(self) -> int:
+        """The size of the bitmaps."""
+        return sum(map(len, self.tables.values()))
 
 
 class Image(Protocol):
@@ -614,6 +634,34 @@ class EncodedImage(Image, Protocol):
 
     def encoded_chunk(self, index: int) -> EncodedChunk | TransferChunk:
         """Like `chunk`, but leave the rows in their stored encoding."""
+        ...
+
+    def hashes(self, seed: int) -> Iterator[tuple[int, U64]]:
+        """Yield the table and the `row_hashes` of each chunk of visible rows."""
+        ...
+
+    def omit(self, held: BucketSums) -> Generator[None, None, StaleBuckets]:
+        """Find the buckets that differ, in steps. Afterwards, the chunks have only their rows."""
+        ...
+
+
+class FormerRows(Protocol):
+    """Rows from before a restart, in any state. A transfer need not send those that are right."""
+
+    def shadow(self, main: Any, ranges: Scope) -> Engine:
+        """Return a shadow engine of `main`, to which the rows in some key ranges have moved."""
+        ...
+
+    def summarize(self, shadow: Any, seed: int) -> Generator[None, None, BucketSums]:
+        """Describe the rows of such a shadow engine, in steps."""
+        ...
+
+    def delete(self, shadow: Any, held: BucketSums, stale: StaleBuckets) -> Iterator[None]:
+        """Delete the rows in its stale buckets, in steps."""
+        ...
+
+    def take_back(self, engine: Any) -> None:
+        """Keep the rows of an engine whose transfers were dropped, for the next attempt."""
         ...
 
 

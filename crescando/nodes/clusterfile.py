@@ -60,6 +60,7 @@ _POLICIES = ("healing", "balancing", "durability")
 _CLUSTER: dict[str, type] = {
     "name": str,
     "replication": int,
+    "min_replicas": int,
     **dict.fromkeys(COMPONENTS, str),
     "certificates": str,
     "restart": bool,
@@ -397,6 +398,7 @@ def _spec(
                 storages=groups["storages"].get("count", 4),
                 supers=groups["supers"].get("count", 3),
                 replication=cluster.get("replication", 3),
+                min_replicas=cluster.get("min_replicas", 1),
                 labels=tables.get("labels", {}),
                 scan_threads=groups["storages"].get("scan_threads", 1),
                 reuse=groups["storages"].get("reuse", True),
@@ -520,5 +522,5 @@ def _check_positive(table: str, values: dict[str, Any]) -> dict[str, Any]:
 
 
 def _suggestion(name: str, known: tuple[str, ...]) -> str:
-    nearest = nearest_name(name, known)
+    nearest = nearest_name(name, tuple(x for x in known if x[:1] == name[:1])) or nearest_name(name, known)
     return f" (did you mean {nearest!r}?)" if nearest else ""

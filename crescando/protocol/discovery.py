@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from enum import IntEnum, StrEnum
 from typing import Any
 
 import msgspec
@@ -25,6 +26,47 @@ NODE = "node"
 def node_of(process: str) -> ProcessId:
     """Return the id of the node that hosts the named process, in any incarnation."""
     return ProcessId(NODE, process)
+
+
+class NodeState(StrEnum):
+    """The states of a node's life cycle; see `crescando.nodes.states`."""
+
+    STARTING = "starting"
+    RECOVERING = "recovering"
+    STANDBY = "standby"
+    CATCHING_UP = "catching up"
+    SERVING = "serving"
+    DRAINING = "draining"
+    OUT = "out"
+
+
+class Phase(IntEnum):
+    """How far a node has come in a recovery of the whole cluster, from disk or from memory."""
+
+    WAITING = 0
+    AGREED = 1
+    """Its old rows can no longer change."""
+    RECOVERED = 2
+    """It has its new rows."""
+    COMMITTED = 3
+    """It has released the old ones."""
+    RUNNING = 4
+
+
+class Vitals(msgspec.Struct, frozen=True, array_like=True):
+    """What a node observes of its host and its links. A number is None if it does not apply."""
+
+    certificate_expires_s: float | None = None
+    disk_fault: str = ""
+    disk_free_bytes: int | None = None
+    disk_total_bytes: int | None = None
+    append_s: float | None = None
+    unreachable: dict[str, str] = {}
+    """The nodes to which its last connection has failed, with the reasons."""
+    repair_fault: str = ""
+    """Why it has aborted its last incoming transfer."""
+    denied: frozenset[str] = frozenset()
+    """Its deny-list."""
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag="describe"):
@@ -73,8 +115,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
         The size limit of a client's request; 0 if not reported.
     readiness
         Why the node is not ready; empty if it is.
-    is_stopping
-        Whether it has been signalled to stop.
+    state
+        None in an embedded store.
     read_refusal, change_refusal
         Set if the consensus plug-in lacks read rounds or reconfiguration.
     consensus_problem
@@ -98,7 +140,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     places: tuple[ProcessAddress, ...]
     request_bytes: int = 0
     readiness: str = ""
-    is_stopping: bool = False
+    state: NodeState | None = None
     plugins: tuple[Plugin, ...] = ()
     read_refusal: str = ""
     change_refusal: str = ""
@@ -107,6 +149,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     roster: Roster | None = None
     record: NodeRecord | None = None
     client_limits: dict[str, int | float] = {}
+    vitals: Vitals = Vitals()
 
 
 NO_LEADER = "no router leads"
@@ -178,6 +221,10 @@ class Layout(msgspec.Struct, frozen=True, array_like=True):
     replication: int
     routers: tuple[str, ...]
     group_number: int
+    min_replicas: int = 1
+    """The fewest disks that any acknowledged write may be on."""
+    written: int | None = None
+    """The instance of the last write under earlier owners, or of the first under these."""
 
 
 class StartupRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-startup"):
@@ -214,7 +261,7 @@ class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
     needs: tuple[str, ...] = ()
     roster: Roster | None = None
     layout: Layout | None = None
-    phase: int = 0
+    phase: Phase = Phase.WAITING
     view: str = ""
     store: str = ""
     generation: int = 0
@@ -222,6 +269,8 @@ class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
     prepared: str = ""
     genesis: bytes = b""
     routers: tuple[ProcessId, ...] = ()
+    disk_fault: str = ""
+    """Why it cannot write. It then only lets the others read its files."""
 
     @property
     def token(self) -> str:
@@ -252,7 +301,7 @@ class Recover(msgspec.Struct, frozen=True, array_like=True, tag="recover"):
     """An administrator requests one step of a recovery from memory; see `nodes.recovery.participant`."""
 
     attempt: str
-    step: int
+    step: Phase
     plan: bytes = b""
     denial: str = ""
 
@@ -261,7 +310,7 @@ class Recovering(msgspec.Struct, frozen=True, array_like=True, tag="recovering")
     """The last recovery step that a node finished, and why it failed, if it did."""
 
     attempt: str = ""
-    step: int = 0
+    step: Phase = Phase.WAITING
     holding: bytes = b""
     fault: str = ""
 

@@ -13,6 +13,7 @@ import msgspec
 
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.write_results import Written
+from crescando.process import NO_USAGE, Usage
 from crescando.protocol.pins import PinCommand, PinId, PinResponse
 from crescando.protocol.requests import Explanation
 from crescando.routing.batch import Delivery
@@ -248,6 +249,9 @@ class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):
     sent_s: float
     is_full: bool = False
     """Whether the storage process is above its memory watermark."""
+    usage: Usage = NO_USAGE
+    moves_rows: bool = False
+    """Whether a transfer, a load or a long result may be filling its link."""
 
 
 LONG_BYTES = 1 << 20

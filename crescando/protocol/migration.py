@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from crescando.engine.base import EncodedChunk, Failed, TransferChunk
+from crescando.engine.base import BucketSums, EncodedChunk, Failed, StaleBuckets, TransferChunk
 from crescando.engine.write_results import Written
 from crescando.protocol.loads import LateChunk
 from crescando.routing.control import MessageId
@@ -44,6 +44,8 @@ class FetchParts(msgspec.Struct, frozen=True, array_like=True, tag="fetch-parcel
     next: int
     credit: int
     offset: int = 0
+    held: BucketSums | None = None
+    """The rows that it has from before a restart; sent until the first `TransferHeader` has arrived."""
 
 
 class TransferHeader(msgspec.Struct, frozen=True, array_like=True, tag="copy-head"):
@@ -72,7 +74,7 @@ class TransferPart(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
 
     copy: TransferId
     number: int
-    content: RetainedOutcomes | TransferChunk | EncodedChunk | LateChunk | Fragment
+    content: RetainedOutcomes | TransferChunk | EncodedChunk | StaleBuckets | LateChunk | Fragment
 
     @property
     def n_bytes(self) -> int:

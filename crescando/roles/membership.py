@@ -73,10 +73,10 @@ class ConfigFollower(Generic[C]):
         """Return whether a process is a known member."""
         return self._config is not None and self._config.is_member(process)
 
-    def join(self, multicast: Multicast, labels: tuple[tuple[str, str], ...] = ()) -> None:
+    def join(self, multicast: Multicast, labels: tuple[tuple[str, str], ...] = (), host: str = "") -> None:
         """Submit `Join`, unless the process is an initial member. Called once."""
         if not self.is_joined:
-            submit_config(multicast, self.me, Join(self.me, labels))
+            submit_config(multicast, self.me, Join(self.me, labels, host))
 
     def on_stable(self, event: StableEvent) -> str:
         """Return the reason to stop if the event refuses the join, which is message 1; otherwise ""."""

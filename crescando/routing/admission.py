@@ -14,6 +14,8 @@ from crescando.routing.batch import Message
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import (
     CatalogMessage,
+    Compare,
+    Complain,
     Denied,
     Depart,
     Drain,
@@ -24,6 +26,8 @@ from crescando.routing.control import (
     OpenInquiry,
     Pin,
     Publish,
+    ReportDigests,
+    SetMinReplicas,
     Suspect,
     Sync,
     Trust,
@@ -62,6 +66,20 @@ def check_control(
                 raise Refusal(f"{sender} cannot drain: a client leaves instead")
         case OpenInquiry(accused) | Suspect(accused) | Trust(accused):
             _check_voter(sender, accused, membership)
+        case Complain(accused):
+            _check_voter(sender, accused, membership)
+            if accused.role == "client":
+                raise Refusal(f"{accused} is a client, which delays no other process")
+        case Compare():
+            if sender.role == "storage":
+                raise Refusal(f"{sender} cannot compare replicas: only clients and supervisors can")
+        case ReportDigests(_, ranges, foreign, digests):
+            is_valid = all(each.key_range in ranges and each.table not in foreign for each in digests)
+            if sender.role != "storage" or not is_valid:
+                raise Refusal(f"{sender} cannot report digests of rows that it does not store")
+        case SetMinReplicas(count):
+            if sender.role != "client" or count < 1:
+                raise Refusal(f"{sender} cannot set min_replicas to {count}: a client can, to at least 1")
         case Expel(processes):
             if sender.role != "super" or sender in processes:
                 raise Refusal(f"{sender} cannot expel these processes: only a supervisor can, and not itself")

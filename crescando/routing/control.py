@@ -6,7 +6,7 @@ at the message's log position determines its effect.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -31,6 +31,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag="join"):
 
     process: ProcessId
     labels: tuple[tuple[str, str], ...] = ()
+    host: str = ""
 
 
 class Leave(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
@@ -87,6 +88,52 @@ class Expel(msgspec.Struct, frozen=True, array_like=True, tag="expel"):
     """
 
     processes: tuple[ProcessId, ...]
+
+
+Slowness = Literal["response", "disk"]
+"""What is slow: the responses of a process, for its processor or its link, or the appends to its log."""
+
+
+class Complain(msgspec.Struct, frozen=True, array_like=True, tag="complain"):
+    """A supervisor's vote that a member is slower than its peers; a `cause` of None withdraws it.
+
+    `witnesses` are the members that respond in time. Without any, the vote only serves as a report.
+    """
+
+    accused: ProcessId
+    cause: Slowness | None
+    witnesses: tuple[ProcessId, ...] = ()
+
+
+class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare"):
+    """Makes every storage process report the digests of its rows at this log position; see `comparison`."""
+
+
+class RangeDigest(NamedTuple):
+    """The number of a table's rows in a key range, and the sum of their hashes."""
+
+    table: int
+    key_range: KeyRange
+    n_rows: int
+    total: int
+
+
+class ReportDigests(msgspec.Struct, frozen=True, array_like=True, tag="digests"):
+    """A storage process's part in a comparison.
+
+    It covers `ranges` in all tables but the `foreign` ones. A table without rows in a range has no digest.
+    """
+
+    comparison: int
+    ranges: tuple[KeyRange, ...]
+    foreign: tuple[int, ...]
+    digests: tuple[RangeDigest, ...]
+
+
+class SetMinReplicas(msgspec.Struct, frozen=True, array_like=True, tag="min_replicas"):
+    """An administrator's change of the fewest replicas that may acknowledge a write."""
+
+    count: int
 
 
 class CreateTable(msgspec.Struct, frozen=True, array_like=True, tag="create"):
@@ -259,6 +306,8 @@ class DropChange(msgspec.Struct, frozen=True, array_like=True, tag="drop_change"
 
     change: MessageId
     reason: str
+    unreachable: ProcessId | None = None
+    """The sender of a transfer, if its receiver could not connect to it."""
 
 
 class BeginLoad(msgspec.Struct, frozen=True, array_like=True, tag="begin_load"):
@@ -451,7 +500,18 @@ class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
     reason: str
 
 
-MembershipMessage = OpenInquiry | Suspect | Trust | Expel | Drain | Depart
+MembershipMessage = (
+    OpenInquiry
+    | Suspect
+    | Trust
+    | Expel
+    | Drain
+    | Depart
+    | Complain
+    | Compare
+    | ReportDigests
+    | SetMinReplicas
+)
 ColumnMessage = AddColumn | DropColumn | RenameColumn
 CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine | Stage | Publish | SetCounter | SetLock
 LoadMessage = (

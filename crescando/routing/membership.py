@@ -13,15 +13,32 @@ Invariants:
   neither convicted nor draining (INV-13). Otherwise it remains a member, called *pending*.
 - Convicted processes are expelled one at a time, lowest `ProcessId` first, and both conditions are checked
   again after each.
+- A process that still responds is *dismissed* if a majority of the supervisors finds it slow, or if the other
+  replicas contradict it (`comparison`). A slow one stays unless `KEPT_MIN` witnesses remain in its place.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from typing import Protocol
+from typing import Literal, NamedTuple, Protocol
 
-from crescando.routing.control import Depart, Drain, Expel, MembershipMessage, OpenInquiry, Suspect, Trust
+from crescando.routing.comparison import NO_COMPARISON, Comparison
+from crescando.routing.control import (
+    Compare,
+    Complain,
+    Depart,
+    Drain,
+    Expel,
+    MembershipMessage,
+    OpenInquiry,
+    ReportDigests,
+    SetMinReplicas,
+    Slowness,
+    Suspect,
+    Trust,
+)
 from crescando.types import KeyRange, ProcessId
 
 Vote = tuple[ProcessId, ProcessId]
@@ -29,6 +46,34 @@ Vote = tuple[ProcessId, ProcessId]
 
 ROLES = ("client", "storage", "super")
 """Roles of application processes (RB13 §6.1)."""
+
+
+KEPT_MIN = 2
+"""The replicas of each range, or the supervisors, that remain when a slow one is dismissed."""
+
+
+class Complaint(NamedTuple):
+    """A supervisor's vote that a member is slow."""
+
+    accused: ProcessId
+    voter: ProcessId
+    cause: Slowness
+
+
+class Dismissal(NamedTuple):
+    """A process that was expelled although it responded: it was slow, or had wrong rows."""
+
+    process: ProcessId
+    cause: Literal[Slowness, "rows"]
+
+
+def too_few_replicas(subject: str, n_live: int, n_required: int) -> str:
+    """Return the reason for which a write is refused."""
+    return (
+        f"{subject} is read-only: it has {n_live} of the {n_required} replicas that cluster.min_replicas "
+        "requires; start the missing storage nodes, or accept writes with fewer copies: crescando "
+        f"min-replicas {n_live}"
+    )
 
 
 class Ownership(Protocol):
@@ -79,6 +124,12 @@ class AppMembership:
     votes: frozenset[Vote] = frozenset()
     inquiries: tuple[Inquiry, ...] = ()
     draining: frozenset[ProcessId] = frozenset()
+    complaints: frozenset[Complaint] = frozenset()
+    dismissals: frozenset[Dismissal] = frozenset()
+    """Those of the nodes that have not joined again."""
+    comparison: Comparison = NO_COMPARISON
+    min_replicas: int = 1
+    """The fewest replicas that may acknowledge a write, unless fewer are configured."""
 
     def __contains__(self, process: object) -> bool:
         return process in self.clients or process in self.storages or process in self.supers
@@ -86,13 +137,14 @@ class AppMembership:
     def joined(self, process: ProcessId) -> AppMembership:
         """Return the membership with a process added under its role."""
         new = {process}
+        dismissals = frozenset(each for each in self.dismissals if each.process.node != process.node)
         match process.role:
             case "client":
                 return replace(self, clients=self.clients | new)
             case "storage":
-                return replace(self, storages=self.storages | new)
+                return replace(self, storages=self.storages | new, dismissals=dismissals)
             case "super":
-                return replace(self, supers=self.supers | new)
+                return replace(self, supers=self.supers | new, dismissals=dismissals)
             case role:
                 raise ValueError(f"no process of role {role!r} can be a member")
 
@@ -106,6 +158,10 @@ class AppMembership:
             frozenset(vote for vote in self.votes if process not in vote),
             tuple(each for each in self.inquiries if each.accused != process),
             self.draining - gone,
+            frozenset(each for each in self.complaints if process not in (each.accused, each.voter)),
+            self.dismissals,
+            self.comparison.without(process),
+            self.min_replicas,
         )
         if process in self.supers:
             # An old minority must not become a majority without new probes.
@@ -136,6 +192,46 @@ class AppMembership:
                 return replace(self, draining=self.draining | {sender})
             case Depart():
                 return self.without(sender) if has_survivors(sender, groups, self.staying()) else self
+            case Complain():
+                return self._after_complaint(body, sender, groups)
+            case Compare():
+                return replace(self, comparison=self.comparison.restarted(self.storages))
+            case ReportDigests():
+                return replace(self, comparison=self.comparison.with_report(sender, body))
+            case SetMinReplicas(count):
+                return replace(self, min_replicas=count)
+
+    def _after_complaint(self, body: Complain, voter: ProcessId, groups: ReplicaGroups) -> AppMembership:
+        accused = body.accused
+        others = frozenset(each for each in self.complaints if (each.accused, each.voter) != (accused, voter))
+        if body.cause is None:
+            return replace(self, complaints=others)
+        after = replace(self, complaints=others | {Complaint(accused, voter, body.cause)})
+        if accused in after.slow() and self._can_spare(accused, set(body.witnesses) - {accused}, groups):
+            return after._dismissed(Dismissal(accused, body.cause))
+        return after
+
+    def _can_spare(self, accused: ProcessId, witnesses: set[ProcessId], groups: ReplicaGroups) -> bool:
+        if accused in self.supers:
+            return len(witnesses & self.supers) >= KEPT_MIN
+        staying, n_needed = witnesses & self.staying(), max(KEPT_MIN, self.min_replicas)
+        return bool(staying) and all(len(staying.intersection(x)) >= n_needed for x in groups if accused in x)
+
+    def _dismissed(self, dismissal: Dismissal) -> AppMembership:
+        return replace(self.without(dismissal.process), dismissals=self.dismissals | {dismissal})
+
+    def slow(self) -> dict[ProcessId, Slowness]:
+        """Return the members that a majority of the supervisors finds slow."""
+        counts = Counter(each.accused for each in self.complaints)
+        return {
+            accused: cause
+            for accused, _, cause in sorted(self.complaints)
+            if self._is_majority(counts[accused], accused)
+        }
+
+    def dismissal_of(self, node: str) -> Dismissal | None:
+        """Return why a node's last process was dismissed, if it was."""
+        return max((each for each in self.dismissals if each.process.node == node), default=None)
 
     def inquiry(self, accused: ProcessId) -> Inquiry:
         """Return the latest inquiry into a member; its number is 0 if there has been none."""
@@ -187,14 +283,27 @@ class AppMembership:
 
     def settled(self, ring: Ownership) -> AppMembership:
         """Return `settled_among` the owners of a ring's key ranges."""
-        return self.settled_among(replica_groups(ring)) if self.votes else self
+        return (
+            self.settled_among(replica_groups(ring)) if self.votes or self.comparison.needs_verdict else self
+        )
 
     def settled_among(self, groups: ReplicaGroups) -> AppMembership:
         """Return the membership after expelling all convicted processes that leave survivors."""
         for accused in self.convicted():
             if self._may_expel(accused, groups):
                 return self.without(accused).settled_among(groups)
-        return self
+        return self._after_comparison(groups) if self.comparison.needs_verdict else self
+
+    def _after_comparison(self, groups: ReplicaGroups) -> AppMembership:
+        """Dismiss all contradicted processes or none, since a repair must not copy from one of them."""
+        verdict, after = self.comparison.decide(), self
+        sound = self.staying().difference(verdict.contradicted)
+        if not all(has_survivors(each, groups, sound) for each in verdict.contradicted):
+            verdict = verdict.undecided()
+        for process in verdict.contradicted:
+            if process in self:
+                after = after._dismissed(Dismissal(process, "rows"))
+        return replace(after, comparison=Comparison(verdict.number, verdict=verdict))
 
     def _may_expel(self, accused: ProcessId, groups: ReplicaGroups) -> bool:
         inquiry = self.inquiry(accused)

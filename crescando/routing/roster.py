@@ -87,6 +87,7 @@ class FoundingSettings(Struct, frozen=True, array_like=True):
     supers: int
     replication: int
     is_durable: bool
+    min_replicas: int = 1
 
 
 class Roster(Struct, frozen=True, array_like=True):

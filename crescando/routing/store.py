@@ -47,6 +47,10 @@ class Founding:
     replication: int = 1
     labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     placement: Plugin | None = None
+    min_replicas: int = 1
+    """The fewest replicas that may acknowledge a write."""
+    hosts: Mapping[str, str] = field(default_factory=dict)
+    """The host of each storage node; empty in an embedded store."""
 
 
 class ReplicaSet(NamedTuple):

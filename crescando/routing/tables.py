@@ -59,7 +59,7 @@ from crescando.routing.control import (
 from crescando.routing.definitions import declared
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
-from crescando.routing.membership import AppMembership, ReplicaGroups, has_survivors
+from crescando.routing.membership import AppMembership, ReplicaGroups, has_survivors, too_few_replicas
 from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
@@ -128,7 +128,11 @@ class BaseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         rules, storages = msgspec.convert(options, cls), tuple(sorted(founding.storages))
         rules.validate(_nodes(storages))
         labels = {node: dict(founding.labels.get(node, {})) for node in _nodes(storages)}
-        membership = AppMembership(storages=frozenset(storages), supers=frozenset(founding.supers))
+        membership = AppMembership(
+            storages=frozenset(storages),
+            supers=frozenset(founding.supers),
+            min_replicas=founding.min_replicas,
+        )
         state = _State(founding.plugin, _saved(rules, cls), storages, labels, membership)
         config = TableConfig(cls, state)
         if founding.placement is not None:
@@ -217,6 +221,11 @@ class TableConfig:
     @property
     def supers(self) -> frozenset[ProcessId]:
         return self.membership.supers
+
+    @property
+    def min_replicas(self) -> int:
+        """The fewest replicas that may acknowledge a write to a table with that many holders."""
+        return self.membership.min_replicas
 
     @property
     def failed(self) -> frozenset[ProcessId]:
@@ -505,6 +514,7 @@ class TableConfig:
         after = after._with(restores=tuple(each for each in self._state.restores if each[0] in members))
         is_same = (after.failed, after.pending) == (self.failed, self.pending)
         is_same = is_same and members.draining == self.membership.draining
+        is_same = is_same and members.min_replicas == self.min_replicas
         return after if is_same else after._routed(after.tables)
 
     def _placed(self, schema: TableSchema, sender: ProcessId, is_strict: bool) -> Self:
@@ -625,6 +635,9 @@ class TableConfig:
             if responding != live and (kind == "write" or not responding):
                 down = min(self.pending.intersection(live))
                 return f"table {schema.name!r} is unavailable: {down} is not responding"
+            n_required = min(self.min_replicas, len(self._tables[schema.id].holders))
+            if kind == "write" and len(live) < n_required:
+                return too_few_replicas(f"table {schema.name!r}", len(live), n_required)
             relieved = self.membership.relieved([live])
             if kind == "read":
                 responding = tuple(each for each in responding if each not in relieved)

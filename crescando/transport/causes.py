@@ -20,6 +20,7 @@ class CloseReason(NamedTuple):
 
     text: str
     is_permanent: bool = False
+    is_plugin_mismatch: bool = False
 
 
 REFUSED = "refused by the peer"

@@ -252,7 +252,7 @@ class StreamConnection(asyncio.Protocol):
             # uvloop closes the socket of a cancelled connect, but neither reports it nor sets `is_closing`.
             self.abort("the socket is closed")
 
-    def close(self, why: str = "", *, is_permanent: bool = False) -> None:
+    def close(self, why: str = "", *, is_permanent: bool = False, is_plugin_mismatch: bool = False) -> None:
         """Flush the queued frames and close; nothing more is received."""
         self.write()
         while self._backlog.n_bytes and not self._transport.is_closing():
@@ -271,7 +271,7 @@ class StreamConnection(asyncio.Protocol):
                 transport.close()
             if is_flushing:
                 self._loop.call_later(LINGER_S, transport.abort)
-        self._end(CloseReason(why, is_permanent))
+        self._end(CloseReason(why, is_permanent, is_plugin_mismatch))
 
     def half_close(self, why: str, *, is_permanent: bool = False) -> None:
         """Drop the backlog and half-close the socket, so that the peer can read the last control frames."""

@@ -113,6 +113,11 @@ class FileCredentials(Credentials):
         """The certificate in use."""
         return self._tls.certificate
 
+    @property
+    def denied(self) -> frozenset[str]:
+        """The entries of the deny-list."""
+        return self._denied
+
     def denial_of(self, certificate: Certificate) -> str:
         """Return the reason a verified certificate is denied, or an empty string if it is allowed."""
         if certificate.serial.lstrip("0") in self._denied:

@@ -149,6 +149,7 @@ class Refuse(msgspec.Struct, frozen=True, array_like=True):
     reason: str
     is_permanent: bool = False
     is_crossed: bool = False
+    is_plugin_mismatch: bool = False
 
 
 class Who(msgspec.Struct, frozen=True, array_like=True):

@@ -67,6 +67,7 @@ class RedialBackoff:
         ceiling_s = self._limits.handshake_s / 16 * 2 ** min(n_failures, _DOUBLINGS_MAX)
         until_s = now_s + self._rng.uniform(0.5, 1.0) * min(ceiling_s, self._limits.denied_s_max)
         error = SessionRefusedError(str(peer), cause.text, cause.is_permanent)
+        error.is_plugin_mismatch = cause.is_plugin_mismatch
         self._failures[peer] = _PeerFailures(n_failures, error, until_s)
         if len(self._failures) > PEERS_MAX:
             del self._failures[next(iter(self._failures))]

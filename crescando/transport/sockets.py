@@ -27,6 +27,8 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, TypeVar
 
+import msgspec
+
 from crescando._logs import get_logger
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
 from crescando.registry import Plugin
@@ -491,7 +493,9 @@ class SocketTransport(NetworkTransport):
         """Welcome a dial, unless the peer is not authorized, a competing dial wins or a limit is reached."""
         pair = hello.receiver, hello.sender
         fault = identity_mismatch(hello.sender, hello.cluster, self.cluster, link.certificate)
-        fault = fault or plugin_mismatch(hello, self._plugins)
+        if not fault and (mismatch := plugin_mismatch(hello, self._plugins)):
+            self._reject(link, Refuse(mismatch, is_permanent=True, is_plugin_mismatch=True))
+            return
         decode: Decode | None = None
         if not fault:
             decode = self._decoder_of(link, hello.sender, hello.receiver)
@@ -550,7 +554,7 @@ class SocketTransport(NetworkTransport):
 
     def _reject(self, link: SocketLink, refusal: Refuse) -> None:
         """Refuse an incoming or outgoing connection, and send the peer the reason."""
-        truncated = Refuse(refusal.reason[:REASON_CHARACTERS_MAX], refusal.is_permanent, refusal.is_crossed)
+        truncated = msgspec.structs.replace(refusal, reason=refusal.reason[:REASON_CHARACTERS_MAX])
         link.connection.send(FrameKind.REFUSE, encode_handshake(truncated))
         link.connection.half_close(refusal.reason, is_permanent=refusal.is_permanent)
 
@@ -581,7 +585,11 @@ class SocketTransport(NetworkTransport):
             self._dials[link.dialled].link = link.pair = None
         reason = refusal.reason[:REASON_CHARACTERS_MAX]
         shown = reason if reason.isprintable() else ascii(reason)
-        link.connection.close(f"{REFUSED}: {shown}", is_permanent=refusal.is_permanent)
+        link.connection.close(
+            f"{REFUSED}: {shown}",
+            is_permanent=refusal.is_permanent,
+            is_plugin_mismatch=refusal.is_plugin_mismatch,
+        )
 
     def _on_confirm(self, link: SocketLink, pair: Pair) -> None:
         del self._welcomed[pair]

@@ -48,7 +48,7 @@ FIRST = (
 LAST = "probing", "searching", "string_codes"
 """The modules that come after those, because a second process compiles them."""
 
-FOR_LOADS = "string_offsets", "strings", "string_codes", "packing", "sequential_codes"
+FOR_LOADS = "string_offsets", "strings", "string_codes", "packing", "sequential_codes", "hashing"
 """The modules that loads and transfers use."""
 
 _READY = "ready"

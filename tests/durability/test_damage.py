@@ -49,7 +49,7 @@ def edit(old, new):
     [
         ("log-*", flip, r"log-000002: the log is corrupt at offset \d+"),
         ("log-*", os.remove, "log-000002: this log segment is missing"),
-        ("*.rows", flip, r"\.rows: .* checksum.* other replicas, move \S+/s1\.1 out"),
+        ("*.rows", flip, r"\.rows: .* checksum.* restore a backup"),
         ("*.rows", lambda path: os.truncate(path, 3), r"\.rows: .* cut short"),
         ("*.rows", os.remove, r"\.rows: cannot be read"),
         ("manifest.json", flip, "manifest.json: the manifest"),

@@ -24,7 +24,7 @@ from crescando.nodes.launch.launcher import Launcher
 from crescando.nodes.launch.rolling import RollingRestart
 from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.nodes.recovery.genesis import founding_genesis
-from crescando.protocol.discovery import NodeStatus, ProcessState
+from crescando.protocol.discovery import NodeStatus, ProcessState, Vitals
 from crescando.routing.roster import NodeRecord
 from crescando.routing.store import decode_config
 from crescando.runtime.children import python_command
@@ -152,6 +152,16 @@ def test_revocation_covers_superseded_certificates_but_not_their_successors(rost
         assert main(["hosts", "renew", *options]) == 0
         issued.append(credentials(3).certificate)
     assert [bool(credentials(1).denial_of(each)) for each in issued] == [True, True, False]
+
+
+def test_old_copy_of_the_directory_is_reported(roster, monkeypatch, capsys):
+    status = NodeStatus("", 1, 0, (), (), b"", (), roster=roster, vitals=Vitals(denied=frozenset({"ab"})))
+    reply = discovery.NodeReply(status, 0, 0)
+    monkeypatch.setattr(discovery, "describe_all", lambda _, __, nodes, ___: dict.fromkeys(nodes, reply))
+    for is_outdated in (True, False):
+        assert main(["hosts", "renew"]) == 0
+        assert ("an old copy" in capsys.readouterr().err) == is_outdated
+        Path("certs/denied.txt").write_text("AB\n")
 
 
 def test_reports_on_a_replaced_host(roster, capsys):

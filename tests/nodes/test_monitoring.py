@@ -40,7 +40,8 @@ def test_endpoints_follow_a_store_through_failures():
         assert metrics["memory_limit_bytes"]["s1"] > metrics["data_bytes"]["s1"] > 0
         section = GUIDE.read_text(encoding="utf-8").partition("## Metrics")[2]
         documented = re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
-        assert set(metrics) == {*documented, "build_info"}
+        only_on_nodes = ("node_", "disk_", "link_", "certificate_", "cluster_faulty_node")
+        assert set(metrics) == {"build_info", *(x for x in documented if not x.startswith(only_on_nodes))}
         assert get(port, "/metrics", Accept="application/openmetrics-text")[1].endswith("# EOF\n")
         assert get(port, "/other")[0] == 404
 

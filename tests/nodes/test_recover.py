@@ -18,7 +18,8 @@ from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.credentials import client_credentials
 from crescando.nodes.recovery import coordinator
-from crescando.nodes.recovery.participant import RESTORE, START, StorageHolding
+from crescando.nodes.recovery.participant import StorageHolding
+from crescando.protocol.discovery import Phase
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId
 from tests.durability.torture import Site
@@ -88,7 +89,7 @@ def serves(table):
 
 
 @full_only
-@pytest.mark.parametrize("after", [RESTORE, START])
+@pytest.mark.parametrize("after", [Phase.RECOVERED, Phase.COMMITTED])
 def test_interrupted_recovery_refills_a_lost_replica(tmp_path, monkeypatch, after):
     site = diskless(tmp_path, monkeypatch, routers=1, storages=3, standby=1)
     perform = coordinator._Coordinator._step

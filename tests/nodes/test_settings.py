@@ -168,7 +168,8 @@ def test_limits_reach_an_embedded_store(tmp_path, reads):
     with crescando.open(tmp_path, spec=spec) as store:
         exercise(store)
         cores = [each.core for each in (store.cluster.default, *store.cluster._processes.values())]
-        assert ignored(PARTS.values(), cores, reads) == []
+        only_on_nodes = {"SuperTiming.slow_s", "HealingPolicy.probation_s", "HealingPolicy.verify_s"}
+        assert set(ignored(PARTS.values(), cores, reads)) <= only_on_nodes
 
 
 def test_limits_reach_the_clients_of_a_served_store(tmp_path, monkeypatch):
@@ -245,6 +246,7 @@ SPEC_PROBES = {
     "engine": ("kv", lambda cluster: type(hosted(cluster._processes, "storage")[0].engine) is KvEngine),
     "routing": ("broadcast", lambda cluster: cluster.config().plugin.name == "broadcast"),
     "labels": ({"s1": {"rack": "a"}}, lambda cluster: labels_of_s1(cluster.config()) == {"rack": "a"}),
+    "min_replicas": (2, lambda cluster: cluster.config().membership.min_replicas == 2),
     "reuse": (False, lambda cluster: not may_reuse(cluster._processes)),
 }
 
@@ -323,6 +325,7 @@ def test_every_other_key_of_a_cluster_file_has_its_effect(tmp_path, monkeypatch)
         [cluster]
         name = "probed"
         replication = 2
+        min_replicas = 2
         certificates = "keys"
         data_dir = "rows"
         meter = true
@@ -344,6 +347,7 @@ def test_every_other_key_of_a_cluster_file_has_its_effect(tmp_path, monkeypatch)
         effects = {
             "cluster.name": cluster.name == "probed",
             "cluster.replication": config.ring.replication == 2,
+            "cluster.min_replicas": config.min_replicas == 2,
             "cluster.certificates": (tmp_path / "keys/storage-s1.pem").exists(),
             "cluster.data_dir": (tmp_path / "rows/s1/store.json").exists(),
             "cluster.meter": storage._processes._meter is not None,

@@ -10,7 +10,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from crescando.routing.control import Restore
+from crescando.routing.control import Compare, Restore, SetMinReplicas
 
 pytest.importorskip("cryptography")
 
@@ -73,7 +73,14 @@ def bodies(message: RouteRequest) -> list[ConfigMessage]:
 def test_whoever_adds_a_configuration_message_says_whether_it_takes_the_right() -> None:
     known = set(get_args(ConfigMessage)) - {Denied}
 
-    assert known - set(rights.UNPRIVILEGED) == {Command, Reconfigure, DropChange, Restore}
+    assert known - set(rights.UNPRIVILEGED) == {
+        Command,
+        Reconfigure,
+        DropChange,
+        Restore,
+        Compare,
+        SetMinReplicas,
+    }
     assert set(rights.UNPRIVILEGED) <= known
 
 

@@ -41,6 +41,7 @@ from crescando.protocol.feeds import Changed
 from crescando.protocol.requests import Explanation
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast
+from crescando.routing.ecast.messages import ConfigRequest
 from crescando.routing.ecast.snapshot import take_snapshot
 from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster
 from crescando.routing.rubberband import Copy, Expand, MessageId, Suspect, happenings
@@ -122,6 +123,7 @@ MESSAGES: list[Any] = [
     paxos.Heartbeat(BALLOT, 8, 4, 123.456, paxos.Attestation(7, b"digest")),
     paxos.HeartbeatReply(BALLOT, 8, -0.5),
     paxos.Nack(BALLOT),
+    paxos.HandOver(BALLOT, BALLOT.node),
     paxos.Prepare(BALLOT, 1),
     paxos.Promise(BALLOT, (paxos.Vote(3, BALLOT, BATCH), paxos.Vote(4, BALLOT, None, True)), 2, 1),
     paxos.JoinRequest(2),
@@ -168,8 +170,8 @@ MESSAGES: list[Any] = [
     direct.WatchReply(3, -1, 1 << 40, EVENTS),
     direct.Ping(1.5),
     description.Describe(),
-    description.Recover("attempt", 2, b"plan"),
-    description.Recovering("attempt", 1, b"holding", "fault"),
+    description.Recover("attempt", description.Phase.RECOVERED, b"plan"),
+    description.Recovering("attempt", description.Phase.AGREED, b"holding", "fault"),
     description.StartupRequest(APPLICANT, "a reason"),
     description.Startup(APPLICANT, ROSTER.settings, roster=ROSTER, genesis=b"genesis"),
     description.ShareRoster(ROSTER),
@@ -349,6 +351,8 @@ SPEAKING_OF_OTHERS = {
     paxos.PreVoteReply,
     paxos.HeartbeatReply,
     paxos.Nack,
+    paxos.HandOver,
+    ConfigRequest,
     paxos.Promise,
     direct.Ping,
     ecast.ConfigState,

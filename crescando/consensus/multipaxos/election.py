@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.consensus.multipaxos.detector import FailureDetector
-from crescando.consensus.outages import recovery_s
+from crescando.timers import recovery_s
 from crescando.types import ProcessId
 
 

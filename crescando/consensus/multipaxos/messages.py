@@ -12,6 +12,7 @@ import msgspec
 
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.consensus.membership import Change, MembershipState
+from crescando.types import ProcessId
 
 V = TypeVar("V")
 S = TypeVar("S")
@@ -78,6 +79,13 @@ class Nack(msgspec.Struct, frozen=True, array_like=True, tag="nack"):
     """Rejects a message because a higher ballot has been promised."""
 
     promised: Ballot
+
+
+class HandOver(msgspec.Struct, frozen=True, array_like=True, tag="hand-over"):
+    """The leader of a ballot has stepped down, and asks `successor` to campaign."""
+
+    ballot: Ballot
+    successor: ProcessId
 
 
 class Attestation(msgspec.Struct, frozen=True, array_like=True):
@@ -163,6 +171,6 @@ def epoch_of(message: Any) -> int | None:
             return message.epoch
         case Nack():
             return message.promised.epoch
-        case Prepare() | Promise() | Accept() | Accepted() | Heartbeat() | HeartbeatReply():
+        case Prepare() | Promise() | Accept() | Accepted() | Heartbeat() | HeartbeatReply() | HandOver():
             return message.ballot.epoch
     return None

@@ -52,6 +52,7 @@ class MultiPaxos(Replica[Any]):
             m.Fetch,
             m.HeartbeatReply,
             m.Nack,
+            m.HandOver,
             m.JoinRequest,
             m.JoinReply,
             m.Removed,

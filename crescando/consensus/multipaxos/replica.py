@@ -28,6 +28,7 @@ from crescando.consensus.multipaxos.messages import (
     Accepted,
     Decided,
     Fetch,
+    HandOver,
     Heartbeat,
     HeartbeatReply,
     JoinReply,
@@ -46,6 +47,7 @@ from crescando.consensus.multipaxos.tenure import Tenure
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.process import earliest
+from crescando.timers import CheckTimer
 from crescando.types import ProcessId
 
 V = TypeVar("V")
@@ -98,7 +100,7 @@ class Replica(Follower[V]):
         self._tenure = Tenure(me, timing)
         self._join_at_s: float | None = None  # When to ask to join again; None for a member.
         self._is_change_due = False  # Whether to consult `reconfiguration`; set at each heartbeat.
-        self._wake_at_s: float | None = None
+        self._timer = CheckTimer(timing.election_s / 2)
         self.is_quiet = False
 
     # Queries.
@@ -312,6 +314,12 @@ class Replica(Follower[V]):
                 self._on_prepare(peer, message, now_s)
             case Promise():
                 self._on_promise(peer, message, now_s)
+            case HandOver() if message.ballot == self.ballot and peer == self._election.followed:
+                self._election.defer(now_s)
+                if message.successor == self.me and self.is_member:
+                    self._start_pre_vote(now_s)
+                    # The pre-vote may overtake this message on its way to another member.
+                    self._election.campaign_at_s = now_s + self.timing.heartbeat_s
             case Nack():
                 self._on_member_ballot(message.promised, now_s)
             case JoinReply() if not self._knows_members or message.number > self.membership.number:
@@ -325,8 +333,8 @@ class Replica(Follower[V]):
 
     def flush(self, now_s: float) -> BroadcastOutput[V]:
         if (
-            self._wake_at_s is None
-            or now_s >= self._wake_at_s
+            self._timer.due_s is None
+            or now_s >= self._timer.due_s
             or self._is_change_due
             or self._tenure.needs_restart
         ):
@@ -347,15 +355,14 @@ class Replica(Follower[V]):
             wake_at_s = self._election.wake_at_s if self.is_member else None
         if self._join_at_s is not None:
             wake_at_s = earliest(wake_at_s, self._join_at_s)
-        self._wake_at_s = out.wake_at_s = wake_at_s
+        self._timer.due_s = out.wake_at_s = wake_at_s
         return out
 
     # Timers.
 
     def _run_timers(self, now_s: float) -> None:
         """Send heartbeats, step down without a majority's replies, or start an election, as due."""
-        overdue_s = now_s - self._wake_at_s if self._wake_at_s is not None else 0.0
-        if overdue_s > self.timing.election_s / 2:
+        if self._timer.pause_s(now_s):
             # This process was paused, and its peers' messages are still queued. Restart the timeouts, which
             # also gives a deposed leader time to find out.
             self._tenure.needs_restart = True
@@ -393,6 +400,15 @@ class Replica(Follower[V]):
     def _resign(self, now_s: float) -> None:
         if self._leader is not None:
             self._step_down(now_s)
+
+    def hand_over(self, successor: ProcessId, now_s: float) -> None:
+        """Step down, and let another member campaign at once."""
+        if self.is_leader and successor in self._members and successor in self._connected:
+            # The successor learns last, so that the others grant its pre-vote.
+            for peer in sorted(self._peers, key=lambda each: each == successor):
+                self._send(peer, HandOver(self.ballot, successor))
+            self._step_down(now_s)
+            self._election.campaign_at_s = now_s + 2 * self.timing.election_s
 
     def _step_down(self, now_s: float) -> None:
         self._leader, self.is_leader = None, False

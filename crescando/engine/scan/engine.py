@@ -267,6 +267,12 @@ class ScanEngine(OldEngineMethods):
         self._range_snapshots += other._range_snapshots
         other._tables, other._samples, other._ranges, other._main = {}, {}, (), None
 
+    def tables_to_change(self) -> dict[int, ScanTable]:
+        """Return the tables by id, for a caller that is about to change them directly."""
+        self._before_change()
+        self._samples.clear()
+        return self._tables
+
     def image(self, scope: Scope) -> ScanRangeSnapshot:
         """Take a snapshot of key ranges; see `Engine.image`."""
         check_owned(scope, self._ranges)

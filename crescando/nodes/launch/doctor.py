@@ -324,6 +324,8 @@ def _check_nodes(file: ClusterFile, health: Health | None) -> Iterator[CheckResu
     for problem in health.problems:
         grade: Grade = "warning" if problem.kind == "under_replicated" else "fault"
         yield CheckResult("cluster", grade, problem.message, problem.hint)
+    for warning in health.warnings:
+        yield CheckResult("cluster", "warning", warning.message, warning.hint)
     for node in health.nodes:
         if node.is_removed:
             yield CheckResult("nodes", "good", f"{node.entry.node} was removed from the cluster")

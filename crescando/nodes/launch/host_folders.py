@@ -86,6 +86,8 @@ def founding_source(hosts: Sequence[str], *, name: str, replication: int, port: 
     n_voters = max(n for n in (1, 3, 5) if n <= len(hosts))
     entries = [entry for i, host in enumerate(hosts, start=1) for entry in nodes_of(host, i, port)]
     cluster = {"name": name, "replication": replication}
+    if replication >= 3:
+        cluster["min_replicas"] = 2
     if is_durable:
         cluster["data_dir"] = "data"
     tables = {

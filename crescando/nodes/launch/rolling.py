@@ -35,7 +35,7 @@ def cluster_readiness(health: Health) -> str:
             return f"{node.entry.node} {node.fault}"
     for node in health.nodes:
         if node.described is not None and node.described.readiness:
-            return f"{node.entry.node} is not ready: {node.described.readiness}"
+            return f"{node.entry.node} is not ready ({node.state}): {node.described.readiness}"
     if not health.is_healthy or health.config is None:
         return health.problems[0].message if health.problems else "the cluster is unhealthy"
     return "a ring change is in progress" if changes_of(health.config) else ""

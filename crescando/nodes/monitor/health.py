@@ -5,7 +5,7 @@ Every node is queried directly, so that problems are visible even when the route
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
@@ -16,12 +16,13 @@ from crescando.durability.set_aside import HINT, describe_set_aside
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import Connections, NodeReply, survey
+from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.problems import Diagnosis, Problem
-from crescando.protocol.discovery import NodeStatus, ProcessState
+from crescando.protocol.discovery import NodeState, NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config, user_tables
 from crescando.transport.credentials import FileCredentials
-from crescando.types import FULL_RING, ProcessId
+from crescando.types import ProcessId
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,11 @@ class NodeHealth:
         """The paths, on the node's host, of stored files that recovery did not use."""
         return () if self.described is None else self.described.set_aside
 
+    @property
+    def state(self) -> NodeState | None:
+        """Its place in the life cycle. A node that does not respond is out."""
+        return NodeState.OUT if self.described is None else self.described.state
+
 
 @dataclass(frozen=True, slots=True)
 class Health:
@@ -77,6 +83,7 @@ class Health:
     config: StoreConfig | None
     problems: tuple[Problem, ...] = ()
     min_replicas: int | None = None
+    warnings: tuple[Problem, ...] = ()
 
     @property
     def is_healthy(self) -> bool:
@@ -95,6 +102,7 @@ class Health:
             "cluster": self.name,
             "is_well": self.is_healthy,
             "problems": [asdict(problem) for problem in self.problems],
+            "warnings": [asdict(warning) for warning in self.warnings],
             "replication": None if config is None else replication_of(config),
             "min_replicas": self.min_replicas,
             "lead_router": None if self.lead is None else str(self.lead),
@@ -105,6 +113,7 @@ class Health:
                     "address": node.entry.address,
                     "process": None if node.host is None else str(node.host.process),
                     "pid": None if node.described is None else node.described.pid,
+                    "state": node.state,
                     "fault": node.fault,
                     "is_removed": node.is_removed,
                     "set_aside": list(node.set_aside),
@@ -128,6 +137,9 @@ class Health:
         for problem in self.problems:
             yield f"  {problem.message}"
             yield f"    hint: {problem.hint}"
+        for warning in self.warnings:
+            yield f"  warning: {warning.message}"
+            yield f"    hint: {warning.hint}"
         for node in self.nodes:
             if node.set_aside:
                 yield f"  warning: on {node.entry.node}, {describe_set_aside(node.set_aside)}"
@@ -168,8 +180,8 @@ class Health:
         if pins:
             kept_bytes = host.counters.get("pinned_bytes", 0)
             details += [f"{pins:,} pins retaining {kept_bytes / 2**20:,.1f} MiB"]
-        if host.is_standby or (self.config is not None and host.process in _standbys(self.config)):
-            details += ["on standby"]
+        if node.state is not None:
+            details += ["on standby" if node.state is NodeState.STANDBY else node.state]
         readiness = node.described.readiness if node.described else ""
         return ", ".join([f"not ready ({readiness})" if readiness else "ready", *details])
 
@@ -235,13 +247,15 @@ def _assess(
 ) -> Health:
     replies = {node.entry.node: node.described for node in nodes if node.described}
     diagnosis = Diagnosis([node.entry for node in nodes], replies, config, is_durable=is_durable)
+    causes = Causes({x.entry.node: x.entry.host for x in nodes if not x.is_removed}, replies, config)
     leads = [node.host.lead for node in nodes if node.host is not None and node.host.lead is not None]
     return Health(
         name=name,
         nodes=nodes,
         lead=max(set(leads), key=lambda lead: (leads.count(lead), lead), default=None),
         config=config,
-        problems=diagnosis.problems(),
+        problems=(*diagnosis.problems(), *causes.faults()),
+        warnings=tuple(causes.warnings()),
         min_replicas=diagnosis.min_replicas(),
     )
 
@@ -253,7 +267,9 @@ def _health_of(entry: NodeEntry, reply: NodeReply | str, *, is_retired: bool) ->
         return NodeHealth(entry, None, f"is not responding: {reply}")
     described = reply.described
     host = described.hosts[-1] if described.hosts else None
-    if host is None:
+    if host is None and described.state in (NodeState.RECOVERING, NodeState.OUT):
+        fault = f"is {described.state}: {described.readiness}"
+    elif host is None:
         fault = "is waiting for other nodes" + (f": {described.readiness}" if described.readiness else "")
     elif not host.is_running:
         fault = f"has stopped: {host.reason}"
@@ -262,11 +278,6 @@ def _health_of(entry: NodeEntry, reply: NodeReply | str, *, is_retired: bool) ->
     # A difference within the round trip cannot be attributed to the clock.
     ahead_s = max(0.0, described.now_s - reply.received_s) - max(0.0, reply.sent_s - described.now_s)
     return NodeHealth(entry, host, fault, described, ahead_s)
-
-
-def _standbys(config: StoreConfig) -> Set[ProcessId]:
-    """Return the storage processes that hold no key range."""
-    return config.storages - config.holders((FULL_RING,))
 
 
 def _newest_config(results: Mapping[str, NodeReply | str]) -> StoreConfig | None:

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.administration.status import changes_of, replication_of
-from crescando.protocol.discovery import NodeStatus, ProcessState
+from crescando.administration.verification import verification_of
+from crescando.protocol.discovery import NodeState, NodeStatus, ProcessState
+from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import decode_config, user_tables
 from crescando.types import FULL_RING
 
@@ -102,7 +104,7 @@ class _MetricsCollector:
             )
             for key, named in _PER_PROCESS.items()
         )
-        for name, description, labels, values in (*own, *self.families):
+        for name, description, labels, values in (*own, *_node_families(described), *self.families):
             kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
             family = kind(f"crescando_{name}", description, labels=labels)
             for each in values.items():
@@ -113,6 +115,47 @@ class _MetricsCollector:
         if any(host.counters.get("leads") for host in described.hosts):
             for name, description, value in _cluster_values(described):
                 yield GaugeMetricFamily(f"crescando_cluster_{name}", description, value)
+
+
+def _node_families(described: NodeStatus) -> Iterator[Family]:
+    """Yield the metrics of a node as a whole; an embedded store has none."""
+    if described.record is None:
+        return
+    node, vitals = described.record.node, described.vitals
+    yield Family(
+        "node_state",
+        "Whether the node is in a state.",
+        ("node", "state"),
+        {(node, each.value): each is described.state for each in NodeState},
+    )
+    yield Family(
+        "link_failing",
+        "Peers that the node cannot connect to.",
+        ("node", "peer"),
+        {(node, peer): 1 for peer in vitals.unreachable},
+    )
+    for name, description, value in (
+        (
+            "certificate_expiry_timestamp_seconds",
+            "When its certificate expires.",
+            vitals.certificate_expires_s,
+        ),
+        ("disk_failing", "Whether it stays out because its disk cannot be written.", bool(vitals.disk_fault)),
+        ("disk_free_bytes", "Free space for its data directory.", vitals.disk_free_bytes),
+        ("disk_size_bytes", "Size of that file system.", vitals.disk_total_bytes),
+        ("disk_append_seconds", "Time that an append to its log currently takes.", vitals.append_s),
+    ):
+        yield Family(name, description, ("node",), {} if value is None else {(node,): value})
+    if any(host.counters.get("leads") for host in described.hosts):
+        members = decode_config(described.config).membership
+        nodes = {each.node for each in described.places}
+        faulty = [*members.slow().items(), *(x for x in members.dismissals if x.process.node in nodes)]
+        yield Family(
+            "cluster_faulty_node",
+            "Nodes that are slow or had wrong rows.",
+            ("node", "cause"),
+            {(process.node, cause): 1 for process, cause in faulty},
+        )
 
 
 def _values(host: ProcessState) -> dict[str, float]:
@@ -149,6 +192,14 @@ def _cluster_values(described: NodeStatus) -> Iterator[tuple[str, str, int]]:
     yield "ranges", "Key ranges.", len(replicas)
     yield "under_replicated_ranges", "Key ranges with fewer live replicas than configured.", n_short
     yield "unavailable_ranges", "Key ranges without a live replica.", replicas.count(0)
+    n_differing = len({each.table for each in verification_of(config).differences if not each.is_decided})
+    yield "differing_tables", "Tables whose replicas differ without a majority.", n_differing
+    if isinstance(config, Rubberband):
+        yield (
+            "single_host_partitions",
+            "Partitions with all replicas on one of several hosts.",
+            config.crowding().n_confined,
+        )
     yield "moves", "Ring changes in progress.", len(changes)
     yield "move_transfers", "Transfers of the changes in progress.", sum(len(x.copies) for x in changes)
     yield "move_transfers_done", "Completed transfers of those changes.", sum(len(x.ready) for x in changes)

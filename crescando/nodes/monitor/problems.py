@@ -26,6 +26,17 @@ Kind = Literal[
     "consensus",
     "under_replicated",
     "memory_short",
+    "disk_failing",
+    "read_only",
+    "replicas_differ",
+    # These are only warnings.
+    "slow_host",
+    "wrong_rows",
+    "shared_host",
+    "disk_short",
+    "link_blocked",
+    "repair_failing",
+    "certificates_expiring",
 ]
 
 _FROM_DISK = "restart every node to recover from data_dir"
@@ -36,7 +47,7 @@ _FROM_BACKUP = "restart the cluster, which empties it, then restore a backup or 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A condition that makes a cluster unhealthy. Scripts may rely on `kind`, but not on the wording."""
+    """A fault of a cluster, or a warning. Scripts may rely on `kind`, but not on the wording."""
 
     kind: Kind
     message: str
@@ -142,6 +153,8 @@ class Diagnosis:
         if self._is_durable:
             is_starting = any(not reply.hosts and reply.readiness for reply in self._replies.values())
             hint = _WAITING if is_starting else _FROM_DISK
+            if is_starting and (silent := [x.node for x in self._entries if x.node not in self._replies]):
+                hint += f"; not running: {', '.join(silent)}"
         elif all(self._is_empty(entry.node) for entry in self._entries if entry.role == "storage"):
             hint = f"no storage node holds rows; {_FROM_BACKUP}"
         else:
@@ -174,11 +187,7 @@ class Diagnosis:
         elif obstacle := healing_obstacle(config):
             hint = obstacle
         elif config.failed:
-            node = min(config.failed).node
-            hint = f"unless healing replaces it, run: crescando replace {node}"
-            if not config.standbys:
-                restart = f"start {node} again (on its host: crescando up -d) or a standby"
-                hint = f"{restart}; for a lost host, run: crescando hosts replace; {hint}"
+            hint = self._repair_hint(config)
         elif absent := _names(x for each in counts for x in each.owners if x not in self._running):
             hint = f"check {absent}, and stop no other storage node"
         else:
@@ -188,6 +197,18 @@ class Diagnosis:
             f"UNDER-REPLICATED: {describe_data(short)} has as few as "
             f"{min(short.values())} of {wanted} replicas",
             hint,
+        )
+
+    def _repair_hint(self, config: StoreConfig) -> str:
+        if config.standbys:
+            return f"if no repair begins, run: crescando replace {min(config.failed).node}"
+        down = sorted(each for each in config.failed if each.node not in self._replies)
+        if not down:
+            return f"the repair begins when {_names(config.failed)} can join again; see the states below"
+        host = next((each.host for each in self._entries if each.node == down[0].node), "HOST")
+        return (
+            f"start {_names(down)} again (on its host: crescando up -d) or a standby; for a lost host, run: "
+            f"crescando hosts replace {host} NEW_HOST"
         )
 
     def _memory(self) -> Iterator[Problem]:

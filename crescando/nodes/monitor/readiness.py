@@ -15,7 +15,9 @@ from crescando.administration.status import healing_obstacle
 from crescando.consensus.membership import MembershipHistory
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.nodes.monitor.inspection import is_standby_router, lead_of
+from crescando.nodes.states import Condition
 from crescando.process import ProcessCore
+from crescando.protocol.discovery import NodeState
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
@@ -29,7 +31,25 @@ ROUTERS_MIN = 3
 NO_LEADER = "cannot reach a majority of the routers"
 
 
-def readiness_of(core: ProcessCore) -> str:
+def condition_of(core: ProcessCore) -> Condition:
+    """Return the condition of a node whose process runs."""
+    return Condition(_state_of(core), _readiness_of(core))
+
+
+def _state_of(core: ProcessCore) -> NodeState:
+    if isinstance(core, Router):
+        if core.me in core.broadcast.membership.members:
+            return NodeState.SERVING
+        return NodeState.STANDBY if is_standby_router(core) else NodeState.CATCHING_UP
+    assert isinstance(core, Storage | Supervisor)
+    if not core.follower.is_joined:
+        return NodeState.STARTING
+    if isinstance(core, Supervisor) or core.config.owned_arcs(core.me):
+        return NodeState.SERVING
+    return NodeState.CATCHING_UP if core.config.wanted(core.me) else NodeState.STANDBY
+
+
+def _readiness_of(core: ProcessCore) -> str:
     """Return why a running process is not ready, or an empty string."""
     if isinstance(core, Router):
         if not isinstance(getattr(core.broadcast, "memberships", None), MembershipHistory):
@@ -89,5 +109,5 @@ def member_readiness(me: ProcessId, config: StoreConfig) -> str:
     if any(
         len(config.storages.intersection(ring.owners(index))) == 1 for index in range(len(ring.key_ranges))
     ):
-        return f"a key range has only one replica until {failed} is replaced"
+        return f"a key range has only one replica until the repair of {failed}"
     return ""

@@ -3,28 +3,32 @@
 A node is *required* if the latest stored roster has it as a member, or if a log names it. The cluster files
 decide only when they found the cluster, or when all of them have the same new settings. Nodes about which the
 files and the roster disagree are merely *expected*: they get a few seconds to appear.
+
+A required node is *spared* if it stays away or cannot write, and the other disks provably hold every
+acknowledged write. It keeps its ring position as a failed member, and returns like any restarted node.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
 
 from msgspec.structs import asdict, replace
 
 from crescando.durability.format import State
+from crescando.durability.recovery import Quiet
 from crescando.nodes.recovery.genesis import renewed
-from crescando.protocol.discovery import Layout, Startup
+from crescando.protocol.discovery import Layout, Phase, Startup
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order, newest
-
-WAITING, AGREED, RECOVERED, COMMITTED, RUNNING = range(5)
+from crescando.types import position as position_at
 
 _KEYS = {
     "routers": "routers.count",
     "storages": "storages.count",
     "supers": "supers.count",
     "replication": "cluster.replication",
+    "min_replicas": "cluster.min_replicas",
     "is_durable": "whether cluster.data_dir is set",
 }
 
@@ -42,7 +46,7 @@ class Census:
     """
 
     def __init__(self, replies: Mapping[str, Startup]) -> None:
-        stores = {each.store for each in replies.values() if each.phase == RUNNING}
+        stores = {each.store for each in replies.values() if each.phase == Phase.RUNNING}
         related = [each for each in replies.values() if not stores or not each.store or each.store in stores]
         leaders = [each for each in related if each.routers]
         self.roster = roster = newest(each.roster for each in leaders or related)
@@ -57,7 +61,7 @@ class Census:
     @property
     def running(self) -> list[str]:
         """The nodes that run a process."""
-        return [node for node, each in self.states.items() if each.phase == RUNNING]
+        return [node for node, each in self.states.items() if each.phase == Phase.RUNNING]
 
     @property
     def storages(self) -> dict[str, Startup]:
@@ -98,7 +102,7 @@ class Census:
 
         A file's ``without`` no longer counts once its node has returned, because the file may be outdated.
         """
-        starting = [each for each in self.states.values() if each.phase != RUNNING]
+        starting = [each for each in self.states.values() if each.phase != Phase.RUNNING]
         returned = {each.node for each in self._records if each.has_returned}
         by_file = {node for each in starting for node in each.without} - returned
         return by_file | {node for each in starting for node in each.given_up}
@@ -167,6 +171,47 @@ class Census:
         last = self.layout.members, self.layout.ring, self.layout.replication
         return self.layout.position <= position or last == (state.members, state.ring, state.replication)
 
+    def outnumbers(self, start: str, storages: Collection[str]) -> bool:
+        """Return whether some storage nodes are too few to have acknowledged a write on their own."""
+        n_disks = min((each.min_replicas for each in self._layouts().values()), default=1)
+        return self.roster is not None and self.roster.start == start and len(storages) < n_disks
+
+    def quiet(self, start: str) -> Quiet | None:
+        """Return from where on nothing was written, as far as the routers that count know."""
+        layouts = self._layouts()
+        routers = {each.node for each in self._records if each.role == "router" and each.incarnation}
+        written = [each.written for each in layouts.values() if each.written is not None]
+        if self.roster is None or self.roster.start != start or not written:
+            return None
+        if routers - layouts.keys() - self.excused - self.spared:
+            return None
+        latest = max(layouts.values(), key=lambda each: each.position)
+        return Quiet(position_at(max(written) + 1, 0), latest.members)
+
+    # Doing without some nodes.
+
+    @property
+    def spared(self) -> set[str]:
+        """The members without which a recovery by these nodes starts."""
+        return {*self.required, *(node for node, each in self.states.items() if each.disk_fault)}
+
+    @property
+    def may_spare(self) -> bool:
+        """Whether the required nodes cannot be serving, and the logs may prove that they are not needed."""
+        absent, roster = set(self.required), self.roster
+        members = [each for each in self._records if each.standing == "member"]
+        if roster is None or self.settings != roster.settings or not absent <= {x.node for x in members}:
+            return False
+        if any(absent.intersection(each.needs) for each in self.states.values()):
+            return False
+        if {x.role for x in members} != {x.role for x in members if x.node in self.states}:
+            return False
+        routers, group = {each.node for each in members if each.role == "router"}, set(self.last_routers)
+        if 2 * len(routers - self.states.keys()) >= len(routers) or 2 * len(group & absent) > len(group):
+            return False
+        storages = [each.node for each in members if each.role == "storage" and each.node in absent]
+        return bool(group) and (self.layout is not None or self.outnumbers(roster.start, storages))
+
     # The next start.
 
     @property
@@ -190,7 +235,8 @@ class Census:
         for each in self._records:
             if each.standing == "member" and each.node not in self.states and self._is_dropped(each):
                 old = old.changed(replace(each, standing="left"))
-        return renewed(old, (each.applicant.record for each in self.states.values()), self.view)
+        spared = [each for each in self._records if each.node in self.required]
+        return renewed(old, (*(each.applicant.record for each in self.states.values()), *spared), self.view)
 
 
 def settings_difference(ours: FoundingSettings, theirs: FoundingSettings) -> str:

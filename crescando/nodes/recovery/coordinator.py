@@ -20,8 +20,8 @@ from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.discovery import NodeClient, as_client, survey
 from crescando.nodes.recovery.genesis import founding_genesis, renewed, resumed_genesis
-from crescando.nodes.recovery.participant import FREEZE, QUERY, RESTORE, START, RecoveryPlan, StorageHolding
-from crescando.protocol.discovery import NodeStatus, Recover, Recovering, node_of
+from crescando.nodes.recovery.participant import RecoveryPlan, StorageHolding
+from crescando.protocol.discovery import NodeStatus, Phase, Recover, Recovering, node_of
 from crescando.routing.roster import Roster
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported
@@ -107,8 +107,8 @@ class _Coordinator:
         router = max(routers, key=lambda each: each.hosts[0].position, default=None)
         self._check_majority_is_lost(router)
 
-        await self._step(FREEZE, self._nodes_of("router") + self._nodes_of("super"))
-        frozen = await self._step(FREEZE, self._nodes_of("storage"))
+        await self._step(Phase.AGREED, self._nodes_of("router") + self._nodes_of("super"))
+        frozen = await self._step(Phase.AGREED, self._nodes_of("storage"))
         holdings = {
             n: msgspec.msgpack.decode(x.holding, type=StorageHolding) for n, x in frozen.items() if x.holding
         }
@@ -131,15 +131,19 @@ class _Coordinator:
         group = {each.node for each in router.routers} if router else set()
         genesis = resumed_genesis(self._file.spec, roster, state, position, group)
         plan = RecoveryPlan(position, genesis, tuple(holdings))
-        await self._step(RESTORE, self._present, msgspec.msgpack.encode(plan))
+        await self._step(Phase.RECOVERED, self._present, msgspec.msgpack.encode(plan))
         await self._start(self._present)
         return report
 
     async def _resume(self) -> bool:
         """Complete an interrupted attempt whose started nodes have released their checkpoints, if any."""
-        states = await self._step(QUERY, self._present)
-        for attempt in {each.attempt for each in states.values() if each.step == START and not each.fault}:
-            waiting = [n for n, each in states.items() if (each.attempt, each.step) == (attempt, RESTORE)]
+        states = await self._step(Phase.WAITING, self._present)
+        for attempt in {
+            each.attempt for each in states.values() if each.step == Phase.COMMITTED and not each.fault
+        }:
+            waiting = [
+                n for n, each in states.items() if (each.attempt, each.step) == (attempt, Phase.RECOVERED)
+            ]
             if waiting:
                 self._attempt = attempt
                 await self._start(waiting)
@@ -172,9 +176,9 @@ class _Coordinator:
     async def _start(self, nodes: Iterable[str]) -> None:
         # Routers start last, so that nothing is ordered while a storage node is still frozen.
         for role in ("storage", "super", "router"):
-            await self._step(START, set(nodes).intersection(self._nodes_of(role)))
+            await self._step(Phase.COMMITTED, set(nodes).intersection(self._nodes_of(role)))
 
-    async def _step(self, step: int, nodes: Iterable[str], plan: bytes = b"") -> dict[str, Recovering]:
+    async def _step(self, step: Phase, nodes: Iterable[str], plan: bytes = b"") -> dict[str, Recovering]:
         async def perform(node: str) -> tuple[str, Recovering]:
             misses = 0
             while misses < TRIES:
@@ -186,7 +190,7 @@ class _Coordinator:
                         raise CrescandoError(
                             f"recovery failed on {node}: {reply.fault}; correct this and repeat the command"
                         )
-                    if is_done or step == QUERY:
+                    if is_done or step == Phase.WAITING:
                         return node, reply
                 await asyncio.sleep(POLL_S)
             raise CrescandoError(

@@ -1,4 +1,4 @@
-"""Recover a cluster from its data directories, once `census` finds that no required node is missing.
+"""Recover a cluster from its data directories, once `census` finds that enough nodes are present.
 
 The nodes poll each other through three barriers:
 
@@ -27,11 +27,12 @@ from crescando.durability.roster_file import RosterFile
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.recovery.census import AGREED, COMMITTED, RECOVERED, Census
+from crescando.nodes.recovery.census import Census
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart, resumed_genesis
-from crescando.nodes.recovery.polling import POLL_S, Poller
+from crescando.nodes.recovery.polling import ABSENCE_S, POLL_S, Poller
 from crescando.nodes.recovery.remote_disk import PeerLostError, RemoteSource
-from crescando.protocol.discovery import Startup
+from crescando.nodes.states import LifeCycle
+from crescando.protocol.discovery import Phase, Startup
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config
 
@@ -44,8 +45,14 @@ class DiskRecovery:
     """One node's part in one attempt. `directory` is None unless it is a storage node."""
 
     def __init__(
-        self, file: ClusterFile, poller: Poller, census: Census, directory: DataDirectory | None
+        self,
+        file: ClusterFile,
+        poller: Poller,
+        census: Census,
+        directory: DataDirectory | None,
+        life: LifeCycle,
     ) -> None:
+        self._life = life
         self._file, self._poller, self._census, self._directory = file, poller, census, directory
         self._entry, self._storages = file.entry(poller.node), census.storages
         self._roster = census.next_roster()
@@ -57,38 +64,43 @@ class DiskRecovery:
         """Return this node's initial process, if any; raises `PeerLostError` if all must start over."""
         poller, view, directory = self._poller, self._census.view, self._directory
         poller.state = replace(poller.state, view=view)
-        await self._barrier(AGREED)
+        await self._barrier(Phase.AGREED)
         start = None if directory is None else await self._restore(directory, make_engine)
-        recovered = await self._barrier(RECOVERED)
+        recovered = await self._barrier(Phase.RECOVERED)
         encoded = recovered[next(iter(self._storages))].genesis
         genesis = msgspec.msgpack.decode(encoded, type=Genesis)
         stored.save(genesis.roster)
-        if directory is not None:
+        if directory is not None and not poller.state.disk_fault:
             await asyncio.to_thread(directory.commit, self._store, self._generation + 1, view)
         poller.state = replace(
             poller.state, store=self._store, generation=self._generation + 1, start=view, genesis=encoded
         )
-        await self._barrier(COMMITTED)
+        await self._barrier(Phase.COMMITTED)
         return start or genesis.start_of(self._entry)
 
-    async def _barrier(self, phase: int) -> dict[str, Startup]:
+    async def _barrier(self, phase: Phase) -> dict[str, Startup]:
         """Enter a phase and wait until all agreed nodes have."""
         poller, agreed, view = self._poller, self._census.states, self._census.view
         poller.state = replace(poller.state, phase=phase)
+        clock = asyncio.get_running_loop().time
+        complete_s = clock()
         while True:
             states = await poller.poll(agreed)
             if any(x.token != agreed[node].token or x.view not in ("", view) for node, x in states.items()):
                 raise PeerLostError
             if silent := [node for node in agreed if node not in states]:
-                poller.activity = (
+                if clock() > complete_s + ABSENCE_S:
+                    raise PeerLostError
+                self._life.recover(
                     f"recovery has lost {poller.describe(silent)}; read the log there, and start it again"
                 )
             else:
-                poller.activity = _RECOVERING
+                complete_s = clock()
+                self._life.recover(_RECOVERING)
                 if all(each.phase >= phase for each in states.values()):
                     return states
             # The others would wait forever if they have found a node that this one has not counted.
-            if phase == AGREED and (await poller.take_census()).states.keys() - agreed.keys():
+            if phase == Phase.AGREED and (await poller.take_census()).states.keys() - agreed.keys():
                 raise PeerLostError
             await asyncio.sleep(POLL_S)
 
@@ -127,15 +139,28 @@ class DiskRecovery:
     ) -> ProcessStart | None:
         """Read the old generation, and write this storage node's part of the new one."""
         poller, census = self._poller, self._census
-        if self._start and self._start == directory.marker.prepared:  # The last start was interrupted here.
+        was_interrupted = self._start and self._start == directory.marker.prepared
+        if was_interrupted and not poller.state.disk_fault:
             await asyncio.to_thread(directory.commit, self._store, self._generation, self._start)
         recovery = await self._read(directory)
         genesis = resumed_genesis(
-            self._file.spec, self._roster, recovery.state, recovery.position, census.last_routers
+            self._file.spec,
+            self._roster,
+            recovery.state,
+            recovery.position,
+            census.last_routers,
+            census.spared,
         )
+        genesis = replace(genesis, previous_start=self._start)
+        if needed := [each.node for each in genesis.initial("storage") if each.node in census.spared]:
+            self._require(needed)
+            fault = census.states[needed[0]].disk_fault
+            raise self._refusal(f"{needed[0]} has the last replica of some rows, but {fault}")
         poller.state = replace(poller.state, genesis=msgspec.msgpack.encode(genesis))
         config = decode_config(genesis.config)
         _report_replicas(recovery.state, config)
+        if poller.state.disk_fault:
+            return None
         await asyncio.to_thread(directory.begin, recovery)
         if start := genesis.start_of(self._entry):
             start.engine, start.journal = await asyncio.to_thread(
@@ -157,34 +182,50 @@ class DiskRecovery:
             directory.disk if node == own else RemoteSource(self._poller.rpc, loop, node, census.view)
             for node in sorted(holders, key=lambda node: node != own)
         ]
+        absent = [x.node for x in self._roster.nodes if x.role == "storage" and x.node in census.required]
         try:
-            recovery = await asyncio.to_thread(Recovery, sources, self._generation, report=self._report)
+            recovery = await asyncio.to_thread(
+                Recovery,
+                sources,
+                self._generation,
+                report=self._life.recover,
+                skips_damaged=True,
+                quiet=census.quiet(self._start),
+            )
         except MissingReplicaError as error:
-            self._require(error.nodes)
+            self._require((*error.nodes, *absent))
+            if error.damage:
+                raise self._refusal(
+                    f"some rows have no complete replica: {'; '.join(map(str, error.damage))}; put the "
+                    "complete files back, or restore a backup"
+                ) from error
             raise self._refusal(self._uncovered(error.nodes)) from error
-        self._require(recovery.missing)
+        unread = {*recovery.missing, *absent}
+        is_confirmed = census.confirms(self._start, recovery.state, recovery.position)
+        is_proven = is_confirmed or census.outnumbers(self._start, unread)
+        self._require(sorted(unread.difference(absent) if is_proven else unread))
         intact = {node for node in holders if self._storages[node].store or self._storages[node].prepared}
         lost = [node for node in recovery.missing if node not in intact and node not in census.given_up]
-        if lost and not census.confirms(self._start, recovery.state, recovery.position):
+        if lost and not is_proven:
             raise self._refusal(
                 f"the files of {', '.join(lost)} are missing, and may hold later writes; mount every data "
                 f"directory and start again, or give those writes up: crescando up --without {','.join(lost)}"
             )
         # A damaged log may have been the only record that the other replicas were expelled.
-        if recovery.damage and not census.confirms(self._start, recovery.state, recovery.position):
+        if recovery.damage and not is_proven:
             raise self._refusal(
                 f"{'; '.join(map(str, recovery.damage))}; the other replicas may lack later writes; put the "
                 "complete files back, or give those writes up: start the cluster --without that node"
             )
         if recovery.missing:
             _log.warning(
-                "recovering without the files of %s; any write that only those files hold is missing",
+                "recovering without the files of %s; %s",
                 ", ".join(recovery.missing),
+                "the others hold every acknowledged write"
+                if is_proven
+                else "any write that only those files hold is missing",
             )
         return recovery
-
-    def _report(self, progress: str) -> None:
-        self._poller.activity = progress
 
     def _require(self, nodes: Collection[str]) -> None:
         """Start over if the logs name nodes that no roster has, and make all wait for them."""

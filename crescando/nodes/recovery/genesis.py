@@ -13,13 +13,16 @@ from dataclasses import dataclass
 import msgspec
 from msgspec.structs import replace
 
-from crescando.composition.assembly import Assembly, InitialProcesses
+from crescando.composition.assembly import InitialProcesses
+from crescando.composition.components import Components
 from crescando.composition.durable import resume_assembly
 from crescando.durability.format import State
-from crescando.engine.base import Engine
+from crescando.engine.base import Engine, FormerRows
 from crescando.errors import SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.roles.storage.persistence import Journal
+from crescando.routing.batch import Message, MessageKind
+from crescando.routing.control import Depart, encode_message
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
@@ -31,6 +34,9 @@ class Genesis(msgspec.Struct, frozen=True, array_like=True):
     roster: Roster
     config: bytes
     learned: int = 0
+    spared: tuple[str, ...] = ()
+    previous_start: str = ""
+    """That of the recovered files. Those of the spared nodes have no further acknowledged write."""
 
     def initial(self, role: str) -> tuple[ProcessId, ...]:
         """Return the initial processes of a role."""
@@ -53,12 +59,18 @@ class ProcessStart:
     routers: tuple[ProcessId, ...]
     engine: Engine | None = None
     journal: Journal | None = None
+    former: FormerRows | None = None
 
 
 def settings_of(file: ClusterFile) -> FoundingSettings:
     spec = file.spec
     return FoundingSettings(
-        spec.routers, spec.storages, spec.supers, spec.replication, is_durable=file.data_dir is not None
+        spec.routers,
+        spec.storages,
+        spec.supers,
+        spec.replication,
+        is_durable=file.data_dir is not None,
+        min_replicas=spec.min_replicas,
     )
 
 
@@ -70,7 +82,9 @@ def record_of(file: ClusterFile, entry: NodeEntry) -> NodeRecord:
 def founding_genesis(file: ClusterFile) -> Genesis:
     """Return the genesis of a new cluster without a data directory."""
     founders = tuple(replace(record_of(file, x), incarnation=1) for x in file.entries if x.is_founding)
-    return Genesis(Roster(settings_of(file), founders), Assembly(file.spec).config.encode())
+    roster, names = Roster(settings_of(file), founders), InitialProcesses.of(file.spec)
+    config = Components.of(file.spec).make_config(file.spec, names.storages, names.supers, _hosts(roster))
+    return Genesis(roster, config.encode())
 
 
 def renewed(old: Roster, present: Iterable[NodeRecord], start: str) -> Roster:
@@ -89,18 +103,26 @@ def renewed(old: Roster, present: Iterable[NodeRecord], start: str) -> Roster:
 
 
 def resumed_genesis(
-    spec: ClusterSpec, roster: Roster, state: State, position: int, last_routers: Collection[str] = ()
+    spec: ClusterSpec,
+    roster: Roster,
+    state: State,
+    position: int,
+    last_routers: Collection[str] = (),
+    spared: Collection[str] = (),
 ) -> Genesis:
     """Return the genesis of a cluster that continues from a state, given its `renewed` roster.
 
     The nodes of `last_routers` stay in the router group. Standbys take the places of absent nodes.
+    The `spared` storage nodes begin as failed members, unless they have a last replica.
     """
     settings, routers, storages = roster.settings, _members(roster, "router"), _members(roster, "storage")
+    routers = [each for each in routers if each.node not in spared]
+    supers = [each for each in _members(roster, "super") if each.node not in spared]
     routers.sort(key=lambda each: each.node not in last_routers)
     names = InitialProcesses(
         tuple(routers[: max(settings.routers, len(last_routers))]),
         tuple(storages[: settings.storages]),
-        tuple(_members(roster, "super")[: settings.supers]),
+        tuple(supers[: settings.supers]),
     )
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # `crescando doctor` reports an even number of routers.
@@ -108,13 +130,21 @@ def resumed_genesis(
             spec,
             storages=settings.storages,
             replication=settings.replication,
+            min_replicas=settings.min_replicas,
             labels={each.node: each.labels for each in roster.nodes if each.labels},
         )
-    assembly = resume_assembly(spec, state, position, [each.node for each in storages], names)
-    initial = {each.node for each in (*names.routers, *assembly.config.members())}
+    assembly = resume_assembly(spec, state, position, [each.node for each in storages], names, _hosts(roster))
+    config = assembly.config
+    for process in sorted(each for each in config.storages if each.node in spared):
+        config = config.apply(Message(process, 1, MessageKind.CONFIG, -1, (), 0, encode_message(Depart())))
+    initial = {each.node for each in (*names.routers, *config.members())}
     nodes = tuple(replace(each, incarnation=1) if each.node in initial else each for each in roster.nodes)
-    return Genesis(replace(roster, nodes=nodes), assembly.config.encode(), assembly.learned)
+    return Genesis(replace(roster, nodes=nodes), config.encode(), assembly.learned, tuple(sorted(spared)))
 
 
 def _members(roster: Roster, role: str) -> list[ProcessId]:
     return [ProcessId(role, x.node, 1) for x in roster.nodes if x.role == role and x.standing == "member"]
+
+
+def _hosts(roster: Roster) -> dict[str, str]:
+    return {each.node: each.address[0] for each in roster.nodes if each.role == "storage"}

@@ -1,10 +1,12 @@
 """A node's part in ``crescando recover --from-storages``, driven by `coordinator`.
 
-1. `FREEZE` stops the node's process. A storage node keeps its rows as a checkpoint in memory.
-2. `RESTORE` builds the node's share of the new ring from those checkpoints.
-3. `START` runs the new process and releases the checkpoint.
+It passes through the phases of a recovery from disk, each in one step:
 
-`QUERY` only reports the last step. Every step can be repeated, so an interrupted recovery loses nothing.
+1. `AGREED`: the node's process has stopped. A storage node keeps its rows as a checkpoint in memory.
+2. `RECOVERED`: the node has built its share of the new ring from those checkpoints.
+3. `COMMITTED`: the new process runs, and the checkpoint is released.
+
+A request for `WAITING` only reports the last step. Any can be repeated, so an interruption loses nothing.
 """
 
 from __future__ import annotations
@@ -27,12 +29,10 @@ from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart
 from crescando.nodes.recovery.remote_disk import RemoteSource, serve_file
-from crescando.protocol.discovery import FileContent, ReadFile, Recover, Recovering
+from crescando.protocol.discovery import FileContent, Phase, ReadFile, Recover, Recovering
 from crescando.roles.storage.core import Storage
 from crescando.routing.store import decode_config
 from crescando.types import KeyRange, ProcessId, Scope
-
-QUERY, FREEZE, RESTORE, START = range(4)
 
 _log = get_logger(__name__)
 
@@ -82,15 +82,10 @@ class RecoveryParticipant:
         self._start: ProcessStart | None = None
         self._position = -1
 
-    @property
-    def is_active(self) -> bool:
-        """Whether the node is between `FREEZE` and `START`."""
-        return self._task is not None or self._state.step in (FREEZE, RESTORE)
-
     def request(self, request: Recover) -> Recovering:
         """Begin a step unless one is running, and report the last one that ended."""
         is_new = (request.attempt, request.step) != (self._state.attempt, self._state.step)
-        if request.step in (FREEZE, RESTORE, START) and is_new and self._task is None:
+        if request.step in (Phase.AGREED, Phase.RECOVERED, Phase.COMMITTED) and is_new and self._task is None:
             self._task = asyncio.create_task(self._perform(request))
         return self._state
 
@@ -103,7 +98,7 @@ class RecoveryParticipant:
     async def _perform(self, request: Recover) -> None:
         fault = ""
         try:
-            if request.step == FREEZE:
+            if request.step == Phase.AGREED:
                 await self._freeze()
             elif (self._state.attempt, self._state.step + 1, self._state.fault) != (
                 request.attempt,
@@ -111,7 +106,7 @@ class RecoveryParticipant:
                 "",
             ):
                 raise CrescandoError("it has restarted, or another recovery is running")
-            elif request.step == RESTORE:
+            elif request.step == Phase.RECOVERED:
                 await self._restore(request.attempt, msgspec.msgpack.decode(request.plan, type=RecoveryPlan))
             else:
                 self._launch(self._start)

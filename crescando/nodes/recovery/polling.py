@@ -7,8 +7,8 @@ from collections.abc import Iterable
 
 from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.nodes.neighbours import Neighbours
-from crescando.nodes.recovery.census import RUNNING, Census
-from crescando.protocol.discovery import Startup, StartupRequest, node_of
+from crescando.nodes.recovery.census import Census
+from crescando.protocol.discovery import Phase, Startup, StartupRequest, node_of
 from crescando.routing.roster import Applicant, location_of
 
 POLL_S = 0.2
@@ -20,19 +20,16 @@ PATIENCE_S = 10.0
 """How long a starting node gives the others to appear at the addresses in its own file."""
 
 
-class Poller:
-    """Publishes this node's state and collects those of the others.
+ABSENCE_S = 30.0
+"""How long a recovery waits for nodes that it can provably do without."""
 
-    Attributes
-    ----------
-    activity : str
-        What the node is doing or waiting for, and what an operator can do.
-    """
+
+class Poller:
+    """Publishes this node's state and collects those of the others."""
 
     def __init__(self, state: Startup, neighbours: Neighbours, rpc: NodeClient) -> None:
         self.state, self.rpc = state, rpc
         self.node = state.applicant.record.node
-        self.activity = "it is starting"
         self.roster = state.roster
         self._neighbours = neighbours
         self._began_s: float | None = None
@@ -79,7 +76,7 @@ class Poller:
         census = Census(await self.poll(self._neighbours.names, timeout_s=timeout_s))
         self.roster = census.roster
         records = [] if census.roster is None else [x for x in census.roster.nodes if x.standing != "removed"]
-        is_running = any(each.phase == RUNNING for each in census.states.values())
+        is_running = any(each.phase == Phase.RUNNING for each in census.states.values())
         # The copy of a whole cluster that has new addresses must not turn to the original.
         has_stayed = self.state.applicant.stored_address == self.state.applicant.record.address
         tries_all = not self.is_patient or is_running or has_stayed

@@ -14,30 +14,28 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando._logs import get_logger
+from crescando.composition.memory_budget import default_bytes
 from crescando.durability.directory import DataDirectory
+from crescando.durability.disk import UnwritableError
 from crescando.durability.format import MARKER
+from crescando.durability.former_files import FormerFiles, read_former_files
 from crescando.engine.base import Engine
 from crescando.errors import DiskError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, role_of
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
-from crescando.nodes.recovery.census import (
-    AGREED,
-    COMMITTED,
-    RECOVERED,
-    RUNNING,
-    WAITING,
-    Census,
-    settings_difference,
-)
+from crescando.nodes.recovery.census import Census, settings_difference
 from crescando.nodes.recovery.from_disk import DiskRecovery
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart, founding_genesis, record_of, settings_of
-from crescando.nodes.recovery.polling import POLL_S, Poller
+from crescando.nodes.recovery.polling import ABSENCE_S, POLL_S, Poller
 from crescando.nodes.recovery.remote_disk import PeerLostError, serve_file
+from crescando.nodes.recovery.returning import Returning
+from crescando.nodes.states import LifeCycle
 from crescando.protocol.discovery import (
     Enrol,
     FileContent,
     NodeStatus,
+    Phase,
     ReadFile,
     RosterReply,
     Startup,
@@ -52,6 +50,12 @@ GLANCE_S = 1.0
 """The timeout of checks whose usual outcome is that no node responds."""
 
 GRANT_POLL_S, GRANT_POLLS = 0.03, 30
+
+REFUSED_S = 1.0
+"""The pause after the leader has refused this node, or its disk a write."""
+
+DISK_CHECKS_MAX = 25
+"""The node then exits, since only a restart would open a replaced or remounted disk."""
 
 _log = get_logger(__name__)
 
@@ -73,12 +77,19 @@ class NodeStartup:
         neighbours: Neighbours,
         rpc: NodeClient,
         directory: DataDirectory | None,
+        life: LifeCycle,
+        make_engine: Callable[[], Engine],
         *,
         replaces: bool = False,
     ) -> None:
         self._file, self._entry, self._neighbours, self._rpc = file, entry, neighbours, rpc
         self._directory, self._replaces = directory, replaces
         self._recovering: set[str] = set()  # The nodes of the last recovery.
+        self._life, self._make_engine = life, make_engine
+        self._former: FormerFiles | None = None
+        self._absent_since_s: float | None = None
+        self._n_disk_checks = 0
+        self.disk_fault = ""
         self.poller = Poller(self._waiting(), neighbours, rpc)
 
     def _waiting(self, needs: tuple[str, ...] = ()) -> Startup:
@@ -94,6 +105,7 @@ class NodeStartup:
             needs=needs,
             roster=stored.roster,
             layout=stored.layout,
+            disk_fault=self.disk_fault,
         )
         if self._directory is None:
             return state
@@ -109,7 +121,7 @@ class NodeStartup:
     def reply(self, request: StartupRequest, routers: tuple[ProcessId, ...]) -> Startup:
         """Answer a poll. `routers` is the router group if this node leads it."""
         state = self.poller.state
-        if state.phase == RUNNING:
+        if state.phase == Phase.RUNNING:
             return replace(state, roster=self._neighbours.roster, routers=routers)
         self.poller.on_request(request.applicant)
         return state
@@ -117,7 +129,7 @@ class NodeStartup:
     def read_file(self, peer: ProcessId, request: ReadFile) -> FileContent:
         """Let the other storage nodes of a recovery read this node's files."""
         state = self.poller.state
-        is_recovering = request.view == state.view and state.phase in (AGREED, RECOVERED)
+        is_recovering = request.view == state.view and state.phase in (Phase.AGREED, Phase.RECOVERED)
         if self._directory is None or role_of(peer.node) != "storage" or not is_recovering:
             return FileContent(is_refused=True)
         return serve_file(self._directory.disk, request)
@@ -126,7 +138,7 @@ class NodeStartup:
         """Report this node as running from now on."""
         self._neighbours.begin(start.roster)
         genesis = msgspec.msgpack.encode(start.genesis)
-        self.poller.state = replace(self.poller.state, phase=RUNNING, genesis=genesis)
+        self.poller.state = replace(self.poller.state, phase=Phase.RUNNING, genesis=genesis)
 
     def end(self) -> None:
         """Report this node as waiting again, after its process was stopped for a recovery from memory."""
@@ -146,7 +158,7 @@ class NodeStartup:
             raise SpecError(f"{census.disagreement}; found the cluster with equal files")
         return founding_genesis(self._file).start_of(self._entry)
 
-    async def run(self, make_engine: Callable[[], Engine]) -> ProcessStart:
+    async def run(self) -> ProcessStart:
         """Wait until this node has an incarnation, in the running cluster or in a recovered one."""
         poller = self.poller
         while True:
@@ -156,14 +168,16 @@ class NodeStartup:
             start = None
             if census.running:
                 start = await self._join(census)
-            elif poller.state.phase == COMMITTED:
+            elif poller.state.phase == Phase.COMMITTED:
                 # This is a standby, which joins once the initial processes run.
-                if any(x.phase == WAITING for node, x in census.states.items() if node in self._recovering):
+                if any(
+                    x.phase == Phase.WAITING for node, x in census.states.items() if node in self._recovering
+                ):
                     poller.state = self._waiting()
             elif obstacle := self._obstacle(census):
-                poller.activity = obstacle
+                self._life.wait(obstacle)
             else:
-                start = await self._recover(census, make_engine)
+                start = await self._recover(census)
             if start is not None:
                 return start
             await asyncio.sleep(POLL_S)
@@ -177,18 +191,30 @@ class NodeStartup:
         if self._file.data_dir is None:
             silent = f"; no response from {self.poller.describe(census.expected)}" if census.expected else ""
             return f"no router is running{silent}; to start a new cluster, use --found"
-        if required := census.required:
-            return self._awaiting(required)
+        if census.required and not census.may_spare:
+            self._absent_since_s = None
+            return self._awaiting(census.required)
+        if census.required and (remaining_s := self._patience_s()):
+            return (
+                f"recovery waits another {remaining_s:.0f} s for {self.poller.describe(census.required)}, "
+                "and then tries to start from the other disks"
+            )
         if census.expected and self.poller.is_patient:
             return f"recovery allows {', '.join(census.expected)} a few seconds to start"
         if busy := [
-            node for node, x in census.states.items() if x.phase != WAITING and x.view != census.view
+            node for node, x in census.states.items() if x.phase != Phase.WAITING and x.view != census.view
         ]:
             return (
                 f"{', '.join(busy)} began to recover with other nodes; if this lasts, check that all hosts "
                 "reach each other"
             )
         return ""
+
+    def _patience_s(self) -> float:
+        now_s = asyncio.get_running_loop().time()
+        if self._absent_since_s is None:
+            self._absent_since_s = now_s
+        return max(self._absent_since_s + ABSENCE_S - now_s, 0.0)
 
     def _awaiting(self, nodes: list[str]) -> str:
         return (
@@ -197,13 +223,17 @@ class NodeStartup:
             f"--without {','.join(nodes)}"
         )
 
-    async def _recover(self, census: Census, make_engine: Callable[[], Engine]) -> ProcessStart | None:
+    async def _recover(self, census: Census) -> ProcessStart | None:
         if census.disagreement:
             _log.warning("%s, so the cluster keeps its stored settings", census.disagreement)
         self._recovering = set(census.states)
-        with suppress(PeerLostError):
-            recovery = DiskRecovery(self._file, self.poller, census, self._directory)
-            return await recovery.run(self._neighbours.stored, make_engine)
+        try:
+            with suppress(PeerLostError):
+                recovery = DiskRecovery(self._file, self.poller, census, self._directory, self._life)
+                return await recovery.run(self._neighbours.stored, self._make_engine)
+        except UnwritableError as error:
+            _log.warning("the cluster must recover without the disk of %s: %s", self._entry.node, error)
+            self.disk_fault = str(error)
         self.poller.state = self._waiting(self.poller.state.needs)
         return None
 
@@ -221,12 +251,13 @@ class NodeStartup:
             await self._on_loss(census, loss)
             return None
         leaders = {node: each for node, each in census.states.items() if each.routers}
-        poller.activity = self._leaderless(census)
+        if not leaders:
+            self._life.wait(self._leaderless(census))
         for node, state in leaders.items():
             if state.roster is not None and state.roster.start == roster.start:
                 self._check_directory(state)
-                if granted := await self._enrol(node, state.roster):
-                    return await self._as_joiner(state, granted)
+                if start := await self._join_through(node, state, state.roster):
+                    return start
         return None
 
     def _leaderless(self, census: Census) -> str:
@@ -267,23 +298,58 @@ class NodeStartup:
             if (held := reply.roster.get(node)) and held.token == applicant.record.token:
                 return reply.roster
             if reply.fault:
-                self.poller.activity = reply.fault
+                self._life.stay_out(reply.fault)
+                await asyncio.sleep(REFUSED_S)
                 return None
             await asyncio.sleep(GRANT_POLL_S)
-        self.poller.activity = f"the leader {leader} cannot extend the log; see: crescando status"
+        self._life.wait(f"the leader {leader} cannot extend the log; see: crescando status")
         return None
 
-    async def _as_joiner(self, leader: Startup, roster: Roster) -> ProcessStart:
-        held, genesis = roster.get(self._entry.node), msgspec.msgpack.decode(leader.genesis, type=Genesis)
-        assert held is not None
-        start = ProcessStart(held.process, genesis, roster, leader.routers)
+    async def _join_through(self, node: str, leader: Startup, roster: Roster) -> ProcessStart | None:
+        genesis, returning = msgspec.msgpack.decode(leader.genesis, type=Genesis), None
         if self._directory is not None:
-            await asyncio.to_thread(self._directory.commit, leader.store, leader.generation, leader.start)
-            start.journal = self._directory.journal(start.me)
+            if (status := await self._newest_router([node])) is None:
+                return None
+            config = decode_config(status.config)
+            returning = Returning(self._entry.node, self._directory, leader, genesis, config)
+            if not await self._is_writable(returning):
+                return None
+        if (granted := await self._enrol(node, roster)) is None:
+            return None
+        held = granted.get(self._entry.node)
+        assert held is not None
+        start = ProcessStart(held.process, genesis, granted, leader.routers)
+        if returning is not None:
+            await asyncio.to_thread(returning.prepare, start, await asyncio.to_thread(self._read_former))
+            self._former = None
         self.poller.state = replace(
             self.poller.state, store=leader.store, generation=leader.generation, start=leader.start
         )
         return start
+
+    async def _is_writable(self, returning: Returning) -> bool:
+        try:
+            await asyncio.to_thread(returning.check_disk, self._read_former)
+        except UnwritableError as error:
+            self._n_disk_checks += 1
+            if self._n_disk_checks > DISK_CHECKS_MAX:
+                raise
+            self.disk_fault = str(error)
+            self._life.stay_out("its disk cannot be written")
+            await asyncio.sleep(REFUSED_S)
+            return False
+        self.disk_fault = ""
+        return True
+
+    def _read_former(self) -> FormerFiles:
+        assert self._directory is not None
+        if self._former is None:
+            self._life.recover("it is reading its files")
+            bytes_max = min(self._file.spec.storage.memory_bytes, default_bytes())
+            self._former = read_former_files(
+                self._directory, self._make_engine(), bytes_max, self._life.recover
+            )
+        return self._former
 
     async def _loss(self, census: Census) -> str:
         """Return what the running cluster has lost for good. An unreachable node may still be alive."""
@@ -294,7 +360,7 @@ class NodeStartup:
             if roster.has_successor(process):
                 return True
             if process.node in states:
-                return states[process.node].phase == WAITING
+                return states[process.node].phase == Phase.WAITING
             return process.node in census.given_up
 
         started = [each for each in roster.nodes if each.incarnation and each.standing == "member"]
@@ -326,4 +392,4 @@ class NodeStartup:
             remedy = "restart every node to recover from disk"
             if self._file.restart:
                 await self.poller.poll(census.running, loss)
-        self.poller.activity = f"{loss}; {remedy}"
+        self._life.wait(f"{loss}; {remedy}")

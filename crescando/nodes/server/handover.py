@@ -19,7 +19,7 @@ from collections.abc import Iterator, Set
 from crescando._logs import get_logger
 from crescando.composition.hosting import HostedProcess
 from crescando.nodes.discovery import NodeClient
-from crescando.protocol.discovery import node_of
+from crescando.protocol.discovery import NodeState, node_of
 from crescando.roles import drain as draining
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.core import Storage
@@ -126,7 +126,7 @@ class Handover:
         """Return which of the processes are running, and which of those are not stopping."""
         replies = await asyncio.gather(*(self._rpc.ask(node_of(each.node)) for each in processes))
         found = {
-            host.process: reply.is_stopping
+            host.process: reply.state is NodeState.DRAINING
             for reply in replies
             if reply is not None
             for host in reply.hosts

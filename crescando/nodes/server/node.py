@@ -30,6 +30,7 @@ from crescando.cgroups import usable_cores
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
 from crescando.durability.directory import DataDirectory, locked
+from crescando.durability.node_disk import NodeDisk
 from crescando.durability.roster_file import ROSTER, RosterFile
 from crescando.durability.set_aside import set_aside_paths
 from crescando.engine.base import Engine
@@ -41,13 +42,15 @@ from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.monitor.endpoints import MonitoringServer
 from crescando.nodes.monitor.inspection import describe_processes
-from crescando.nodes.monitor.readiness import readiness_of
+from crescando.nodes.monitor.readiness import condition_of
+from crescando.nodes.monitor.vitals import Gauges
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.genesis import ProcessStart, record_of
 from crescando.nodes.recovery.participant import RecoveryParticipant
 from crescando.nodes.recovery.startup import NodeStartup
 from crescando.nodes.server.handover import GRACE_S, Handover, drain
 from crescando.nodes.server.registrar import Registrar
+from crescando.nodes.states import Condition, LifeCycle
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import (
     NO_LEADER,
@@ -58,6 +61,7 @@ from crescando.protocol.discovery import (
     DiscoveryServer,
     Enrol,
     NodeRequest,
+    NodeState,
     NodeStatus,
     ReadFile,
     RosterReply,
@@ -66,6 +70,8 @@ from crescando.protocol.discovery import (
     node_of,
 )
 from crescando.roles.storage.core import Storage
+from crescando.roles.supervisor.core import Supervisor
+from crescando.routing.ecast.router import Router
 from crescando.routing.store import decode_config
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.runtime.metering import Meter
@@ -133,8 +139,7 @@ class Node:
         self._components = Assembly(file.spec).components
         self._scanner: ScanThreads | None = None
         self._team: HelperPool | None = None  # Threads that share a scan.
-        self._restart_reason = ""
-        self._is_stopping = False
+        self._life = LifeCycle()
         self._is_reachable = asyncio.Event()  # Set once a running node has connected to this one.
         self._set_aside: tuple[str, ...] = ()
         self._routers = InitialProcesses.of(file.spec).routers if self._founds else ()
@@ -155,8 +160,16 @@ class Node:
         self._rpc = NodeClient(DiscoveryClient(requester), self._transport, self._loop)
         self._neighbours.on_move = self._rpc.disconnect
         self._startup = NodeStartup(
-            file, entry, self._neighbours, self._rpc, self._directory, replaces=replaces
+            file,
+            entry,
+            self._neighbours,
+            self._rpc,
+            self._directory,
+            self._life,
+            self._make_engine,
+            replaces=replaces,
         )
+        self._gauges = Gauges(self._transport, credentials, self._directory)
         self._recovery = RecoveryParticipant(
             entry,
             self._neighbours,
@@ -214,7 +227,7 @@ class Node:
             start = await self._startup.found()
         if start is None:
             self._routers = ()
-            start = await self._startup.run(self._make_engine)
+            start = await self._startup.run()
         self.me, self._routers = start.me, start.routers
         self._startup.begin(start)
         if self._directory is not None:
@@ -223,7 +236,7 @@ class Node:
         if self.me.incarnation > 1:
             # The others connect to this node as soon as its process is a member.
             await self._neighbours.exchange(self._rpc, start.roster.nodes)
-            self._startup.poller.activity = (
+            self._life.wait(
                 f"no router reaches this node at {self._entry.address}; check that this address leads to "
                 "this host, and that its port is open"
             )
@@ -244,6 +257,7 @@ class Node:
             self._launch_task.cancel()
             await asyncio.wait([self._launch_task])
         self._startup.end()
+        self._life.recover("stopped for a recovery; complete it with 'crescando recover --from-storages'")
         if self._processes is None:
             return None
         hosted = self._processes[self.me]
@@ -257,6 +271,7 @@ class Node:
         return None
 
     def _relaunch(self, start: ProcessStart | None) -> None:
+        self._life.wait("it is starting")
         self._launch_future = self._run(self._launch(start))
 
     def _n_local_storages(self) -> int:
@@ -273,7 +288,7 @@ class Node:
 
     def _restart(self, reason: str) -> None:
         """Make the node exit, so that the launcher or service manager restarts it."""
-        self._restart_reason = reason
+        self._life.exit(reason)
         self.ended.set()
 
     def _run_process(self, start: ProcessStart) -> None:
@@ -283,18 +298,26 @@ class Node:
         assembly = Assembly(
             self.file.spec, config=config, epoch=genesis.roster.epoch, learned=genesis.learned
         )
-        core: ProcessCore
+        core: Router[Any] | Supervisor[Any] | Storage
         engine = None
         if self.me.role == "router":
-            make = partial(Registrar, neighbours=self._neighbours, n_initial=len(genesis.initial("router")))
+            make = partial(
+                Registrar,
+                neighbours=self._neighbours,
+                n_initial=len(genesis.initial("router")),
+                probation_s=self.file.spec.healing.probation_s,
+            )
             core = assembly.router(self.me, random.Random(), make, routers=routers)
         elif self.me.role == "super":
-            core = assembly.supervisor(self.me, routers)
+            core = assembly.node_supervisor(self.me, routers, is_durable=genesis.roster.settings.is_durable)
         else:
             engine = start.engine or self._make_engine()
             engine.set_ranges(assembly.config.owned_arcs(self.me))
             core = assembly.storage(self.me, routers, start.journal)
-            core.is_restored = start.engine is not None
+            core.is_restored, core.host = start.engine is not None, self._entry.host
+            if start.former is not None:
+                core.reuse(start.former)
+        core.usage = self._gauges.usage
         self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
         processes = Processes(
@@ -303,6 +326,7 @@ class Node:
         processes.run(core, engine, ended=self.ended.set, n_local=self._n_local_storages())
         # Assigned last, because other threads look the process up.
         self._processes = processes
+        self._life.run()
 
     def wait_ready(self, timeout_s: float, is_cancelled: Callable[[], bool] = lambda: False) -> bool:
         """Wait until the process has reached the routers; return False if `is_cancelled` ends the wait.
@@ -315,7 +339,7 @@ class Node:
             if is_cancelled():
                 return False
             launch = self._launch_future
-            if self._recovery.is_active:
+            if self._is_frozen:
                 deadline_s = time.monotonic() + timeout_s
             elif len(mismatches := self._loop.call(self._plugin_mismatches)) > self.file.spec.routers // 2:
                 raise PluginError(f"{self._entry.node} cannot join the cluster: {mismatches[0]}")
@@ -337,28 +361,35 @@ class Node:
                 for entry in self.file.entries
                 if entry.role == "router"
                 for peer in (entry.process, node_of(entry.node))
-                if (error := self._transport.error_of(peer))
-                and error.is_permanent
-                and " plug-in " in error.reason
+                if (error := self._transport.error_of(peer)) and error.is_plugin_mismatch
             }.values()
         )
 
-    def readiness(self) -> str:
-        """Return why it is not yet safe to stop another node, or an empty string. Any thread may call it."""
-        if self._is_stopping:
-            return "stopping"
+    @property
+    def _core(self) -> ProcessCore | None:
         processes = self._processes
-        if self._recovery.is_active:
-            return "stopped for a recovery; complete it with 'crescando recover --from-storages'"
-        if processes is None:
-            return self._startup.poller.activity
-        core = processes[self.me].core
-        return f"stopped: {self.reason}" if core is None or self.ended.is_set() else readiness_of(core)
+        return None if processes is None else processes[self.me].core
+
+    @property
+    def _is_frozen(self) -> bool:
+        """Whether a recovery from memory has stopped the process."""
+        return self._life.is_recovering and self.file.data_dir is None
+
+    def condition(self) -> Condition:
+        """Return the node's place in its life cycle. Any thread may call it."""
+        if (condition := self._life.condition) is not None:
+            return condition
+        core = self._core
+        return Condition(NodeState.OUT, f"stopped: {self.reason}") if core is None else condition_of(core)
+
+    def readiness(self) -> str:
+        """Return why it is not yet safe to stop another node, or an empty string."""
+        return self.condition().obstacle
 
     def hand_over(self, is_cancelled: Callable[[], bool]) -> str:
         """Move rows that exist nowhere else to other nodes; return the obstacle, or an empty string."""
-        self._is_stopping = True
-        if self._recovery.is_active and self.me.role == "storage":
+        self._life.drain()
+        if self._is_frozen and self.me.role == "storage":
             return "a recovery is in progress"
         if self._processes is None or self.me.role != "storage" or self.file.data_dir:
             return ""
@@ -384,7 +415,7 @@ class Node:
     @property
     def reason(self) -> str:
         """Why the process has stopped; empty while it runs or has not started."""
-        return self._restart_reason or (self._processes[self.me].reason if self._processes else "")
+        return self._life.exit_reason or (self._processes[self.me].reason if self._processes else "")
 
     def stop(self, timeout_s: float = 5.0) -> None:
         """Stop the process, close the ports and join all threads."""
@@ -437,7 +468,7 @@ class Node:
             if self._loop.loop.time() > end_s:
                 logger.warning("%s is starting without %s, which may join later", self.me, names)
                 return
-            poller.activity = f"still waiting for other nodes to found the cluster; start {names}"
+            self._life.wait(f"still waiting for other nodes to found the cluster; start {names}")
             await asyncio.sleep(RETRY_S)
 
     def _entries(self) -> tuple[NodeEntry, ...]:
@@ -484,10 +515,12 @@ class Node:
             with suppress(DiskError):
                 self._set_aside = set_aside_paths(self._directory.disk)
         places, request_bytes = addresses_of(self._entries()), self.file.network.request_bytes
+        condition = self.condition()
         return replace(
             describe_processes(self._processes, self._routers, places, request_bytes),
-            readiness=self.readiness(),
-            is_stopping=self._is_stopping,
+            readiness=condition.obstacle,
+            state=condition.state,
+            vitals=self._gauges.vitals(self._core, self._neighbours.roster, self._startup.disk_fault),
             plugins=self._components.plugins,
             set_aside=self._set_aside,
             roster=self._neighbours.roster or self._startup.poller.roster,
@@ -502,7 +535,7 @@ def _open_directory(file: ClusterFile, entry: NodeEntry, stack: ExitStack) -> Da
         return None
     path = (file.data_dir / entry.node).expanduser()
     try:
-        return DataDirectory(stack.enter_context(locked(path)), file.spec.durability, "node")
+        return DataDirectory(stack.enter_context(locked(path, NodeDisk)), file.spec.durability, "node")
     except DiskError as error:
         if entry.role == "storage" or os.path.exists(path / ROSTER):
             raise

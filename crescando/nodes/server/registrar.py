@@ -12,8 +12,14 @@ from crescando.durability.catalog import state_of
 from crescando.nodes.neighbours import Neighbours
 from crescando.process import Output
 from crescando.protocol.discovery import NO_LEADER, Enrol, Layout, RemoveNode
+from crescando.routing.batch import MessageKind
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.router import Router
+from crescando.routing.ecast.snapshot import RouterSnapshot
+from crescando.routing.membership import KEPT_MIN
+from crescando.routing.probation import Probations
 from crescando.routing.roster import Roster
+from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.types import FULL_RING, ProcessId
 
@@ -25,7 +31,9 @@ class Registrar(Router[StoreConfig]):
     process. No write is therefore acknowledged under a layout of which no router has a record.
     """
 
-    def __init__(self, me: ProcessId, *, neighbours: Neighbours, n_initial: int, **arguments: Any) -> None:
+    def __init__(
+        self, me: ProcessId, *, neighbours: Neighbours, n_initial: int, probation_s: float, **arguments: Any
+    ) -> None:
         super().__init__(me, **arguments)
         self._neighbours = neighbours
         self._n_initial = n_initial  # The size of the group with which the cluster has started.
@@ -33,6 +41,35 @@ class Registrar(Router[StoreConfig]):
         self._seen_roster: Roster | None = None
         self._seen_group = -1
         self._owners: object = None
+        self._written = self.broadcast.learned  # The last instance that may have changed rows or tables.
+        self._quiet_after: int | None = (
+            None  # `_written` of the stored layout, until a write has followed it.
+        )
+        self._min_replicas: int | None = None
+        self._probations = Probations(probation_s)
+        self._now_s = 0.0
+
+    def _on_learned(self, instance: int, batch: InstanceBatch) -> None:
+        before = self.mseq.config
+        super()._on_learned(instance, batch)
+        config = self.mseq.config
+        has_writes = any(MessageKind.WRITE in each.kind.tolist() for each in batch.submissions)
+        if has_writes or (
+            config is not before and (config.catalog, config.loads) != (before.catalog, before.loads)
+        ):
+            self._on_written(instance)
+
+    def _install(self, instance: int, snapshot: RouterSnapshot) -> None:
+        super()._install(instance, snapshot)
+        self._on_written(snapshot.written)
+
+    def _snapshot(self) -> RouterSnapshot:
+        return replace(super()._snapshot(), written=self._written)
+
+    def _on_written(self, instance: int) -> None:
+        self._written = instance
+        if self._quiet_after is not None:
+            self._seen_config = None
 
     def flush(self, now_s: float) -> Output:
         output, mseq, group = super().flush(now_s), self.log.mseq, self.broadcast.membership.number
@@ -40,17 +77,46 @@ class Registrar(Router[StoreConfig]):
         if not is_same or group != self._seen_group:
             self._seen_config, self._seen_roster, self._seen_group = mseq.config, mseq.roster, group
             self._neighbours.learn(mseq.roster or self._neighbours.roster, self._new_layout())
+            for process, cause in mseq.config.membership.dismissals:
+                if cause != "rows" and not self._probations.has_begun(process):
+                    self._probations.begin(process, now_s)
+        self._now_s = now_s
         return output
 
     def _new_layout(self) -> Layout | None:
-        """Return the layout if it has changed and must be stored."""
+        """Return the layout if it must be stored: when it has changed, and at the first write after that."""
         config, group, roster = self.mseq.config, self.broadcast.membership, self._neighbours.roster
-        owners = config.storages, getattr(config, "ring", None), group.number
-        if owners == self._owners or roster is None or not roster.settings.is_durable:
+        if roster is None or not roster.settings.is_durable:
             return None
-        self._owners, state = owners, state_of(config)
+        n_disks = config.min_replicas if isinstance(config, Rubberband) else 1
+        owners = config.storages, getattr(config, "ring", None), group.number, n_disks
+        if owners == self._owners and self._quiet_after in (None, self._written):
+            return None
+        self._quiet_after = None if owners == self._owners else self._written
+        # A higher setting holds for the earlier writes only once they have been copied.
+        if any(len(each.owners) < n_disks for each in config.replica_sets()):
+            n_disks = min(n_disks, self._min_replicas or 1)
+        self._owners, self._min_replicas, state = owners, n_disks, state_of(config)
         routers = tuple(dict.fromkeys(each.node for each in group.members))
-        return Layout(self.mseq.position, state.members, state.ring, state.replication, routers, group.number)
+        return Layout(
+            self.mseq.position,
+            state.members,
+            state.ring,
+            state.replication,
+            routers,
+            group.number,
+            n_disks,
+            self._written,
+        )
+
+    def _probation_s(self, node: str) -> float:
+        """Return how long a node must still stay away. A slow one is better than none."""
+        config = self.mseq.config
+        n_needed = max(KEPT_MIN, config.membership.min_replicas)
+        is_short = any(len(each.owners) < min(n_needed, each.replication) for each in config.replica_sets())
+        if is_short or config.pending or config.membership.dismissal_of(node) is None:
+            return 0.0
+        return self._probations.remaining_s(node, self._now_s)
 
     def missing_voter(self, node: str) -> ProcessId | None:
         """Return a node's router if it should join a group that had to start with too few members."""
@@ -81,6 +147,9 @@ class Registrar(Router[StoreConfig]):
             return f"another {claimed.node} has just joined"
         if reason := roster.refusal(request.applicant):
             return reason
+        is_same_host = held is not None and held.address == claimed.address
+        if is_same_host and (remaining_s := self._probation_s(claimed.node)):
+            return f"it was too slow, and may join again in {remaining_s:.0f} s"
         is_member = any(each.node == claimed.node for each in self.mseq.config.storages)
         if held is not None and held.address != claimed.address and is_member:
             return (

@@ -697,12 +697,12 @@ class Client:
             if watch.unresponsive:
                 watch.stop()
             return None
-        if watch.wake_at_s is None or now_s >= watch.wake_at_s:
+        if watch.timer.due_s is None or now_s >= watch.timer.due_s:
             self._out.send += [(peer, Ping(now_s)) for peer in watch.poll(now_s, self.multicast.next_number)]
         # A message that is still being sent is not waiting for that process.
         if watch.unresponsive and not self.suspicions.is_transferring(now_s):
             self._fail_unresponsive()
-        return watch.wake_at_s
+        return watch.timer.due_s
 
     def _fail_unresponsive(self) -> None:
         """Fail the work that an unresponsive storage process may never confirm or answer."""
@@ -760,10 +760,10 @@ class Client:
 
     # Replicas that do not respond.
 
-    def _check_suspects(self, now_s: float) -> float:
+    def _check_suspects(self, now_s: float) -> float | None:
         """Probe the replicas while a request is late, and bypass the suspects; return when to check next."""
         suspicions, multicast, send = self.suspicions, self.multicast, self._out.send
-        if now_s >= suspicions.poll_at_s:
+        if suspicions.timer.is_due(now_s):
             send += [(peer, Ping(now_s)) for peer in suspicions.poll(now_s, self._oldest_requests())]
             has_choice = suspicions.suspects and self.reachable
             if has_choice and multicast.lead is not None and self.detours.needs_config(now_s):
@@ -773,7 +773,7 @@ class Client:
             request = self._inquiries.request_counts(self._operations, multicast.acknowledged)
             if request is not None:
                 send += [(peer, request) for peer in self.reachable if peer not in suspicions.suspects]
-        return suspicions.poll_at_s
+        return suspicions.timer.due_s
 
     def _oldest_requests(self) -> set[int]:
         """Return the result number of the oldest pending request of each kind."""

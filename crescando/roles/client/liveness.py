@@ -13,6 +13,7 @@ from typing import Literal
 
 from crescando.errors import NoQuorumError
 from crescando.protocol.messages import Ping
+from crescando.timers import CheckTimer
 from crescando.types import ProcessId
 
 
@@ -138,7 +139,7 @@ class StorageWatch:
         The processes that were overdue at the last poll and have not responded since.
     expired_below : int
         Unstable messages with lower numbers have timed out.
-    wake_at_s : float or None
+    timer : CheckTimer
         The time of the next poll; None while stopped.
     """
 
@@ -147,7 +148,7 @@ class StorageWatch:
         self.alone_s = alone_s
         self.unresponsive: frozenset[ProcessId] = frozenset()
         self.expired_below = 0
-        self.wake_at_s: float | None = None
+        self.timer = CheckTimer(timeout_s / POLLS_PER_TIMEOUT)
         self._owed_since_s: dict[ProcessId, float | None] = dict.fromkeys(processes)
         self._connected: set[ProcessId] = set()
         self._unproven: set[ProcessId] = set()
@@ -194,19 +195,19 @@ class StorageWatch:
 
     def stop(self) -> None:
         """Stop polling, because nothing is pending."""
-        if self.wake_at_s is not None:
+        if self.timer.due_s is not None:
             self._history.clear()
-            self.wake_at_s, self.expired_below = None, 0
+            self.timer.due_s, self.expired_below = None, 0
 
     def poll(self, now_s: float, next_number: int) -> list[ProcessId]:
         """Check the timeouts if a poll is due, and return the processes to ping."""
         interval_s = self.timeout_s / POLLS_PER_TIMEOUT
-        if self.wake_at_s is not None and now_s < self.wake_at_s:
+        if not self.timer.is_due(now_s):
             return []
-        if self.wake_at_s is None or now_s > self.wake_at_s + interval_s:
+        if self.timer.due_s is None or self.timer.pause_s(now_s):
             # Polling was stopped or this process was paused, so the silence is not the peers' fault.
             self._restart(now_s)
-        self.wake_at_s = now_s + interval_s
+        self.timer.due_s = now_s + interval_s
         self._is_alone = all(
             since_s is not None and now_s >= since_s + self.timeout_s
             for since_s in self._owed_since_s.values()

@@ -18,6 +18,7 @@ from collections.abc import Collection, Hashable
 from math import inf
 from statistics import median_low
 
+from crescando.timers import CheckTimer
 from crescando.types import ProcessId
 
 POLL_S, POLL_S_MAX = 0.02, 0.25
@@ -49,7 +50,7 @@ class Suspicions:
     def __init__(self, known: Collection[ProcessId], connected: Collection[ProcessId]) -> None:
         self.suspects: dict[ProcessId, float] = {}
         self.transfer_s = 0.0
-        self.poll_at_s = 0.0
+        self.timer = CheckTimer(PROBE_S_MIN, due_s=0.0)
         self._known, self._connected = known, connected
         self._heard_s: dict[ProcessId, float] = {}
         self._progress_s: dict[ProcessId, float] = {}
@@ -82,13 +83,13 @@ class Suspicions:
         for known in (self._heard_s, self._progress_s, self._probed_s, self.suspects):
             known.pop(peer, None)
         self._round_trips_s.pop(peer, None)
-        self.poll_at_s = min(self.poll_at_s, now_s)
+        self.timer.hasten(now_s)
 
     def on_request(self) -> None:
         """Return to the shortest interval, since a new request should not wait for a slow poll."""
         if self._interval_s > POLL_S:
             self._interval_s = POLL_S
-            self.poll_at_s = min(self.poll_at_s, self._polled_s + POLL_S)
+            self.timer.hasten(self._polled_s + POLL_S)
 
     def heard_s(self, peer: ProcessId) -> float:
         """Return the time of a peer's last sign of life."""
@@ -113,14 +114,13 @@ class Suspicions:
             probed = [each for each in self._connected if self._needs_probe(each, now_s)]
             self._probed_s.update(dict.fromkeys(probed, now_s))
         deadlines_s = [sent_s + self._timeout_s(each) for each, sent_s in self._probed_s.items()]
-        self.poll_at_s = min([now_s + self._interval_s, *(each for each in deadlines_s if each > now_s)])
+        self.timer.due_s = min([now_s + self._interval_s, *(each for each in deadlines_s if each > now_s)])
         self._oldest, self._polled_s = oldest, now_s
         self._interval_s = min(2 * self._interval_s, POLL_S_MAX)
         return probed
 
     def _judge(self, now_s: float) -> None:
-        # After a pause of this process, replies may be waiting unread.
-        was_paused = now_s > self.poll_at_s + PROBE_S_MIN
+        was_paused = self.timer.pause_s(now_s) > 0
         last_heard_s = max(map(self.heard_s, self._connected), default=-inf)
         suspects = {each: -inf for each in self._known if each not in self._connected}
         for process, sent_s in self._probed_s.items():

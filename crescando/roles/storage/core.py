@@ -22,9 +22,9 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.base import Explained, Failed, Results
+from crescando.engine.base import Explained, Failed, FormerRows, Results
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
-from crescando.process import Output, earliest
+from crescando.process import Output, Usage, earliest
 from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import ChunkData, ChunkEntry, ChunkUnknown, FetchChunk, StagingRequest
 from crescando.protocol.messages import (
@@ -65,6 +65,7 @@ from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier, transaction_refusal
 from crescando.roles.storage.cycles import CycleResult, CycleWork, ExplainJob
 from crescando.roles.storage.deliveries import MALFORMED, DeliveryDecoder
+from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
 from crescando.roles.storage.maintenance import MaintenancePacer, MaintenanceWork, SizeJob
@@ -78,7 +79,17 @@ from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResul
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.catalog import difference
-from crescando.routing.control import CloseLoad, Follow, Pin, Publish, Sync, Votes, decode_control
+from crescando.routing.control import (
+    CloseLoad,
+    Compare,
+    Drain,
+    Follow,
+    Pin,
+    Publish,
+    Sync,
+    Votes,
+    decode_control,
+)
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Lease, Pulse, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
@@ -189,6 +200,10 @@ class Storage:
         self._replica_reads: list[tuple[ProcessId, ReadReplica]] = []
         self._explains: list[ExplainJob] = []
         self._size_requests: list[SizeJob] = []
+        self._digests: list[DigestJob] = []
+        self.host = ""
+        self.usage: Callable[[], Usage] = Usage
+        """A node sets both before the start."""
         self._cycle_stats = CycleStats()
         self._retirement = Retirement(self.follower, multicast)
         self._backpressure = Backpressure(self.limits.backlog_s)
@@ -207,6 +222,10 @@ class Storage:
         self._out = Output()
         self.is_quiet = False
         """Whether the last message needs no turn."""
+
+    def reuse(self, former: FormerRows) -> None:
+        """Let transfers begin with the rows from before a restart. Call it before the start."""
+        self._transfer_worker.former, self.transfers.has_former_rows = former, True
 
     @property
     def config(self) -> StoreConfig:
@@ -274,7 +293,7 @@ class Storage:
 
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
-        self.follower.join(self.multicast, self._labels)
+        self.follower.join(self.multicast, self._labels, self.host)
         self._must_measure = self.memory.is_limited
         if self.follower.is_joined:
             self.transfers.begin(self.config)
@@ -365,7 +384,9 @@ class Storage:
                 # Pings keep the memory measurement of an idle process current.
                 is_due = self.memory.is_due(now_s) or self._headroom is not None
                 self._must_measure |= is_due and self.memory.is_limited
-                self._out.send.append((peer, Pong(message.sent_s, self.memory.is_full)))
+                self._out.send.append(
+                    (peer, Pong(message.sent_s, self.memory.is_full, self.usage(), self._moves_rows))
+                )
             case _:
                 self.multicast.on_message(peer, message, now_s)
 
@@ -426,6 +447,9 @@ class Storage:
             if job.is_done:
                 self._out.send.append((job.client, SizeReply(job.request, tuple(job.sizes))))
         self._size_requests = [job for job in self._size_requests if not job.is_done]
+        while self._digests and (report := self._digests[0].report) is not None:
+            self._digests.pop(0)
+            self._submit(report)
 
     def _on_measured(self, n_bytes: int) -> None:
         is_exhausted = bool(self.memory.record(n_bytes))
@@ -438,6 +462,8 @@ class Storage:
         headroom = memory.headroom(queued_bytes)
         if headroom == 0 and self.staging.is_restoring:
             headroom = memory.headroom(queued_bytes, is_restoring=True)
+        if headroom is not None and self.follower.is_joined and not self.config.owned_arcs(self.me):
+            headroom = None  # A newcomer aborts its transfers instead of making the owners refuse writes.
         if headroom != self._headroom and self.follower.is_joined:
             self._headroom = headroom
             self._submit(ReportHeadroom(headroom))
@@ -594,8 +620,15 @@ class Storage:
         return self.persistence is not None and self.persistence.status.is_writing
 
     @property
+    def _moves_rows(self) -> bool:
+        has_loads = self.follower.is_joined and bool(self.config.loads.open)
+        return has_loads or not (self.transfers.is_idle and self.reporter.is_idle)
+
+    @property
     def _has_maintenance(self) -> bool:
         if self._size_requests or self._transfer_worker.wants_tidying:
+            return True
+        if self._digests and self._digests[0].has_begun:
             return True
         if self._is_checkpointing and self._journal is not None and not self._journal.is_waiting:
             return True
@@ -709,13 +742,20 @@ class Storage:
         if self.persistence is not None:
             loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
             foreign = [each for each in writes if not self.config.stores(self.me, each.shape.table)]
-            self.waiting.put(LogConfig(at, self.config, loads, foreign, isinstance(body, Sync)), at, 0)
+            self.waiting.put(
+                LogConfig(at, self.config, loads, foreign, isinstance(body, Sync | Drain)), at, 0
+            )
         if previous is None:
             self.staging.begin(self.config)
         elif not isinstance(body, Publish):
             self._apply_loads(message, orders)
         if isinstance(body, CloseLoad):
             self.staging.on_closed(body)
+        if isinstance(body, Compare):
+            for job in self._digests:
+                job.is_superseded = True
+            self._digests.append(DigestJob(self.me, self.config, at))
+            self.waiting.put(self._digests[-1], at, 0)
         if isinstance(body, Follow):
             self.waiting.put(StartFollowing(at, body), at, 0)
         for order in orders:
@@ -846,6 +886,7 @@ class Storage:
             exports,
             imports,
             tuple(self._size_requests),
+            tuple(self._digests),
         )
         self._cycle_budget = None
         measures = self.memory.begin_cycle(0, now_s, is_forced=bool(self.transfers.receiving))

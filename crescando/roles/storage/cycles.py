@@ -30,6 +30,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     TransferWorker,
 )
 from crescando.roles.storage.bulk.pin_worker import PinResult, PinWork, TakePin
+from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.feeds import FeedStep
 from crescando.roles.storage.maintenance import BULK_SHARE, MaintenanceWork
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
@@ -55,7 +56,7 @@ _SHAPE, _CHECK_SHAPE = attrgetter("shape"), itemgetter(0)
 class CycleWork:
     """One cycle's work: lists of operations and the steps between them, up to log position `upto`."""
 
-    steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep | FeedStep, ...]
+    steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep | FeedStep | DigestJob, ...]
     upto: int
     cancelled: Cancelled | None = None
     explains: tuple[ExplainJob, ...] = ()
@@ -181,6 +182,8 @@ class CycleWork:
                 self.pins.worker.take(step, engine)
             elif isinstance(step, Barrier):
                 worker.apply(step, engine)
+            elif isinstance(step, DigestJob):
+                step.begin(engine)
             elif isinstance(step, JournalStep):
                 assert self.journal is not None
                 self.journal.take(step, engine, worker.held)

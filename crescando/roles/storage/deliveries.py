@@ -43,6 +43,7 @@ from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import Barrier
 from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.certification import is_commit
+from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.feeds import FeedStep, ReadCut
 from crescando.roles.storage.outcome_cache import OutcomeCache
 from crescando.roles.storage.persistence import JournalStep
@@ -104,7 +105,7 @@ class DeliveryDecoder:
         transaction_refusal: Callable[[list[Shape]], str] = lambda _: "",
         certify: Callable[[CommitCertificate, list[Operation], int], None] | None = None,
     ) -> None:
-        self.waiting: Admission[Barrier | TakePin | JournalStep | FeedStep] = Admission(
+        self.waiting: Admission[Barrier | TakePin | JournalStep | FeedStep | DigestJob] = Admission(
             limits.cycle_operations, limits.cycle_s
         )
         self.shapes = ShapeCache(limits.shapes, limits.shapes_bytes)

@@ -1,4 +1,4 @@
-"""Run the work that no operation waits for: size estimates, range transfers, checkpoints and tidying.
+"""Run the work that no operation waits for: size estimates, transfers, checkpoints, digests and tidying.
 
 This *maintenance* advances in short steps, in cycles of its own, so that it never comes between an operation
 and its result. `MaintenancePacer` decides in the event loop when such a cycle starts, and `MaintenanceWork`
@@ -25,6 +25,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     TimeBudget,
     TransferWorker,
 )
+from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.persistence import Journal
 from crescando.types import ProcessId, Scope
 
@@ -82,7 +83,7 @@ class MaintenancePacer:
 
     def target_s(self, now_s: float) -> float:
         """Return the time after which a cycle of maintenance begins no further step."""
-        if now_s >= self._active_s + ACTIVE_S:
+        if self.is_repairing or now_s >= self._active_s + ACTIVE_S:
             return self._target_max_s
         return min(self._target_max_s, max(TARGET_MIN_S, BULK_SHARE * self._operations_s))
 
@@ -137,6 +138,7 @@ class MaintenanceWork:
     exports: tuple[ExportChunks, ...] = ()
     imports: tuple[ImportChunks, ...] = ()
     size_requests: tuple[SizeJob, ...] = ()
+    digests: tuple[DigestJob, ...] = ()
 
     def run(
         self,
@@ -149,6 +151,7 @@ class MaintenanceWork:
         jobs: list[Callable[[TimeBudget], None]] = [
             partial(worker.advance, engine, self.exports, self.imports, self.operations_max),
             *(partial(each.advance, engine) for each in self.size_requests),
+            *(each.advance for each in self.digests),
         ]
         if journal is not None:
             jobs.append(journal.advance)

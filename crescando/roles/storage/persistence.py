@@ -46,7 +46,7 @@ class LogConfig:
     writes: Sequence[Entry] = ()
     """Its writes to tables that this process does not store, which are logged without being executed."""
     is_sync: bool = False
-    """Whether it is a `Sync`, whose position is logged although it has no effect."""
+    """Whether it is a `Sync` or a `Drain`, whose position is logged although it has no effect."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from crescando.process import Output, earliest
+from crescando.process import Output, Usage, earliest
 from crescando.protocol.messages import Ping, Pong, Retire, SizeReply, Watch
 from crescando.roles.membership import ConfigFollower, Retirement, submit_config
 from crescando.roles.supervisor.balancing import Balancer, Balancing, BalancingPolicy
@@ -26,13 +26,14 @@ from crescando.roles.supervisor.detector import FailureDetector
 from crescando.roles.supervisor.detector import SuperTiming as SuperTiming
 from crescando.roles.supervisor.history import EventHistory
 from crescando.roles.supervisor.load_expiry import LoadExpiry
+from crescando.roles.supervisor.oversight import Oversight
 from crescando.roles.supervisor.repair import Healer, HealingPolicy, RepairScheduler
 from crescando.roles.supervisor.voting import Voter
 from crescando.routing.base import ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import CONFIG, Delivery, Message
-from crescando.routing.control import Expel
-from crescando.routing.ecast.messages import ConfigRequest, ConfigState
-from crescando.routing.events import Began, EventBody
+from crescando.routing.control import DropChange, Expel, decode_control
+from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Pulse
+from crescando.routing.events import Began, Dropped, EventBody
 from crescando.routing.history import events_of
 from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
@@ -81,7 +82,9 @@ class Supervisor(Generic[C]):
         self._supers: tuple[ProcessId, ...] = ()
         self._storages: tuple[ProcessId, ...] = ()
         self._expelled: tuple[ProcessId, ...] = ()
-        self._ping_at_s = 0.0
+        self.oversight: Oversight | None = None
+        self.usage: Callable[[], Usage] = Usage
+        """A node sets both."""
         self._out = Output()
 
     @property
@@ -140,7 +143,7 @@ class Supervisor(Generic[C]):
         if peer in self._detector.members:
             if peer not in self._voter.suspected:
                 # Probe again soon, in case the refusal was transient.
-                self._ping_at_s = min(self._ping_at_s, now_s + self.timing.probe_s)
+                self._detector.timer.hasten(now_s + self.timing.probe_s)
         else:
             self.multicast.on_refused(peer, now_s)
 
@@ -157,9 +160,11 @@ class Supervisor(Generic[C]):
         """Handle a message from a router or a monitored process."""
         if peer.role == "router" or isinstance(message, Pong):
             self._detector.on_response(peer, now_s)
+        if self.oversight is not None and peer.role != "client":
+            self._time_reply(self.oversight, peer, message, now_s)
         match message:
             case Ping():
-                self._out.send.append((peer, Pong(message.sent_s)))
+                self._out.send.append((peer, Pong(message.sent_s, usage=self.usage())))
             case Pong():
                 if watched := self._detector.members.get(peer):
                     watched.is_full, watched.answered_s = message.is_full, message.sent_s
@@ -193,12 +198,14 @@ class Supervisor(Generic[C]):
                 self._out.stop = self._out.stop or self.follower.on_stable(event)
                 self._out.send += self._retirement.on_stable(event)
         is_due = self.healing.wake_at_s is not None and now_s >= self.healing.wake_at_s
-        self._detector.on_late_timer(now_s - self._ping_at_s if self._ping_at_s else 0.0, now_s)
+        timer = self._detector.timer
+        if timer.pause_s(now_s):
+            self._detector.restart(now_s)
         if self.follower.is_joined:
             self._voter.advance(self.follower.config, now_s)
-        if now_s >= self._ping_at_s:
+        if timer.is_due(now_s):
             self._check_peers(now_s)
-            self._ping_at_s = now_s + self.timing.ping_s
+            timer.due_s = now_s + self.timing.ping_s
             is_due = True
             if self.follower.is_joined:
                 self._voter.open_inquiries(self.follower.config, now_s)
@@ -208,6 +215,8 @@ class Supervisor(Generic[C]):
         if self.follower.is_joined and not self._out.stop:
             for expiry in self.load_expiry.poll(self.follower.config, self._supers, now_s):
                 submit_config(self.multicast, self.me, expiry)
+            if self.oversight is not None and self.oversight.timer.is_due(now_s):
+                self._oversee(self.oversight, now_s)
         self._out.send.extend(self.history.replies())
         protocol = self.multicast.flush(now_s)
         out, self._out = self._out, Output()
@@ -216,7 +225,8 @@ class Supervisor(Generic[C]):
         out.send += protocol.send
         out.wake_at_s = earliest(
             protocol.wake_at_s,
-            self._ping_at_s,
+            timer.due_s,
+            None if self.oversight is None else self.oversight.timer.due_s,
             self._voter.wake_at_s,
             self.healing.wake_at_s,
             self.load_expiry.wake_at_s,
@@ -237,8 +247,30 @@ class Supervisor(Generic[C]):
             self._out.connect.append(process)
 
     def _ping(self, process: ProcessId, now_s: float) -> None:
+        if process.role == "router":
+            is_lead = process == self.multicast.lead
+            successor = self.oversight.successor if self.oversight is not None and is_lead else None
+            self._out.send.append((process, ConfigRequest(False, now_s, successor)))
+            return
         members = (self._supers, self._storages) if process.role == "client" else ()
         self._out.send.append((process, Ping(now_s, *members)))
+
+    def _time_reply(self, oversight: Oversight, peer: ProcessId, message: Any, now_s: float) -> None:
+        oversight.on_input(now_s)
+        if isinstance(message, Pong) and message.moves_rows:
+            oversight.pace.on_bulk(now_s)
+        if isinstance(message, Pong | ConfigState):
+            oversight.pace.on_reply(peer, message.sent_s, message.usage, now_s)
+        elif isinstance(message, Pulse):
+            oversight.on_pulse(now_s)
+
+    def _oversee(self, oversight: Oversight, now_s: float) -> None:
+        config, detector, multicast = self.follower.config, self._detector, self.multicast
+        members = (config.storages | config.supers) - {self.me}
+        responding = {each for each in members if detector.is_healthy(detector.members[each], now_s)}
+        for process in oversight.poll(config, multicast.routers, multicast.lead, responding, now_s):
+            if process in self._connected:
+                self._ping(process, now_s)
 
     def _on_delivery(self, delivery: Delivery, now_s: float) -> None:
         """Apply delivered configuration messages, the only kind that supervisors receive."""
@@ -262,6 +294,9 @@ class Supervisor(Generic[C]):
             for event in events:
                 if isinstance(event, Began):
                     self.healing.on_began(event.transformation)
+            body = decode_control(message.payload) if any(isinstance(x, Dropped) for x in events) else None
+            if isinstance(body, DropChange) and body.unreachable is not None:
+                self.healing.on_unreachable(body.unreachable, message.sender)
 
     def _update_members(self, now_s: float) -> None:
         members = self.follower.config.members()
@@ -290,10 +325,10 @@ class Supervisor(Generic[C]):
         routers, lead = self.multicast.routers, self.multicast.lead
         self._detector.set_routers(routers, now_s)
         if lead is not None:
-            self._out.send.append((lead, ConfigRequest(wants_config=False)))
+            self._ping(lead, now_s)
         for router in routers:
             if router != lead and router in self._connected:
-                self._out.send.append((router, ConfigRequest(wants_config=False)))
+                self._ping(router, now_s)
         for process in self._detector.members:
             self._probe(process, now_s)
 

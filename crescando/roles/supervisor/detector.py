@@ -19,13 +19,11 @@ import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from crescando.timers import CheckTimer, recovery_s
 from crescando.types import ProcessId
 
 RECONNECT_S = 3.0
 """How long refusals and reports of lag are ignored after an outage, unless `suspicion_s` is shorter."""
-
-BACKOFF_S_MAX = 10.0
-"""Limit on the time allowed for TCP's retransmission backoff, which can last as long as the outage did."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,12 +43,16 @@ class SuperTiming:
     probe_s : float
         Interval between attempts to reach a process that has refused a connection, and the time that a
         suspected process has to answer a last probe.
+    slow_s : float
+        Delay of a node's replies, beyond its usual round trip, or of its disk, from which they count as
+        late. A node that is late far more often than its peers is set aside.
     """
 
     suspicion_s: float = 3.0
     ping_s: float = 0.5
     refusals: int = 3
     probe_s: float = 0.1
+    slow_s: float = 0.06
 
 
 @dataclass(slots=True)
@@ -92,6 +94,8 @@ class FailureDetector:
         """When a majority of the routers was last known to be responding."""
         self._routers: dict[ProcessId, Peer] = {}
         self._stall_s = timing.suspicion_s / 3  # A longer delay counts as an interruption.
+        self.timer = CheckTimer(self._stall_s)
+        """When the next pings are due."""
         self._reconnect_s = min(RECONNECT_S, timing.suspicion_s)
 
     def set_members(self, members: Iterable[ProcessId], now_s: float) -> None:
@@ -142,11 +146,6 @@ class FailureDetector:
             if has_recovered:
                 peer.lag_from_s = now_s + self._reconnect_s
 
-    def on_late_timer(self, delay_s: float, now_s: float) -> None:
-        """Restart the timers if the delay shows that this process was paused."""
-        if delay_s > self._stall_s:
-            self.restart(now_s)
-
     def restart(self, now_s: float, outage_s: float = 0.0) -> None:
         """Disregard all silence and lag so far."""
         for peer in self.members.values():
@@ -155,7 +154,7 @@ class FailureDetector:
 
     def _restart_timer(self, peer: Peer, now_s: float, outage_s: float) -> None:
         if self._is_interrupted(peer, now_s):
-            timeout_s = max(self.timing.suspicion_s, min(outage_s, BACKOFF_S_MAX))
+            timeout_s = max(self.timing.suspicion_s, recovery_s(outage_s))
             peer.deadline_s = max(peer.deadline_s, now_s + timeout_s)
             peer.refusals, peer.refusals_from_s = 0, now_s + self._reconnect_s
 

@@ -50,6 +50,13 @@ class HealingPolicy:
         Delay between the repair attempts of successive supervisors, in name order.
     shrink_after_s : float
         Time that the ``shrink`` action waits for a standby.
+    return_s : float
+        Time for which the position of a node with a data directory is reserved for its return, while its
+        ranges have two other replicas.
+    probation_s : float
+        Time after which a node that was too slow may join again. It doubles whenever that recurs.
+    verify_s : float
+        Interval at which a cluster of nodes compares its replicas.
 
     Raises
     ------
@@ -60,11 +67,14 @@ class HealingPolicy:
     action: str = "replace"
     delay_s: float = 1.0
     shrink_after_s: float = 30.0
+    return_s: float = 30.0
+    probation_s: float = 30.0
+    verify_s: float = 3600.0
 
     def __post_init__(self) -> None:
         if self.action not in ACTIONS:
             raise SpecError(f"healing.action must be one of {', '.join(ACTIONS)}, not {self.action!r}")
-        for name in ("delay_s", "shrink_after_s"):
+        for name in ("delay_s", "shrink_after_s", "return_s", "probation_s", "verify_s"):
             value = getattr(self, name)
             if not value > 0:
                 raise SpecError(f"healing.{name} must be greater than 0, not {value!r}")
@@ -89,8 +99,12 @@ class Healer(Protocol[D]):
         may_shrink: frozenset[ProcessId],
         avoided: frozenset[ProcessId],
         tried: Mapping[Hashable, int],
+        awaited: frozenset[ProcessId],
     ) -> Reconfigure | None:
-        """Return the possible repair that has been tried least often, if there is any."""
+        """Return the possible repair that has been tried least often, if there is any.
+
+        The nodes of the `awaited` processes may return with their rows, so no standby replaces them yet.
+        """
         ...
 
     def plan_sharing(self, config: D, /) -> Reconfigure | None:
@@ -110,6 +124,9 @@ class RepairScheduler(Generic[C]):
         self.wake_at_s: float | None = None
         self.proposed = 0
         self.refused = 0
+        self.awaits_returns = False
+        """Whether failed nodes keep their rows on disk."""
+        self._awaited: frozenset[ProcessId] = frozenset()
         self._healer = healer
         self._pending_number: int | None = None
         self._paused_until_s = 0.0
@@ -120,7 +137,7 @@ class RepairScheduler(Generic[C]):
         self._repair: Reconfigure | None = None
         self._due_s = 0.0
         self._tried: dict[Hashable, int] = {}
-        """How often each ring change has begun, which determines its backoff."""
+        """How often each ring change has begun, which determines its backoff, and each link has failed."""
 
     @property
     def is_idle(self) -> bool:
@@ -157,22 +174,19 @@ class RepairScheduler(Generic[C]):
             self._failed_since_s = {
                 process: self._failed_since_s.get(process, now_s) for process in unrepaired
             }
-        may_shrink: frozenset[ProcessId] = frozenset()
-        if self.policy.action == "shrink" and self._failed_since_s:
-            due_s = {
-                process: since_s + self.policy.shrink_after_s
-                for process, since_s in self._failed_since_s.items()
-            }
-            may_shrink = frozenset(process for process, at_s in due_s.items() if now_s >= at_s)
-            self.wake_at_s = earliest(*(at_s for at_s in due_s.values() if now_s < at_s))
+        may_shrink = awaited = frozenset[ProcessId]()
+        if self.policy.action == "shrink":
+            may_shrink = self._failed_for(self.policy.shrink_after_s, now_s)
+        if self.awaits_returns:
+            awaited = frozenset(self._failed_since_s) - self._failed_for(self.policy.return_s, now_s)
         self._config, self._avoided = config, avoided
-        if not is_new and may_shrink == self._may_shrink:
+        if not is_new and (may_shrink, awaited) == (self._may_shrink, self._awaited):
             return
-        self._may_shrink = may_shrink
+        self._may_shrink, self._awaited = may_shrink, awaited
         previous, self._repair = self._repair, None
         if self._failed_since_s and self.policy.action != "wait":
             self._repair = self._healer.plan_repair(
-                config, may_shrink=may_shrink, avoided=avoided, tried=self._tried
+                config, may_shrink=may_shrink, avoided=avoided, tried=self._tried, awaited=awaited
             )
         self._repair = self._repair or self._healer.plan_sharing(config)
         if self._repair is not None and (
@@ -180,6 +194,16 @@ class RepairScheduler(Generic[C]):
         ):
             n_tried = self._tried.get(self._repair.transformation, 0)
             self._due_s = now_s + (min(self.policy.delay_s * 2**n_tried, RETRY_S_MAX) if n_tried else 0.0)
+
+    def _failed_for(self, duration_s: float, now_s: float) -> frozenset[ProcessId]:
+        """Return the processes that failed at least so long ago, and wake when the next one has."""
+        due_s = {process: since_s + duration_s for process, since_s in self._failed_since_s.items()}
+        self.wake_at_s = earliest(self.wake_at_s, *(at_s for at_s in due_s.values() if now_s < at_s))
+        return frozenset(process for process, at_s in due_s.items() if now_s >= at_s)
+
+    def on_unreachable(self, sender: ProcessId, receiver: ProcessId) -> None:
+        """Count a transfer that had no connection, so that the next plan chooses other senders."""
+        self.on_began((sender, receiver))
 
     def on_submitted(self, number: int) -> None:
         """Record the message number of a submitted change."""

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from crescando.consensus.outages import recovery_s
 from crescando.routing.ecast.stability import SendWindow
+from crescando.timers import CheckTimer, recovery_s
 from crescando.types import ProcessId
 
 CONNECT_S = 2.0
@@ -40,12 +40,12 @@ class LagMonitor:
     """Tracks the progress of all destinations during one term as leader."""
 
     def __init__(self, max_lag_s: float) -> None:
-        self._polled_s: float | None = None
+        self._polls = CheckTimer(PAUSE_S)
         self._recovered_at_s = 0.0  # When all connections should have recovered from the last outage.
         self.max_lag_s = max_lag_s
         self._watched: dict[ProcessId, _Oldest] = {}
         self._outdated: set[ProcessId] = set()
-        self._checked_s: float | None = None
+        self._checks = CheckTimer(PAUSE_S)
         self._connect_at_s: float | None = None
 
     def mark_outdated(self, process: ProcessId) -> None:
@@ -59,9 +59,8 @@ class LagMonitor:
 
     def on_poll(self, now_s: float) -> None:
         """Record a request for the report. Supervisors poll continually, so a gap indicates an outage."""
-        gap_s = 0.0 if self._polled_s is None else now_s - self._polled_s
-        self._polled_s = now_s
-        if gap_s <= PAUSE_S:
+        gap_s, self._polls.due_s = self._polls.pause_s(now_s), now_s
+        if not gap_s:
             return
         self._recovered_at_s = max(self._recovered_at_s, now_s + recovery_s(gap_s))
         for watch in self._watched.values():
@@ -70,8 +69,7 @@ class LagMonitor:
 
     def check(self, window: SendWindow[Any], now_s: float) -> None:
         """Update each destination's oldest unconfirmed instance. Called periodically."""
-        pause_s = 0.0 if self._checked_s is None else now_s - self._checked_s
-        self._checked_s = now_s
+        pause_s, self._checks.due_s = self._checks.pause_s(now_s), now_s
         before, self._watched = self._watched, {}
         for process, outbox in window.outboxes.items():
             if not outbox.entries:
@@ -80,7 +78,7 @@ class LagMonitor:
             watch = before.get(process)
             if watch is None or watch.instance != oldest:
                 watch = _Oldest(oldest, now_s, max(0.0, self._recovered_at_s - now_s))
-            elif pause_s > PAUSE_S:
+            elif pause_s:
                 # Confirmations sent during the pause have not been read yet.
                 watch.since_s += pause_s
             self._watched[process] = watch

@@ -11,6 +11,7 @@ from typing import ClassVar, Generic, TypeVar
 import msgspec
 
 from crescando.consensus.base import Ballot
+from crescando.process import NO_USAGE, Usage
 from crescando.routing.base import NotStable
 from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.limits import SENDER_BYTES
@@ -148,6 +149,9 @@ class ConfigRequest(msgspec.Struct, frozen=True, array_like=True, tag="config-re
     """Requests a `ConfigState`. A process that follows the log already has the Config and can omit it."""
 
     wants_config: bool = True
+    sent_s: float = 0.0
+    successor: ProcessId | None = None
+    """The router that should lead instead, if the sender is a supervisor that finds the leader slow."""
 
 
 class Outdated(msgspec.Struct, frozen=True, array_like=True, tag="outdated"):
@@ -180,6 +184,9 @@ class ConfigState(msgspec.Struct, frozen=True, array_like=True, tag="config-stat
     lagging: tuple[ProcessId, ...] = ()
     storages: tuple[ProcessId, ...] = ()
     lost: tuple[ProcessId, ...] = ()
+    sent_s: float = 0.0
+    """That of the request."""
+    usage: Usage = NO_USAGE
 
 
 class StableUpTo(msgspec.Struct, frozen=True, array_like=True, tag="stable-up-to"):

@@ -19,6 +19,8 @@ from crescando.types import ProcessId, Verdict
 
 C = TypeVar("C", bound=Config)
 
+LOST = "too many replicas of a range failed before confirming it, so it may or may not have been applied"
+
 
 def exceptions_of(
     refused: Mapping[int, str], lost: Iterable[int], *, acknowledged_upto: int, upto: int
@@ -30,7 +32,7 @@ def exceptions_of(
         if acknowledged_upto < number
     ]
     found += [
-        NotStable(number, Verdict.LOST.value, "every owner of a range failed")
+        NotStable(number, Verdict.LOST.value, LOST)
         for number in sorted(lost)
         if acknowledged_upto < number <= upto
     ]

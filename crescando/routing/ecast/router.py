@@ -17,11 +17,12 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from crescando.consensus.base import AtomicBroadcast, Ballot
 from crescando.consensus.membership import Change
-from crescando.process import Output, earliest
+from crescando.process import Output, Usage, earliest
 from crescando.routing.base import Config
 from crescando.routing.batch import Submission, submission_error
 from crescando.routing.ecast.laggards import LagMonitor
@@ -110,6 +111,9 @@ class Router(Generic[C]):
         self.lag_monitor = LagMonitor(self.limits.max_lag_s)
         self.reads: ReadRouter[C] = ReadRouter(self.limits)
         self.leases = Leases()
+        self.usage: Callable[[], Usage] = Usage
+        """Set by a driver that measures."""
+        self._critics: set[ProcessId] = set()  # The supervisors that find this leader slow.
         self.presence = LeaderPresence(self.limits.leaderless_s)
         self._connected: dict[ProcessId, None] = {}
         self._acknowledged: dict[ProcessId, int] = {}  # By sender, the last outcome that it has received.
@@ -393,8 +397,28 @@ class Router(Generic[C]):
         storages = sorted(member for member in self.log.mseq.config.members() if member.role == "storage")
         nodes = getattr(self.broadcast, "lost_nodes", ())
         lost = sorted(x for x in self.log.mseq.config.members() if x.role != "client" and x.node in nodes)
-        state = ConfigState(self.log.mseq.position, config, lagging, tuple(storages), tuple(lost))
+        state = ConfigState(
+            self.log.mseq.position,
+            config,
+            lagging,
+            tuple(storages),
+            tuple(lost),
+            message.sent_s,
+            self.usage(),
+        )
         self._out.send.append((peer, state))
+        if message.successor is None:
+            self._critics.discard(peer)
+        elif peer.role == "super":
+            self._on_criticism(peer, message.successor, now_s)
+
+    def _on_criticism(self, peer: ProcessId, successor: ProcessId, now_s: float) -> None:
+        """Hand over once a majority of the supervisors asks for it, if the consensus plug-in can."""
+        supers = {each for each in self.log.mseq.config.members() if each.role == "super"}
+        self._critics = (self._critics | {peer}) & supers
+        if 2 * len(self._critics) > len(supers) and hasattr(self.broadcast, "hand_over"):
+            self.broadcast.hand_over(successor, now_s)
+            self._needs_flush = True
 
     def _on_lease_request(self, peer: ProcessId, message: LeaseRequest) -> None:
         if not self._is_leading or peer not in self._connected:
@@ -633,8 +657,11 @@ class Router(Generic[C]):
         """Send the requested snapshots; return whether there were any."""
         peers, self._snapshot_for = self._snapshot_for, {}
         for peer in peers:
-            self.broadcast.provide_snapshot(peer, self.broadcast.learned, self.log.snapshot())
+            self.broadcast.provide_snapshot(peer, self.broadcast.learned, self._snapshot())
         return bool(peers)
+
+    def _snapshot(self) -> RouterSnapshot:
+        return self.log.snapshot()
 
     def _report_presence(self, is_present: bool, now_s: float) -> None:
         if self.presence.update(is_present=is_present, now_s=now_s):
@@ -648,6 +675,7 @@ class Router(Generic[C]):
         self._pulse_at_s = 0.0
         self.reads.change_leadership()
         self.leases.clear()
+        self._critics.clear()
         for peer in self._connected:
             # Deliver nothing until the destination reports its position, since another leader may have served
             # it.

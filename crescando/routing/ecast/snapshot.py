@@ -58,6 +58,8 @@ class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-s
     trimmed: tuple[tuple[ProcessId, int], ...]
     entries: tuple[EntryState, ...]
     roster: Roster | None = None
+    written: int = 0
+    """The last instance that may have changed rows; only the router of a node tracks it."""
 
 
 def take_snapshot(mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:

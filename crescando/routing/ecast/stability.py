@@ -1,8 +1,8 @@
 """The send window: routed instances that are waiting for their destinations' confirmations.
 
 `RouterLog` adds the instances, and `Router` reports the confirmations. A message is *stable* once each
-destination has confirmed it or been declared failed (*suspected*). It is *lost* if, by then, no replica has
-confirmed one of its key ranges.
+destination has confirmed it or been declared failed (*suspected*). It is *lost* if, by then, too few replicas
+have confirmed one of its key ranges.
 
 Sources: RB13 Alg. 2, lines 11–12 and 17–27; EC11 §4.6 (quiescence).
 
@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass, field
+from itertools import combinations
 from typing import Generic, Protocol, TypeVar, runtime_checkable
 
 import msgspec
@@ -127,11 +128,18 @@ class WindowEntry(msgspec.Struct, Generic[C], eq=False):
 def _is_covered(
     target: Mapping[ProcessId, Scope], confirmed: set[ProcessId], config: Config, *, is_read: bool
 ) -> bool:
-    """Return whether every scope was confirmed: a read's by its destination, a write's by any owner."""
+    """Return whether every scope was confirmed: a read's by its destination, a write's by enough owners."""
     if is_read:
         return all(process in confirmed for process, scope in target.items() if scope)
-    if not any(process in confirmed for process in target):
-        return False
+    remaining = confirmed.intersection(target)
+    n_spare = min(getattr(config, "min_replicas", 1), len(target)) - 1
+    return len(remaining) > n_spare >= 0 and all(
+        _is_held(target, remaining.difference(spared), config) for spared in combinations(remaining, n_spare)
+    )
+
+
+def _is_held(target: Mapping[ProcessId, Scope], confirmed: set[ProcessId], config: Config) -> bool:
+    """Return whether some destinations together have all ranges of a write."""
     if not isinstance(config, RangeAware):
         return True
     held = [owned for process in target if process in confirmed for owned in config.wanted(process)]

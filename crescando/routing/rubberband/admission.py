@@ -7,6 +7,9 @@ join                   A non-member, for itself, as its first message.
 leave                  A member, for itself, if it has no ring position and no part in a change.
 suspect, trust, expel  Supervisors, about other members.
 open inquiry           Supervisors, about other members.
+complain               Supervisors, about storage processes and other supervisors.
+compare                Administrators' clients and supervisors; storage processes report digests.
+min replicas           Administrators' clients.
 drain, depart          Storage processes and supervisors, for themselves.
 create, drop, alter    Clients and supervisors.
 reconfigure            Administrators' clients and supervisors; a storage process only to give up

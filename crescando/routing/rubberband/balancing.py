@@ -61,6 +61,6 @@ class RingBalancer:
         if config.changes or max(rows_per_process(config.ring, known).values()) < max(1, rows_min):
             return None
         best = best_move(config.ring, known, config.ring.processes, config.permits)
-        if best is None or best.gain < gain:
+        if best is None or best.gain < gain or config.crowding(best.change) > config.crowding():
             return None
         return plan_change(config, best.change)

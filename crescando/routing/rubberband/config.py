@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from operator import gt
 from types import MappingProxyType
@@ -27,13 +28,16 @@ from crescando.registry import Plugin, select
 from crescando.routing.base import Refusal, Route, Routes, route_one
 from crescando.routing.batch import Message, Submission
 from crescando.routing.catalog import EMPTY_CATALOG, Catalog, decode_catalog, loads_after
+from crescando.routing.comparison import NO_COMPARISON, Comparison
 from crescando.routing.control import (
     CatalogMessage,
+    ColumnMessage,
     Command,
     CommitLoad,
     CreateTable,
     Denied,
     DropChange,
+    DropTable,
     Follow,
     Join,
     Leave,
@@ -43,15 +47,25 @@ from crescando.routing.control import (
     Publish,
     PublishLoad,
     Ready,
+    Redefine,
     Restore,
     SealLoad,
+    SetCounter,
     Stage,
     Sync,
     Votes,
 )
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
-from crescando.routing.membership import AppMembership, Inquiry, Vote, replica_groups
+from crescando.routing.membership import (
+    AppMembership,
+    Complaint,
+    Dismissal,
+    Inquiry,
+    Vote,
+    replica_groups,
+    too_few_replicas,
+)
 from crescando.routing.placement import Labels, rule_of
 from crescando.routing.rubberband.admission import admitted
 from crescando.routing.rubberband.changes import (
@@ -63,6 +77,7 @@ from crescando.routing.rubberband.changes import (
     target_of,
 )
 from crescando.routing.rubberband.cover import NOWHERE, Cover, cover_of
+from crescando.routing.rubberband.hosts import Crowding, crowding, interleaved
 from crescando.routing.rubberband.keyspace import Replace, Transformation, transformed
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring, spread_ids
@@ -99,6 +114,11 @@ class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberba
     founding_replication: int = 0
     inquiries: tuple[Inquiry, ...] = ()
     draining: tuple[ProcessId, ...] = ()
+    complaints: frozenset[Complaint] = frozenset()
+    dismissals: frozenset[Dismissal] = frozenset()
+    comparison: Comparison = NO_COMPARISON
+    min_replicas: int = 1
+    hosts: tuple[tuple[ProcessId, str], ...] = ()
 
 
 # A module global is ten times faster to look up than an enum member.
@@ -159,18 +179,26 @@ class Rubberband:
     placement: Plugin | None = None
     labels: tuple[tuple[ProcessId, Labels], ...] = ()
     founding_replication: int = 0
+    hosts: tuple[tuple[ProcessId, str], ...] = ()
+    """The host of each storage process that has named one, sorted."""
     _memo: _Memo = field(init=False, compare=False, repr=False, default_factory=_Memo)
 
     @classmethod
     def found(cls, founding: Founding, ring_ids: Sequence[int] | None = None) -> Self:
         """Return the first Config of a store, through the interface that all routing plug-ins provide."""
-        return cls.genesis(
-            storages=founding.storages,
+        storages, hosts = founding.storages, founding.hosts
+        config = cls.genesis(
+            storages=interleaved(storages, hosts) if ring_ids is None else storages,
             replication=founding.replication,
             supers=founding.supers,
             ring_ids=ring_ids,
             labels=founding.labels,
             placement=founding.placement,
+        )
+        return replace(
+            config,
+            membership=replace(config.membership, min_replicas=founding.min_replicas),
+            hosts=tuple((each, hosts[each.node]) for each in sorted(storages) if each.node in hosts),
         )
 
     @classmethod
@@ -238,6 +266,19 @@ class Rubberband:
     def permits(self, transformation: Transformation) -> bool:
         """Return whether the placement allows a change after those in progress."""
         return not self.violation(transformation)
+
+    def crowding(self, transformation: Transformation | None = None) -> Crowding:
+        """Return how much replicas share hosts after the changes in progress and, if valid, one more."""
+        ring = self.target
+        if transformation is not None and self.hosts:
+            with suppress(SpecError):
+                ring = transformed(ring, transformation)
+        return crowding(ring, dict(self.hosts))
+
+    @property
+    def min_replicas(self) -> int:
+        """The fewest replicas that may acknowledge a write."""
+        return min(self.membership.min_replicas, self.ring.promised)
 
     def standbys_for(self, process: ProcessId) -> tuple[ProcessId, ...]:
         """Return the standbys that the placement allows to replace a ring member."""
@@ -436,6 +477,11 @@ class Rubberband:
                     self.founding_replication,
                     self.membership.inquiries,
                     tuple(sorted(self.membership.draining)),
+                    self.membership.complaints,
+                    self.membership.dismissals,
+                    self.membership.comparison,
+                    self.membership.min_replicas,
+                    self.hosts,
                 )
             )
         return self._memo.encoded
@@ -458,6 +504,10 @@ class Rubberband:
             frozenset(encoded.votes),
             encoded.inquiries,
             frozenset(encoded.draining),
+            encoded.complaints,
+            encoded.dismissals,
+            encoded.comparison,
+            encoded.min_replicas,
         )
         return cls(
             ring,
@@ -471,6 +521,7 @@ class Rubberband:
             encoded.placement,
             encoded.labels,
             encoded.founding_replication,
+            encoded.hosts,
         )
 
     def digest(self) -> bytes:
@@ -506,7 +557,9 @@ class Rubberband:
     def _cover(self) -> Cover:
         if self._memo.cover is None:
             relieved = self.membership.relieved(replica_groups(self.ring))
-            self._memo.cover = cover_of(self.ring, self.storages, self.pending, self._receiving(), relieved)
+            self._memo.cover = cover_of(
+                self.ring, self.storages, self.pending, self._receiving(), relieved, self.min_replicas
+            )
         return self._memo.cover
 
     def _write_everywhere(self) -> Route:
@@ -534,6 +587,10 @@ class Rubberband:
             ):
                 if problem := rule_of(self.placement).table_refusal(self.catalog.visible(table)):
                     raise Refusal(problem)
+        if self.membership.min_replicas > 1 and _must_be_durable(body, self.catalog):
+            n_live = len(self.storages.intersection(self.ring.processes))
+            if n_live < self.min_replicas:
+                raise Refusal(too_few_replicas("the catalog", n_live, self.min_replicas))
         if isinstance(body, Publish) and body.written:
             self.headroom.require(self._write_everywhere(), body.may_grow * len(body.writes))
         if isinstance(body, CommitLoad | SealLoad | PublishLoad):
@@ -590,6 +647,9 @@ class Rubberband:
         if isinstance(body, Join) and body.process.role == "storage" and body.labels:
             joined = body.process, tuple(sorted(body.labels))
             after = self._share_cover(replace(after, labels=tuple(sorted((*after.labels, joined)))))
+        if isinstance(body, Join) and body.process.role == "storage" and body.host:
+            hosts = tuple(sorted((*after.hosts, (body.process, body.host))))
+            after = self._share_cover(replace(after, hosts=hosts))
         return after, suspected
 
     def _settled(
@@ -614,6 +674,7 @@ class Rubberband:
             changes=remaining,
             headroom=headroom,
             labels=labels,
+            hosts=tuple(each for each in self.hosts if each[0] in membership or each[0] in ring.processes),
         )
         return (self if after == self else self._share_cover(after)), suspected
 
@@ -632,9 +693,19 @@ class Rubberband:
             after.storages == self.storages
             and after.pending == self.pending
             and after.membership.draining == self.membership.draining
+            and after.min_replicas == self.min_replicas
             and after.ring == self.ring
             and after.changes == self.changes
         ):
             # Build them now if necessary, so that routers that start from the same object share them.
             after._memo.cover = self._cover()
         return after
+
+
+def _must_be_durable(body: ConfigMessage | None, catalog: Catalog) -> bool:
+    """Return whether a message changes a part of the catalog that outlasts its sender."""
+    if isinstance(body, Publish):
+        return bool(body.tables or body.dropped)
+    if isinstance(body, Redefine):  # It also releases locks, which must remain possible.
+        return not any((old := catalog.by_id(each.id)) and old.locked_by for each in body.tables)
+    return isinstance(body, CreateTable | DropTable | ColumnMessage | SetCounter)

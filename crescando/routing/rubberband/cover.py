@@ -36,6 +36,7 @@ from numpy.typing import NDArray
 
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Submission
+from crescando.routing.membership import too_few_replicas
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import REFERENCE_POSITION, REFERENCE_RANGE, ProcessId, Scope
 
@@ -84,9 +85,11 @@ class Cover:
         pending: frozenset[ProcessId],
         receiving: Mapping[ProcessId, int] = NO_RECEIVERS,
         relieved: frozenset[ProcessId] = frozenset(),
+        min_replicas: int = 1,
     ) -> None:
         self.ring = ring
         self._relieved = relieved
+        self._min_replicas = min_replicas
         self._routes: dict[tuple[int, int, int], Route] = {}
         self._runs: dict[int, tuple[Submission, int, int, Routes]] = {}
         self._prepare(live, pending, receiving)
@@ -115,8 +118,11 @@ class Cover:
         self._unreadable = sum(1 << i for i in range(n) if self._farthest[i] < 0)
         reports = [0] * n
         unwritable = 0
+        self._short: dict[int, int] = {}  # The live owners of each partition that has too few for a write.
         for i in range(n):
             owners = [(i + r) % n for r in range(f) if self._live[(i + r) % n]]
+            if len(owners) < self._min_replicas:
+                self._short[i] = len(owners)
             if owners and pending.isdisjoint(ring.processes[k] for k in owners):
                 reports[next(k for k in owners if self._readable[k])] |= 1 << i
             else:
@@ -183,6 +189,8 @@ class Cover:
         primaries = self.ring.primaries_of(mask)
         if primaries & self._unwritable:
             return self._refusal(mask, self._unwritable, "a replica that must be written is not responding")
+        if counts := [n_live for i, n_live in self._short.items() if primaries >> i & 1]:
+            return Refusal(too_few_replicas("a key range", min(counts), self._min_replicas))
         reports = {
             process: self._scope(mask, primaries & self._reports[k])
             for k, process in enumerate(self.ring.processes)
@@ -280,7 +288,9 @@ class ZonedCover(Cover):
         first = 0
         for circle in self.ring.circles:
             received = {process: mask >> first for process, mask in receiving.items()}
-            self._zones.append((Cover(circle, live, pending, received, self._relieved), first))
+            self._zones.append(
+                (Cover(circle, live, pending, received, self._relieved, self._min_replicas), first)
+            )
             first += len(circle.key_ranges)
 
     def n_choices(self, mask: int) -> int:
@@ -309,7 +319,9 @@ class SharingCover(Cover):
         self, live: frozenset[ProcessId], pending: frozenset[ProcessId], receiving: Mapping[ProcessId, int]
     ) -> None:
         ring = self.ring
-        self._partitions = _partition_cover(ring)(ring, live, pending, receiving, self._relieved)
+        self._partitions = _partition_cover(ring)(
+            ring, live, pending, receiving, self._relieved, self._min_replicas
+        )
         self._references, self._around = 1 << len(ring.key_ranges), ring.mask((REFERENCE_RANGE,))
         self._members = [each for each in ring.processes if each in live]
         self._responding = [each for each in self._members if each not in pending]
@@ -350,6 +362,8 @@ class SharingCover(Cover):
                 "the reference tables are unavailable: a replica that must be written is not responding; "
                 f"it is {', '.join(silent)}"
             )
+        if len(self._members) < self._min_replicas:
+            return Refusal(too_few_replicas("a reference table", len(self._members), self._min_replicas))
         # Only an owner can report, and the route lists those before the receivers of transfers.
         scopes = {**route, **{x: () for x in (*self._members, *self._receivers) if x not in route}}
         return self._with_references(mask, MappingProxyType(scopes))
@@ -368,10 +382,11 @@ def cover_of(
     pending: frozenset[ProcessId],
     receiving: Mapping[ProcessId, int],
     relieved: frozenset[ProcessId],
+    min_replicas: int = 1,
 ) -> Cover:
     """Return the kind of `Cover` that a ring needs."""
     kind = SharingCover if ring.shares_references else _partition_cover(ring)
-    return kind(ring, live, pending, receiving, relieved)
+    return kind(ring, live, pending, receiving, relieved, min_replicas)
 
 
 def _partition_cover(ring: Ring) -> type[Cover]:

@@ -24,6 +24,7 @@ from typing import NamedTuple
 from crescando.errors import PluginError, SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
+from crescando.routing.membership import KEPT_MIN
 from crescando.routing.rubberband.changes import begin_change
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Replace, ShareReferences, Transformation
@@ -101,6 +102,7 @@ class RingHealer:
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
         tried: Mapping[Hashable, int] = NO_ATTEMPTS,
+        awaited: frozenset[ProcessId] = frozenset(),
     ) -> Reconfigure | None:
         """Return the repair of the most urgent failure for which one can be planned, or None.
 
@@ -116,12 +118,20 @@ class RingHealer:
         tried : mapping
             How often each transformation has been begun and dropped.
         """
-        for _, process in failed_members(config):
+        failed = failed_members(config)
+        failed_nodes = {each.process.node for each in failed}
+        for n_left, process in failed:
             standbys = [by for by in config.standbys_for(process) if by not in avoided]
-            for transformation in _repairs(process, standbys, may_shrink, tried):
-                change = plan_change(config, transformation)
-                if change is not None:
-                    return change
+            # A node that returns has most of its former rows, so it gets its own position.
+            standbys = [by for by in standbys if by.node == process.node or by.node not in failed_nodes]
+            if standbys and process in awaited and n_left >= max(KEPT_MIN, config.min_replicas):
+                standbys = [by for by in standbys if by.node == process.node]
+                if not standbys:
+                    continue
+            for transformation in _repairs(config, process, standbys, may_shrink, tried):
+                for unreachable in _unreachable(config, transformation, tried):
+                    if change := plan_change(config, transformation, unreachable):
+                        return change
         return None
 
     def plan_sharing(self, config: Rubberband, /) -> Reconfigure | None:
@@ -130,6 +140,7 @@ class RingHealer:
 
 
 def _repairs(
+    config: Rubberband,
     process: ProcessId,
     standbys: list[ProcessId],
     may_shrink: frozenset[ProcessId],
@@ -137,12 +148,28 @@ def _repairs(
 ) -> Iterator[Transformation]:
     if standbys:
         # Prefer the standby with the fewest failed attempts, in case one cannot hold the data.
-        yield min((Replace(process, by) for by in standbys), key=lambda change: tried.get(change, 0))
+        yield min(
+            (Replace(process, by) for by in standbys),
+            key=lambda x: (tried.get(x, 0), x.by.node != process.node, config.crowding(x)),
+        )
     elif process in may_shrink:
         yield Contract(process)
 
 
-def plan_change(config: Rubberband, transformation: Transformation) -> Reconfigure | None:
+def _unreachable(
+    config: Rubberband, transformation: Transformation, tried: Mapping[Hashable, int]
+) -> Iterator[frozenset[ProcessId]]:
+    """Yield ever fewer senders to do without, beginning with all that the newcomer has failed to reach."""
+    if isinstance(transformation, Replace):
+        failures = {each: tried.get((each, transformation.by), 0) for each in config.storages}
+        for least in sorted(set(failures.values()) - {0}):
+            yield frozenset(each for each, count in failures.items() if count >= least)
+    yield frozenset()
+
+
+def plan_change(
+    config: Rubberband, transformation: Transformation, unreachable: frozenset[ProcessId] = frozenset()
+) -> Reconfigure | None:
     """Return the message that queues a transformation, or None if it would be refused."""
     if not config.permits(transformation):
         return None
@@ -150,7 +177,8 @@ def plan_change(config: Rubberband, transformation: Transformation) -> Reconfigu
     failed = frozenset(ring.processes) - config.storages
     waiting = frozenset(copy.receiver for change in config.changes for copy in change.copies)
     # First try without senders that are still receiving, because the failure of one would drop both changes.
-    for excluded in dict.fromkeys((config.pending | waiting, config.pending)):
+    silent = config.pending | unreachable
+    for excluded in dict.fromkeys((silent | waiting, silent)):
         try:
             plan = make_plan(
                 ring,

@@ -165,11 +165,13 @@ def best_position(
     partitions: Collection[int] | None = None,
     permits: Callable[[Transformation], bool] = lambda _: True,
     replication: int = 0,
+    crowding: Callable[[Transformation], tuple[int, ...]] = lambda _: (),
 ) -> int:
     """Return the free position for a new or moving process that best relieves the fullest process.
 
     `partitions` limits the search to the primary partitions with these indices. `permits` is the placement
     check; if no position passes it, the result is one that fails it. A `replication` replaces the ring's.
+    Less `crowding` of replicas on hosts takes precedence over balance.
     """
     if process not in ring.processes and sizes.n_rows < CANDIDATES * len(ring.ids):
         sizes = RangeSizes()  # So few rows cannot divide the partitions, nor predict where later ones fall.
@@ -184,8 +186,9 @@ def best_position(
     if not free:
         raise ValueError("no position of the ring is free")
     scores = []
+    crowded: dict[int, tuple[int, ...]] = {}
     for at in free:
-        missing = 0
+        missing, slot = 0, bisect_left(others, at)
         if len(ring.zones) > 1:
             try:
                 after = transformed(ring, move(process, at))
@@ -195,9 +198,10 @@ def best_position(
             # Restoring a zone's replicas takes precedence over balance.
             missing = sum(circle.promised - circle.replication for circle in after.circles)
         else:
-            slot = bisect_left(others, at)
             held = _rows_held([*below[:slot], sizes.rows_below(at), *below[slot:]], sizes.n_rows, replication)
-        scores.append((missing, max(held), sum(each * each for each in held), at))
+        if slot not in crowded:
+            crowded[slot] = crowding(move(process, at))
+        scores.append((missing, crowded[slot], max(held), sum(each * each for each in held), at))
     ranked = [at for *_, at in sorted(scores)] or free
     return next((at for at in ranked if permits(move(process, at))), ranked[0])
 

@@ -5,15 +5,19 @@ listens at the address that the node has located.
 """
 
 import random
+from collections import defaultdict
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from types import SimpleNamespace
 from unittest.mock import patch
 
 from crescando.composition.hosting import HostedProcess, Processes
 from crescando.durability.directory import DataDirectory
-from crescando.errors import CrescandoError
+from crescando.errors import CrescandoError, DiskError
+from crescando.nodes.monitor.vitals import Gauges
 from crescando.nodes.recovery import from_disk, startup
 from crescando.nodes.server import node as node_module
+from crescando.process import Usage
 from crescando.protocol.discovery import node_of
 from crescando.runtime.pump import Pump
 from crescando.testing.harness.disk import SimulatedDisk
@@ -24,6 +28,21 @@ from crescando.transport.simulated import VirtualTime
 DELAY_S, UNREACHABLE_S, RESTART_S = 0.002, 3.0, 1.0
 
 
+@dataclass
+class Speed:
+    """How slow a host is. With `pause_s`, it runs for only the last tenth of each such period."""
+
+    pause_s: float = 0.0
+    distance_s: float = 0.0
+    loss: float = 0.0
+    disk_s: float = 0.0
+
+    def running_from(self, when_s):
+        if not self.pause_s:
+            return when_s
+        return max(when_s, when_s - when_s % self.pause_s + 0.9 * self.pause_s)
+
+
 class Network:
     """The listening transports by address. Dialling an address in `cut` times out."""
 
@@ -31,6 +50,13 @@ class Network:
         self.time, self.rng = VirtualTime(), random.Random(f"{seed}/network")
         self.listeners, self.cut = {}, set()
         self.booting = None
+        self.speeds = defaultdict(Speed)  # By host.
+
+    def arrival_s(self, sender, receiver):
+        delay_s, hosts = DELAY_S, [each.address and each.address[0] for each in (sender, receiver)]
+        for speed in map(self.speeds.__getitem__, hosts if hosts[0] != hosts[1] else ()):
+            delay_s += speed.distance_s + (0.2 if speed.loss and self.rng.random() < speed.loss else 0.0)
+        return self.speeds[hosts[1]].running_from(self.time.now_s() + delay_s)
 
     def later(self, delay_s, callback):
         self.time.call_at(self.time.now_s() + delay_s, callback)
@@ -57,6 +83,9 @@ class Network:
             (node_module, "secrets", SimpleNamespace(randbits=self.rng.getrandbits)),
             (node_module, "random", SimpleNamespace(Random=lambda: random.Random(self.rng.random()))),
             (node_module.Node, "_make_transport", lambda *_: self.booting.transport),
+            (node_module, "warm_kernels", lambda **_: None),
+            (node_module, "hasten", lambda _: None),
+            (Gauges, "usage", lambda gauges: Usage(0.0, gauges._transport.machine.disk_s)),
             (startup, "os", SimpleNamespace(urandom=self.rng.randbytes)),
             (from_disk, "RemoteSource", remote_source),
         )
@@ -69,7 +98,7 @@ class Network:
 class _End(Channel):
     def __init__(self, transport, owner, peer):
         self.transport, self.owner, self.peer = transport, owner, peer
-        self.far, self.is_open = None, True
+        self.far, self.is_open, self.arrival_s = None, True, 0.0
         transport.ends[owner, peer] = self
 
     def notify(self, event, *arguments):
@@ -77,7 +106,9 @@ class _End(Channel):
             getattr(endpoint, event)(self, *arguments)
 
     def send(self, message):
-        self.transport.network.later(DELAY_S, lambda: self.far.notify("received", message))
+        network = self.transport.network
+        self.arrival_s = max(self.arrival_s, network.arrival_s(self.transport, self.far.transport))
+        network.time.call_at(self.arrival_s, lambda: self.far.notify("received", message))
 
     def close(self):
         for end in (self, self.far):
@@ -144,6 +175,11 @@ class _Loop(VirtualLoop):
         super().__init__(machine.network.time)
         self.machine = machine
 
+    def call_at(self, when, *arguments, **options):
+        if (speed := self.machine.speed).pause_s:
+            when = speed.running_from(max(when, self.time()))
+        return super().call_at(when, *arguments, **options)
+
     def create_task(self, *arguments, **options):
         self.tasks = [each for each in self.tasks if not each.done()]
         self.tasks.append(task := super().create_task(*arguments, **options))
@@ -162,7 +198,14 @@ class _Processes(Processes):
 
     def run(self, core, engine=None, *, ended, n_local):
         def execute(work):
-            self._loop.call_later(DELAY_S, lambda: pump.is_running and pump.executed(work.run(engine)))
+            self._loop.call_later(DELAY_S + self._loop.machine.disk_s, complete, work)
+
+        def complete(work):
+            try:
+                if pump.is_running:
+                    pump.executed(work.run(engine))
+            except DiskError as error:
+                pump.fail(error)
 
         def stopped(reason):
             self._release(self._hosted[core.me], reason)
@@ -183,6 +226,14 @@ class Machine:
         self.exits, self.is_refused = [], False
 
     @property
+    def speed(self):
+        return self.network.speeds[self.address[0]]
+
+    @property
+    def disk_s(self):
+        return self.speed.disk_s if self.name.startswith("s") else 0.0
+
+    @property
     def core(self):
         return self.node._processes[self.node.me].core if self.node and self.node._processes else None
 
@@ -195,7 +246,13 @@ class Machine:
             return
         self.network.booting, self.loop, self.restart_at_s = self, _Loop(self), None
         self.transport = AddressedTransport(self.network, lambda peer: node._neighbours.locate(peer), self)
-        self.node = node = node_module.Node(self.file, self.file.entry(self.name), None)
+        try:
+            self.node = node = node_module.Node(self.file, self.file.entry(self.name), None)
+        except DiskError as error:
+            self.exits.append(str(error))
+            self.loop.close()
+            self.restart_at_s = self.network.time.now_s() + RESTART_S
+            return
 
         async def start():
             await node._listen()

@@ -25,6 +25,7 @@ from crescando.roles.client.tracking.records import one_by_one
 from crescando.routing.control import CreateTable, encode_message
 from crescando.routing.moves import Expand, Replace
 from crescando.routing.rubberband.healing import plan_change
+from crescando.runtime.interpreter import tune_interpreter
 from crescando.runtime.pump import Pump
 from crescando.testing.checks.workload import SCHEMA, Workload, rows_of
 from crescando.testing.harness.disk import SimulatedDisk
@@ -42,21 +43,24 @@ class ViolationError(Exception):
 
 class Site:
     def __init__(self, seed):
-        self.rng = rng = random.Random(seed)
+        self.rng = random.Random(seed)
         self.network, self.counted, self.history = Network(seed), Counter(), []
+        self.file = _parse(Path("cluster.toml"), self.draw_file())
+        self.machines = {x.node: Machine(self.network, self.file, x.node) for x in self.file.entries}
+        self.former, self.ran = [], {}
+        self.workload, self.acknowledged = Workload(SCHEMA.with_ids(0)), set()
+        self.n_clients = self.n_hosts = self.wall_offset_s = 0
+
+    def draw_file(self):
+        rng = self.rng
         n_storages = rng.choice((1, 1, 2))
-        tables = {
+        return {
             "cluster": {"replication": rng.randint(1, n_storages), "data_dir": "data", "engine": "kv"},
             "routers": {"count": rng.choice((1, 1, 3))},
             "storages": {"count": n_storages},
             "supers": {"count": 1},
             "healing": {"delay_s": 0.2},
         }
-        self.file = _parse(Path("cluster.toml"), tables)
-        self.machines = {x.node: Machine(self.network, self.file, x.node) for x in self.file.entries}
-        self.former, self.ran = [], {}
-        self.workload, self.acknowledged = Workload(SCHEMA.with_ids(0)), set()
-        self.n_clients = self.n_hosts = self.wall_offset_s = 0
 
     # Time and checks.
 
@@ -287,8 +291,8 @@ class Site:
         self.counted["refused_nodes"] += sum(each.is_refused for each in self.former)
 
 
-def run_roster_seed(seed):
-    site, violations = Site(seed), []
+def run_roster_seed(seed, kind=Site):
+    site, violations = kind(seed), []
 
     def wall_s():
         return 2e9 + site.network.time.now_s() + site.wall_offset_s
@@ -304,11 +308,12 @@ def run_roster_seed(seed):
     return Verdict(seed, violations, [], dict(site.counted))
 
 
-def main(first, count):
-    logging.getLogger("crescando").setLevel(logging.ERROR)
+def main(first, count, kind=Site):
+    logging.getLogger("crescando").setLevel(logging.CRITICAL)
+    tune_interpreter()
     counted = Counter()
     for seed in range(first, first + count):
-        verdict = run_roster_seed(seed)
+        verdict = run_roster_seed(seed, kind)
         counted.update(verdict.counted, seeds=1, failed=bool(verdict.violations))
         for violation in verdict.violations:
             print(f"seed {seed}: {violation}", flush=True)

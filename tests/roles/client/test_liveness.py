@@ -170,11 +170,11 @@ def test_a_pause_of_this_very_process_is_held_against_nobody() -> None:
 def test_while_nothing_waits_there_is_nothing_to_wake_for() -> None:
     watch = Watch()
     watch.run(STEP_S)
-    assert watch.contact.wake_at_s is not None
+    assert watch.contact.timer.due_s is not None
 
     watch.contact.stop()
 
-    assert watch.contact.wake_at_s is None
+    assert watch.contact.timer.due_s is None
 
 
 # What the client makes of it.

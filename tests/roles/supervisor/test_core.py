@@ -353,7 +353,7 @@ def test_only_the_leader_says_who_lags() -> None:
 def test_the_lead_router_is_asked_for_the_configuration_regularly() -> None:
     watch = Watch()
 
-    assert sent(watch.pass_time(0.5), ConfigRequest, to=ROUTER) == [ConfigRequest(wants_config=False)]
+    assert sent(watch.pass_time(0.5), ConfigRequest, to=ROUTER) == [ConfigRequest(False, sent_s=0.5)]
 
     watch.multicast.lead = None
     assert not sent(watch.pass_time(0.5), ConfigRequest)

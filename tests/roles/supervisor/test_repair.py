@@ -218,6 +218,7 @@ class Tireless(RingHealer):
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
         tried: Mapping[Hashable, int] = NO_ATTEMPTS,
+        awaited: frozenset[ProcessId] = frozenset(),
     ) -> Reconfigure | None:
         failed = self.unrepaired(config)
         standbys = sorted(config.storages - set(config.ring.processes) - avoided)
@@ -242,6 +243,7 @@ class Hopeful(RingHealer):
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
         tried: Mapping[Hashable, int] = NO_ATTEMPTS,
+        awaited: frozenset[ProcessId] = frozenset(),
     ) -> Reconfigure | None:
         standbys = [process for process in config.standbys if process not in avoided]
         for process in sorted(self.unrepaired(config)):
@@ -269,6 +271,7 @@ class Zealous(RingHealer):
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
         tried: Mapping[Hashable, int] = NO_ATTEMPTS,
+        awaited: frozenset[ProcessId] = frozenset(),
     ) -> Reconfigure | None:
         if config.pending and config.standbys:
             process = min(config.pending)

@@ -12,19 +12,22 @@ chunks are then halved, down to a single row.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.base import EncodedChunk, TransferChunk
+from crescando.engine.base import BucketSums, EncodedChunk, StaleBuckets, TransferChunk
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.frame_of_reference import take_encoded
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import distinct_codes
+from crescando.engine.row_hashes import U64
 from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.statement.load_steps import LoadRecords
+from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Column
+from crescando.engine.storage.row_hasher import RowHasher
 from crescando.engine.storage.segment import SegmentSnapshot
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.storage.table import ScanTable
@@ -40,6 +43,9 @@ SKEW_FACTOR = 4
 
 CHUNK_ROWS = 1 << 16
 """The most rows of a segment that one chunk spans, which bounds the time to export and import it."""
+
+GROUP_CHUNKS = 16
+"""The most chunks whose few stale rows are sent as one, which saves the fixed cost of the others."""
 
 
 class _RowSpan(NamedTuple):
@@ -132,8 +138,13 @@ class RowsSnapshot:
         used, indexes = self._recoded(snapshot, column_id, rows)
         return EncodedValues.of(Column(kind, indexes, valid, dictionary.take(used)))
 
+    def _selected(self, index: int) -> tuple[I64 | slice, int]:
+        return self.chunks[index].rows()
+
     def _rows(self, index: int, *, with_positions: bool) -> EncodedRows:
-        snapshot, (rows, n_rows) = self.chunks[index].snapshot, self.chunks[index].rows()
+        snapshot, (rows, n_rows) = self.chunks[index].snapshot, self._selected(index)
+        if not n_rows:
+            return EncodedRows(0, ())
         columns = [self._values(snapshot, column_id, kind, rows) for column_id, kind in self._types]
         positions = snapshot.position[rows] if with_positions or snapshot.stores_positions else None
         return EncodedRows(n_rows, columns, positions)
@@ -151,6 +162,64 @@ class RowsSnapshot:
         return TransferChunk(self._table, self._version, rows.positions, tuple(rows), self._load)
 
 
+class VisibleRowsSnapshot(RowsSnapshot):
+    """A snapshot of visible rows, which can be compared with those of another replica."""
+
+    def __init__(self, table: ScanTable, scope: Scope) -> None:
+        super().__init__(table.schema, table, scope)
+        self._hasher = RowHasher(table)
+        self._carries_positions = carries_positions(table.schema)
+        self._seed = 0
+        self._stale: Mask | None = None
+        self._groups: dict[int, list[_RowSpan]] = {}
+        """The chunks whose stale rows travel together, by the first. The others are then empty."""
+
+    def hashes(self, span: _RowSpan, seed: int) -> U64:
+        """Return the hashes of a chunk's rows."""
+        hashes = self._hasher.hashes(span.snapshot, slice(span.start, span.stop), seed)
+        inside = span.snapshot.live_in_scope(span.scope, span.start, span.stop)
+        return hashes if inside is None else hashes[inside]
+
+    def _buckets(self, span: _RowSpan, seed: int, n_buckets: int) -> I64:
+        buckets = self._hasher.buckets(span.snapshot, slice(span.start, span.stop), seed, n_buckets)
+        inside = span.snapshot.live_in_scope(span.scope, span.start, span.stop)
+        return buckets if inside is None else buckets[inside]
+
+    def bucket_sums(self, seed: int, n_buckets: int) -> Generator[None, None, U64]:
+        """Add up the hashes in each bucket, in steps."""
+        sums = np.zeros(n_buckets, np.uint64)
+        for span in self.chunks:
+            hashes = self.hashes(span, seed)
+            if self._carries_positions:  # The values do not determine them.
+                hashes ^= span.snapshot.position[span.rows()[0]]
+            np.add.at(sums, self._buckets(span, seed, n_buckets), hashes)
+            yield
+        return sums
+
+    def omit(self, seed: int, held: U64) -> Generator[None, None, Mask]:
+        """Return the buckets whose sums differ from `held`, and leave all others out of the chunks."""
+        sums = yield from self.bucket_sums(seed, len(held))
+        stale: Mask = sums != held
+        self._seed, self._stale = seed, stale
+        n_stale, group = int(np.count_nonzero(stale)), list[_RowSpan]()
+        for index, span in enumerate(self.chunks if n_stale else ()):
+            is_full = len(group) >= min(len(stale) // n_stale, GROUP_CHUNKS)
+            if is_full or not group or group[0].snapshot is not span.snapshot:
+                group = self._groups[index] = []
+            group.append(span)
+        return stale
+
+    def _selected(self, index: int) -> tuple[I64 | slice, int]:
+        if self._stale is None:
+            return super()._selected(index)
+        found = [np.zeros(0, np.int64)]
+        for span in self._groups.get(index, ()):
+            rows, _ = span.rows()
+            chosen = self._stale[self._buckets(span, self._seed, len(self._stale))].nonzero()[0]
+            found.append(chosen + span.start if isinstance(rows, slice) else rows[chosen])
+        return np.concatenate(found), sum(map(len, found))
+
+
 class ScanRangeSnapshot:
     """A snapshot of all tables within a scope; implements `engine.base.EncodedImage`.
 
@@ -161,9 +230,11 @@ class ScanRangeSnapshot:
         self._head = (
             [] if records.is_empty else [TransferChunk(0, 0, np.zeros(0, np.uint64), (), records=records)]
         )
-        self._tables = []
+        self._tables: list[RowsSnapshot] = []
+        self._visible: dict[int, VisibleRowsSnapshot] = {}
         for table in tables:
-            self._tables.append(RowsSnapshot(table.schema, table, scope))
+            self._visible[table.schema.id] = VisibleRowsSnapshot(table, scope)
+            self._tables.append(self._visible[table.schema.id])
             for load, staged in table.staged.items():
                 self._tables.append(RowsSnapshot(table.schema, staged, scope, load))
         self._first_chunks = np.cumsum([0, *(len(each.chunks) for each in self._tables)])
@@ -182,6 +253,22 @@ class ScanRangeSnapshot:
         table, index = self._locate(index)
         return self._head[index] if table is None else table.encoded_chunk(index)
 
+    def hashes(self, seed: int) -> Iterator[tuple[int, U64]]:
+        """Yield the table and the row hashes of each chunk of visible rows."""
+        for table, rows in self._visible.items():
+            for span in rows.chunks:
+                yield table, rows.hashes(span, seed)
+
+    def omit(self, held: BucketSums) -> Generator[None, None, StaleBuckets]:
+        """Leave out the rows that the receiver has; see `EncodedImage.omit`."""
+        bitmaps, n_omitted = {}, 0
+        for table, rows in self._visible.items():
+            if table in held.tables:
+                stale = yield from rows.omit(held.seed, np.frombuffer(held.tables[table], "<u8"))
+                bitmaps[table] = np.packbits(stale).tobytes()
+                n_omitted += rows.n_rows * int(np.count_nonzero(~stale)) // len(stale)
+        return StaleBuckets(bitmaps, n_omitted)
+
     def _locate(self, index: int) -> tuple[RowsSnapshot | None, int]:
         if not 0 <= index < self.n_chunks or self._is_closed:
             raise InvariantError(
@@ -198,7 +285,7 @@ class ScanRangeSnapshot:
         for table in self._tables:
             for snapshot in table.snapshots:
                 snapshot.close()
-        self._tables = []
+        self._tables, self._visible = [], {}
         self._is_closed = True
 
     def array_bytes(self) -> dict[int, int]:

@@ -35,6 +35,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     ExportChunks,
     ImportChunks,
     OpenShadow,
+    ReleaseFormerRows,
     SetRanges,
     ShadowState,
     TakeSnapshot,
@@ -105,6 +106,9 @@ class RangeTransfers:
         self._connect_at_s: dict[ProcessId, float] = {}
         """The time of the next connection attempt to each required peer."""
         self._is_behind = False
+        self.has_former_rows = False
+        self.last_abort: DropChange | None = None
+        """Why the last incoming transfer failed, unless one has succeeded since."""
         self.is_repairing = False
         """Whether it has transfers while some rows lack a replica."""
         self._to_submit: list[Ready | DropChange] = []
@@ -135,6 +139,9 @@ class RangeTransfers:
                 self._update_incoming(transfer_id, transfer, config.tables, at, now_s)
             elif transfer_id not in self._completed:
                 self._update_outgoing(transfer_id, transfer, at, now_s)
+        if self.has_former_rows and not _may_refill(config, self.me):
+            self.has_former_rows = False
+            self._put(ReleaseFormerRows(), at)
         for peer in sorted(peers - self._peers()):
             self._connect_at_s.pop(peer, None)
             if peer in self._connected:
@@ -169,10 +176,11 @@ class RangeTransfers:
         incoming.is_ready = transfer.is_ready
         if not incoming.has_begun and not common(incoming.missing, transfer.awaited):
             incoming.begin(now_s)
+            incoming.is_summarizing = self.has_former_rows
             borders = () if self._layout is None else self._layout[2]
             self._put(OpenShadow(transfer_id, incoming.scope, incoming.missing, borders, at, tables), at)
             if incoming.needs_connection and incoming.sender in self._connected:
-                self._to_send.append((incoming.sender, incoming.on_connected()))
+                self._resume(incoming)
 
     def _update_outgoing(self, transfer_id: TransferId, transfer: Transfer, at: int, now_s: float) -> None:
         outgoing = self._outgoing.get(transfer_id)
@@ -196,6 +204,11 @@ class RangeTransfers:
             | self.extra_peers
         )
 
+    @property
+    def unconnected(self) -> set[ProcessId]:
+        """The peers for whose connections some rows are waiting."""
+        return self._peers() - self._connected
+
     def on_connected(self, peer: ProcessId) -> None:
         """Start or resume the transfers from a peer."""
         self._connected.add(peer)
@@ -205,7 +218,12 @@ class RangeTransfers:
             self._dialed.discard(peer)
             self._to_reset.append(peer)
         for each in self._incoming_from(peer):
-            self._to_send.append((peer, each.on_connected()))
+            self._resume(each)
+
+    def _resume(self, incoming: IncomingTransfer) -> None:
+        fetch = incoming.on_connected()
+        if not incoming.is_summarizing:
+            self._to_send.append((incoming.sender, fetch))
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Discard the state of chunks in flight, and reconnect if necessary."""
@@ -344,6 +362,7 @@ class RangeTransfers:
             verdict = each.verdict(now_s, is_full=is_full)
             if verdict is not None:
                 self._to_submit.append(verdict)
+                self.last_abort = verdict if isinstance(verdict, DropChange) else None
             if each.retry_at_s is not None and now_s >= each.retry_at_s and not each.has_verdict:
                 self._to_send.append((each.sender, each.fetch()))
 
@@ -394,3 +413,9 @@ class RangeTransfers:
 
 def _lacks_replicas(config: StoreConfig) -> bool:
     return any(len(each.owners) < each.replication for each in config.replica_sets())
+
+
+def _may_refill(config: StoreConfig, me: ProcessId) -> bool:
+    """Return whether a process without rows may soon replace a failed one, or its own predecessor."""
+    has_predecessor = any(each.node == me.node and each != me for each in config.storages)
+    return not config.owned_arcs(me) and bool(config.failed or has_predecessor)

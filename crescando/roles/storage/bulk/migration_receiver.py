@@ -69,6 +69,8 @@ class IncomingTransfer:
         self.scope = scope
         self.missing = missing
         self.has_begun = False
+        self.is_summarizing = False
+        """Whether the first fetch must wait for the sums of the former rows."""
         self.has_verdict = self.is_ready = False
         self.retry_at_s: float | None = None
         self._limits = limits
@@ -122,7 +124,8 @@ class IncomingTransfer:
         """Return a request that acknowledges the received chunks and grants credit for more."""
         self.retry_at_s = None
         credit = max(0, self._limits.copy_window_bytes - self._pending_bytes)
-        return FetchParts(self.transfer_id, self._next, credit, len(self._fragments))
+        held = self._state.sums if self._state is not None and self._head is None else None
+        return FetchParts(self.transfer_id, self._next, credit, len(self._fragments), held)
 
     def on_unknown(self, now_s: float) -> None:
         """Schedule a retry, because the sender has not reached the transfer's log position."""
@@ -188,8 +191,11 @@ class IncomingTransfer:
         return ImportChunks(self.transfer_id, chunks, self._is_last_imported, late)
 
     def on_state(self, state: ShadowState) -> bool:
-        """Record the shadow engine's progress, and return whether to grant more credit."""
+        """Record the shadow engine's progress, and return whether to send a fetch."""
         self._state = state
+        if self.is_summarizing and state.sums is not None:
+            self.is_summarizing = False
+            return True
         freed = state.n_imported - self._n_imported
         self._n_imported = state.n_imported
         for _ in range(freed):
@@ -206,8 +212,11 @@ class IncomingTransfer:
         reason = self._abort_reason(now_s, is_full)
         if reason:
             self.has_verdict = True
+            is_unreachable = self._deadline_s is not None and now_s >= self._deadline_s
             return DropChange(
-                self.transfer_id.change, f"{self.receiver} aborted the transfer from {self.sender}: {reason}"
+                self.transfer_id.change,
+                f"{self.receiver} aborted the transfer from {self.sender}: {reason}",
+                self.sender if is_unreachable else None,
             )
         return None
 
@@ -277,6 +286,8 @@ class IncomingTransfer:
             return "catching up", ""
         if self._disconnected_s is not None:
             return "connecting", f"no connection to {self.sender}"
+        if self.is_summarizing:
+            return "connecting", f"{self.receiver} is hashing the rows that it has kept"
         if self._head is None:
             return "connecting", f"{self.sender} has not reached this log position"
         return "copying", ""

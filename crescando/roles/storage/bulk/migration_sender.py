@@ -3,7 +3,8 @@
 Invariants:
 
 - Chunks are numbered in this order: write outcomes, load chunks that belong in the snapshot but arrived after
-  it was taken, then the snapshot's own chunks. A number always denotes the same content.
+  it was taken, `StaleBuckets` if the receiver has former rows, and the snapshot's own chunks. A number
+  always denotes the same content.
 - The bytes in flight exceed the receiver's credit by at most one chunk, and stay within the `SendWindow`.
 - Nothing is sent twice on one connection.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 
+from crescando.engine.base import BucketSums
 from crescando.protocol.codec import encode
 from crescando.protocol.migration import (
     CopyProgress,
@@ -54,6 +56,7 @@ class OutgoingTransfer:
         self._snapshot: SnapshotTaken | None = None
         self._preamble: Sequence[RetainedOutcomes | PendingChunk] = ()
         """The write outcomes and late load chunks, which precede the snapshot's chunks."""
+        self._held: BucketSums | None = None
         self.late: Sequence[PendingChunk] = ()
         self._next: int | None = None
         """The number of the next chunk to queue; None until the first fetch on this connection."""
@@ -93,6 +96,7 @@ class OutgoingTransfer:
 
     def on_fetch(self, fetch: FetchParts, now_s: float) -> None:
         """Process an acknowledgement with new credit; raises `ValueError` if it covers unsent chunks."""
+        self._held = self._held or fetch.held
         if self._next is None:
             self._next = fetch.next
         elif fetch.next > self._next:
@@ -107,8 +111,7 @@ class OutgoingTransfer:
             return
         if not self._is_head_sent:
             self._is_head_sent = True
-            n_chunks = len(self._preamble) + snapshot.n_chunks
-            yield TransferHeader(self.transfer_id, n_chunks, snapshot.n_rows, snapshot.n_bytes)
+            yield TransferHeader(self.transfer_id, self._n_chunks, snapshot.n_rows, snapshot.n_bytes)
         while self._next < len(self._preamble):
             content = self._preamble[self._next]
             if isinstance(content, PendingChunk):
@@ -142,21 +145,26 @@ class OutgoingTransfer:
         return self._window.in_flight_bytes < self._credit
 
     @property
+    def _n_chunks(self) -> int:
+        assert self._snapshot is not None
+        return len(self._preamble) + (self._held is not None) + self._snapshot.n_chunks
+
+    @property
     def wants_export(self) -> bool:
         """Whether the scan thread should export more chunks of the snapshot."""
         snapshot = self._snapshot
         if snapshot is None or self._next is None or self._is_exporting:
             return False
-        return (
-            0 <= self._next - len(self._preamble) < snapshot.n_chunks and self._has_credit and not self._queue
-        )
+        return len(self._preamble) <= self._next < self._n_chunks and self._has_credit and not self._queue
 
     def take_export(self) -> ExportChunks:
         """Return a request for as many chunks as the credit and the window allow, and at least one."""
         assert self._next is not None
         self._is_exporting = True
         room_bytes = min(self._credit - self._window.in_flight_bytes, self._window.room_bytes)
-        return ExportChunks(self.transfer_id, self._next - len(self._preamble), max(room_bytes, 1))
+        return ExportChunks(
+            self.transfer_id, self._next - len(self._preamble), max(room_bytes, 1), self._held
+        )
 
     def on_exported(self, exported: ExportedChunks) -> None:
         """Queue exported chunks, unless a reconnection has changed the next chunk number."""
@@ -201,7 +209,7 @@ class OutgoingTransfer:
             return "connecting", "earlier operations have not been executed yet"
         if self._next is None:
             return "connecting", f"{self.receiver} has not requested data on this connection"
-        has_more = self._queue or self._next < len(self._preamble) + self._snapshot.n_chunks
+        has_more = self._queue or self._next < self._n_chunks
         if has_more and not self._has_credit:
             return "sending", f"{self.receiver} is applying backpressure"
         return "sending", ""

@@ -4,6 +4,8 @@ A *shadow engine* collects the rows of one incoming transfer. From the log posit
 change to the main engine is also appended to its *replay log*. Once all chunks are imported, part of that log
 is replayed in each cycle of `maintenance`. When the log is empty, the main engine adopts the rows.
 
+After a restart, a shadow engine begins with the node's `FormerRows`. The first chunk is then `StaleBuckets`.
+
 Invariants:
 
 - Each write is applied to each row exactly once: by the sender before its snapshot, by replay, or by the main
@@ -21,12 +23,15 @@ from functools import partial
 from typing import TypeGuard, TypeVar, cast
 
 from crescando.engine.base import (
+    BucketSums,
     CapabilityError,
     EncodedChunk,
     EncodedImage,
     Engine,
+    FormerRows,
     Image,
     Results,
+    StaleBuckets,
     TidyingEngine,
     TransferChunk,
     is_segment_engine,
@@ -44,7 +49,7 @@ from crescando.types import Scope
 
 T = TypeVar("T")
 
-Chunk = TransferChunk | EncodedChunk
+Chunk = TransferChunk | EncodedChunk | StaleBuckets
 
 _READ = Kind.READ
 
@@ -123,7 +128,12 @@ class EndTransfer:
     transfer_id: TransferId
 
 
-Barrier = TableChange | SetRanges | OpenShadow | TakeSnapshot | EndTransfer
+@dataclass(frozen=True, slots=True)
+class ReleaseFormerRows:
+    """Free the rows from before a restart, since no transfer is going to use them."""
+
+
+Barrier = TableChange | SetRanges | OpenShadow | TakeSnapshot | EndTransfer | ReleaseFormerRows
 """A change to the engine that runs between two operations, at its log position."""
 
 
@@ -134,6 +144,7 @@ class ExportChunks:
     transfer_id: TransferId
     first: int
     bytes_max: int
+    held: BucketSums | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,6 +200,8 @@ class ShadowState:
     n_logged: int
     is_held: bool
     refusal: str = ""
+    sums: BucketSums | None = None
+    """Those of its former rows, once they are known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,6 +255,10 @@ class _Shadow:
     n_imported: int = 0
     n_rows: int = 0
     refusal: str = ""
+    former: FormerRows | None = None
+    sums: BucketSums | None = None
+    comparing: Iterator[None] | None = None
+    """The steps that summarize the former rows, or delete the stale ones."""
     preparation: Iterator[None] | None = None
     """The steps between the last import and the replay."""
     n_owed: int | None = None
@@ -250,7 +267,7 @@ class _Shadow:
     @property
     def is_idle(self) -> bool:
         """Whether it has no work, because it is waiting for chunks or has no engine."""
-        return self.engine is None or not (self.chunks or self.has_all_chunks)
+        return self.engine is None or not (self.chunks or self.has_all_chunks or self.comparing)
 
     def record(self, entry: _ReplayEntry) -> None:
         """Append to the replay log, unless there is no shadow engine."""
@@ -310,6 +327,10 @@ class TransferWorker:
         self.feeds = feeds or Feeds(StorageLimits())
         self._histories: dict[TransferId, list[TransferChunk]] = {}
         """The feed events and leases that follow each outgoing snapshot's rows."""
+        self.former: FormerRows | None = None
+        self._omitting: dict[TransferId, Iterator[None]] = {}
+        self._stale: dict[TransferId, StaleBuckets] = {}
+        """The comparisons of outgoing snapshots with their receivers' rows, and their results."""
         self._shadows: dict[TransferId, _Shadow] = {}
         self._snapshots: dict[TransferId, Image] = {}
         self._held: Scope = ()
@@ -349,7 +370,7 @@ class TransferWorker:
                 shadow = self._shadows[step.transfer_id] = _Shadow(step.scope, step.missing, None, tables)
                 self.feeds.expect(step.missing, step.at)
                 try:
-                    shadow.engine = engine.shadow(cut(step.missing, step.borders)) if step.missing else None
+                    self._open(shadow, step, engine)
                 except CapabilityError as refusal:
                     shadow.refusal = str(refusal)
             case TakeSnapshot():
@@ -363,11 +384,30 @@ class TransferWorker:
                     SnapshotTaken(step.transfer_id, step.at, n_chunks, snapshot.n_rows, snapshot.n_bytes)
                 )
             case EndTransfer():
-                self._shadows.pop(step.transfer_id, None)
+                dropped = self._shadows.pop(step.transfer_id, None)
+                if dropped is not None and dropped.engine is not None and self.former is not None:
+                    self.former.take_back(dropped.engine)
+                self._omitting.pop(step.transfer_id, None)
+                self._stale.pop(step.transfer_id, None)
                 self._histories.pop(step.transfer_id, None)
                 ended = self._snapshots.pop(step.transfer_id, None)
                 if ended is not None:
                     ended.close()
+            case ReleaseFormerRows():
+                self.former = None
+
+    def _open(self, shadow: _Shadow, step: OpenShadow, engine: Engine) -> None:
+        def summarize(former: FormerRows) -> Iterator[None]:
+            shadow.sums = yield from former.summarize(shadow.engine, step.at)
+            assert shadow.engine is not None
+            yield from self._prepare(shadow.engine, deque(), shadow.log)  # While the sender compares.
+
+        ranges = cut(step.missing, step.borders)
+        if ranges and self.former is not None:
+            shadow.former, shadow.engine = self.former, self.former.shadow(engine, ranges)
+            shadow.comparing = summarize(self.former)
+        elif ranges:
+            shadow.engine = engine.shadow(ranges)
 
     def record(self, entries: Sequence[Entry], n_bytes: int) -> None:
         """Append the writes that the main engine has just executed to every replay log."""
@@ -388,6 +428,8 @@ class TransferWorker:
             raise InvariantError(
                 f"this process now owns key ranges {missing}, which were never transferred to it"
             )
+        if self.former is not None and self._held and not held:
+            self.former.take_back(engine)
         self._held = held
         ranges = cut(held, step.borders)
         if _can_tidy(engine):
@@ -450,20 +492,29 @@ class TransferWorker:
         )
 
     def _export(self, request: ExportChunks, engine: Engine, budget: TimeBudget) -> tuple[Chunk, ...]:
-        snapshot = self._snapshots.get(request.transfer_id)
-        chunks: list[Chunk] = []
-        if snapshot is not None:
-            read = cast(EncodedImage, snapshot).encoded_chunk if is_segment_engine(engine) else snapshot.chunk
-            n_bytes, history = 0, self._histories[request.transfer_id]
-            while (at := request.first + len(chunks)) < snapshot.n_chunks + len(
-                history
-            ) and n_bytes < request.bytes_max:
-                if not budget.allows(is_first=not chunks):
-                    break
-                is_rows = at < snapshot.n_chunks
-                chunks.append(budget.spend(partial(read, at)) if is_rows else history[at - snapshot.n_chunks])
-                n_bytes += chunks[-1].n_bytes
+        transfer_id, at = request.transfer_id, request.first
+        snapshot = self._snapshots.get(transfer_id)
+        if snapshot is None:
+            return ()
+        if request.held is not None:
+            if at == 0:
+                steps = self._omitting.setdefault(transfer_id, self._omit(transfer_id, request.held, engine))
+                return (self._stale[transfer_id],) if budget.run(steps) else ()
+            at -= 1
+        read = cast(EncodedImage, snapshot).encoded_chunk if is_segment_engine(engine) else snapshot.chunk
+        chunks, n_bytes, history = list[Chunk](), 0, self._histories[transfer_id]
+        while at < snapshot.n_chunks + len(history) and n_bytes < request.bytes_max:
+            if not budget.allows(is_first=not chunks):
+                break
+            is_rows = at < snapshot.n_chunks
+            chunks.append(budget.spend(partial(read, at)) if is_rows else history[at - snapshot.n_chunks])
+            n_bytes, at = n_bytes + chunks[-1].n_bytes, at + 1
         return tuple(chunks)
+
+    def _omit(self, transfer_id: TransferId, held: BucketSums, engine: Engine) -> Iterator[None]:
+        self._stale[transfer_id] = StaleBuckets({})
+        if is_segment_engine(engine):
+            self._stale[transfer_id] = yield from cast(EncodedImage, self._snapshots[transfer_id]).omit(held)
 
     def _advance_shadow(
         self, shadow: _Shadow, engine: Engine, budget: TimeBudget, operations_max: int
@@ -472,13 +523,17 @@ class TransferWorker:
         target = shadow.engine
         assert target is not None
         is_first = True
-        while shadow.chunks and budget.allows(is_first=is_first):
+        if shadow.comparing is not None:
+            if budget.run(shadow.comparing):
+                shadow.comparing = None
+            return ()
+        while shadow.chunks and shadow.comparing is None and budget.allows(is_first=is_first):
             chunk = shadow.chunks.popleft()
             budget.spend(partial(self._import, chunk, shadow, engine))
             shadow.n_imported += 1
             shadow.n_rows += chunk.n_rows
             is_first = False
-        if shadow.chunks or not shadow.has_all_chunks:
+        if shadow.chunks or shadow.comparing or not shadow.has_all_chunks:
             return ()
         if shadow.n_owed is None:
             shadow.preparation = shadow.preparation or self._prepare(target, shadow.late, shadow.log)
@@ -504,11 +559,17 @@ class TransferWorker:
     def _import(self, chunk: Chunk, shadow: _Shadow, engine: Engine) -> None:
         target = shadow.engine
         assert target is not None
-        if isinstance(chunk, TransferChunk):
+        if isinstance(chunk, StaleBuckets):
+            assert shadow.former is not None
+            assert shadow.sums is not None
+            shadow.comparing = shadow.former.delete(target, shadow.sums, chunk)
+        elif isinstance(chunk, TransferChunk):
             if chunk.history:
                 self.feeds.import_chunk(chunk, engine)
             else:
                 target.import_chunk(chunk)
+        elif not chunk.n_rows:
+            return  # The former rows include all that this chunk would have had.
         elif is_segment_engine(target):
             target.import_chunk(chunk)
         else:
@@ -534,6 +595,7 @@ class TransferWorker:
             len(shadow.log),
             is_held,
             shadow.refusal,
+            shadow.sums,
         )
 
 

@@ -1,0 +1,67 @@
+"""A storage process's part in a comparison of replicas (`routing.comparison`)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import cast
+
+from crescando.engine.base import CapabilityError, EncodedImage, Engine, Image, is_segment_engine
+from crescando.engine.row_hashes import U64, hash_columns
+from crescando.roles.storage.bulk.migration_worker import TimeBudget
+from crescando.routing.control import RangeDigest, ReportDigests
+from crescando.routing.store import StoreConfig
+from crescando.types import KeyRange, ProcessId
+
+
+class DigestJob:
+    """Hashes all rows as of one log position, which is also the seed.
+
+    The scan thread calls `begin` at that position, and `advance` in cycles of maintenance, until there is a
+    `report`. A job that `is_superseded` ends early, and the Config ignores its report.
+    """
+
+    def __init__(self, me: ProcessId, config: StoreConfig, position: int) -> None:
+        self.report: ReportDigests | None = None
+        self.is_superseded = False
+        self._number, self._seed = config.membership.comparison.number, position
+        self._ranges = config.owned_arcs(me)
+        self._foreign = tuple(each.id for each in config.tables if not config.stores(me, each.id))
+        self._steps: Iterator[None] | None = None
+
+    @property
+    def has_begun(self) -> bool:
+        return self._steps is not None
+
+    def begin(self, engine: Engine) -> None:
+        """Take the snapshots. An engine that cannot takes no part."""
+        images = {}
+        with suppress(CapabilityError):
+            images = {each: engine.image((each,)) for each in self._ranges}
+        self._steps = self._hash(images, is_encoded=is_segment_engine(engine))
+
+    def advance(self, budget: TimeBudget) -> None:
+        if self._steps is not None:
+            budget.run(self._steps)
+
+    def _hash(self, images: dict[KeyRange, Image], *, is_encoded: bool) -> Iterator[None]:
+        digests = []
+        for key_range, image in images.items():
+            counts, totals = Counter[int](), Counter[int]()
+            chunks = cast(EncodedImage, image).hashes(self._seed) if is_encoded else self._decoded(image)
+            for table, hashes in chunks:
+                if self.is_superseded:
+                    break
+                counts[table] += len(hashes)
+                totals[table] += int(hashes.sum())
+                yield
+            image.close()
+            tables = sorted(counts.keys() - set(self._foreign))
+            digests += [RangeDigest(x, key_range, counts[x], totals[x] % (1 << 64)) for x in tables]
+        self.report = ReportDigests(self._number, tuple(images), self._foreign, tuple(digests))
+
+    def _decoded(self, image: Image) -> Iterator[tuple[int, U64]]:
+        for chunk in map(image.chunk, range(image.n_chunks)):
+            if chunk.n_rows and not chunk.load:
+                yield chunk.table, hash_columns(chunk.columns, self._seed)
