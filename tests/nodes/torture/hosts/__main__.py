@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from tests.nodes.hosts import why_not
+from tests.nodes.torture.hosts.bad_hosts import BAD_HOSTS
 from tests.nodes.torture.hosts.faults import FAULTS
 from tests.nodes.torture.hosts.run import run, shuffled
 
@@ -17,7 +18,13 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.nodes.torture.hosts", description=__doc__)
     parser.add_argument("--minutes", type=float, default=30, help="begin no fault after this time")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--only", nargs="+", choices=FAULTS, default=FAULTS, help="inject only these faults")
+    parser.add_argument(
+        "--only",
+        nargs="+",
+        choices=FAULTS + BAD_HOSTS,
+        default=FAULTS + BAD_HOSTS,
+        help="inject only these faults",
+    )
     parser.add_argument("--keep", type=Path, help="a new folder in which logs, histories and data remain")
     args = parser.parse_args()
     if reason := why_not():

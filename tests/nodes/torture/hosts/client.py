@@ -1,10 +1,11 @@
 """An application on its own host. It keeps its sessions through every fault, and logs each operation.
 
-``python -m tests.nodes.torture.hosts.client create|work|dump URL NAME SEED``; ``work`` ends with its input.
+``python -m tests.nodes.torture.hosts.client ACTION URL NAME SEED``; ``work`` ends with its input.
 All hosts share one monotonic clock.
 """
 
 import json
+import os
 import pickle
 import random
 import sys
@@ -14,6 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import count
 from pathlib import Path
+
+import numpy as np
 
 import crescando
 from crescando import col
@@ -26,6 +29,7 @@ from tests.nodes.torture.judging import Replica, Stored
 HISTORY, FINAL = "history.jsonl", "final.pickle"
 KEYS = 16
 SESSIONS = 3
+BALLAST_ROWS = 100_000
 PAUSE_S = 0.25
 """The mean pause of a session between operations."""
 
@@ -37,6 +41,11 @@ def create_tables(store):
     store.create_table("registers", like=rows, primary_key="id").insert(rows).result()
     store.create_table(bulk.SCHEMA.name, like={"k": [0], "n": [0]}, primary_key="k")
     bank.open_bank(store, "hash")
+    ballast = {
+        "id": np.arange(BALLAST_ROWS),
+        "value": np.random.default_rng(0).integers(1 << 40, size=BALLAST_ROWS),
+    }
+    store.create_table("ballast", like=ballast, primary_key="id").insert(ballast).result()
 
 
 class Worker:
@@ -140,6 +149,36 @@ def work(store, name, seed):
         list(sessions)
 
 
+def saturate(store, duration_s):
+    """Keep 512 writes and scans in flight."""
+    end_s = time.monotonic() + duration_s
+    statements = (
+        "UPDATE ballast SET value = value + 1 WHERE id = ?",
+        "SELECT count(*), max(id) FROM ballast WHERE value % 100003 = ?",
+        "SELECT id % 97, sum(value) FROM ballast WHERE id <> ? GROUP BY 1",
+    )
+
+    def run_session(number):
+        rng, n_done = random.Random(number), 0
+        with store.session(f"load{number}") as session:
+            while time.monotonic() < end_s:
+                chosen = rng.choices(statements, (2, 1, 1), k=64)
+                for handle in [session.sql_nowait(x, (rng.randrange(BALLAST_ROWS),)) for x in chosen]:
+                    handle.result()
+                n_done += len(chosen)
+        return n_done
+
+    with ThreadPoolExecutor(8) as pool:
+        n_done = sum(pool.map(run_session, range(8)))
+    print(f"{n_done:,} statements at a load average of {os.getloadavg()[0]:.1f}")
+
+
+def await_move(store):
+    while not store.cluster.config().changes:
+        time.sleep(0.05)
+    print("a repair is in progress")
+
+
 def main():
     action, url, name, seed = sys.argv[1:]
     with crescando.connect(url, tls=f"client-{name}.pem", connect_s=60) as store:
@@ -147,6 +186,10 @@ def main():
             create_tables(store)
         elif action == "work":
             work(store, name, seed)
+        elif action == "saturate":
+            saturate(store, float(seed))
+        elif action == "await_move":
+            await_move(store)
         else:
             Path(FINAL).write_bytes(pickle.dumps(final_state(store)))
 

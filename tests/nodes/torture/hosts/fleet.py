@@ -20,6 +20,7 @@ from tests.nodes.hosts import SUBNET, Network
 from tests.nodes.torture.hosts import client
 
 ROOT = Path(__file__).parents[4]
+STARTUP = Path(__file__).with_name("startup")
 NUMBERS = {f"db{i}": i for i in range(1, 251)} | {"desk": 251, "app1": 252, "app2": 253}
 LIMIT_S = 120
 """How long the cluster may take to become healthy, or to serve every session."""
@@ -43,7 +44,7 @@ class Machine:
         return self.name
 
     def _spawn(self, words, output):
-        path = os.pathsep.join(filter(None, (str(ROOT), os.environ.get("PYTHONPATH"))))
+        path = os.pathsep.join(filter(None, (str(ROOT), str(STARTUP), os.environ.get("PYTHONPATH"))))
         return subprocess.Popen(
             self.link.command(sys.executable, "-m", *map(str, words)),
             cwd=self.folder,
@@ -55,8 +56,8 @@ class Machine:
             start_new_session=True,
         )
 
-    def run(self, *words):
-        """Run a module to its successful end, and return its standard output."""
+    def run(self, *words, statuses=(0,)):
+        """Run a module until it exits with one of the `statuses`, and return its standard output."""
         with self._spawn(words, subprocess.PIPE) as process:
             try:
                 output, errors = process.communicate(timeout=2 * LIMIT_S)
@@ -65,7 +66,7 @@ class Machine:
         command = " ".join(map(str, words))
         with (self.folder / "log").open("a") as log:
             log.write(f"$ {command}\n{errors}")
-        if process.returncode:
+        if process.returncode not in statuses:
             raise TortureError(f"{self}: '{command}' exited with {process.returncode}:\n{output}{errors}")
         return output
 
@@ -134,18 +135,22 @@ class Fleet:
     def found(self, seed):
         hosts = [self.new_host() for _ in range(3)]
         self.operate("hosts", "init", *hosts)
+        for path in self.desk.folder.rglob("cluster.toml"):  # Probations grow, and would outlast the run.
+            path.write_text(path.read_text() + "\n[healing]\nprobation_s = 3\n")
         for host in hosts:
             self.deploy(host)
         self.await_health()
         self.operate("certs", "issue", *(f"client/{app}" for app in self.apps))
+        shutil.copy(self.desk.folder / "certs" / "client-admin.pem", self.desk.folder)
         for app in self.apps:
             shutil.copy(self.desk.folder / "certs" / f"client-{app}.pem", app.folder)
-        self.apps[0].run(client.__name__, "create", self._url(), self.apps[0], seed)
+        self.apps[0].run(client.__name__, "create", self.url, self.apps[0], seed)
         for app in self.apps:
-            app.start(client.__name__, "work", self._url(), app, seed)
+            app.start(client.__name__, "work", self.url, app, seed)
         self.await_service()
 
-    def _url(self):
+    @property
+    def url(self):
         return "crescando://" + ",".join(f"{host}:7401" for host in self.hosts)
 
     def await_health(self):
@@ -192,5 +197,5 @@ class Fleet:
 
     def final_state(self):
         app = self.apps[0]
-        app.run(client.__name__, "dump", self._url(), app, 0)
+        app.run(client.__name__, "dump", self.url, app, 0)
         return pickle.loads((app.folder / client.FINAL).read_bytes())

@@ -6,7 +6,7 @@ from collections import Counter
 from contextlib import ExitStack
 from subprocess import TimeoutExpired
 
-from tests.nodes.torture.hosts.faults import Fault
+from tests.nodes.torture.hosts.bad_hosts import BadHost
 from tests.nodes.torture.hosts.fleet import Fleet, TortureError
 from tests.nodes.torture.hosts.verdict import violations
 
@@ -46,6 +46,7 @@ def run(folder, seed, kinds):
             found.append(str(error))
         try:
             fleet.stop_clients()
+            fleet.operate("verify")
             final = fleet.final_state()
         except (TortureError, TimeoutExpired) as error:
             found.append(str(error))
@@ -63,7 +64,7 @@ def run(folder, seed, kinds):
 def _episode(fleet, kind, rng, log):
     """Return the time from the end of the fault until the cluster is healthy."""
     n_before = len(fleet.events)
-    getattr(Fault(fleet, rng, log), kind)()
+    getattr(BadHost(fleet, rng, log), kind)()
     ended_s = time.monotonic()
     fleet.await_health()
     healthy_s = time.monotonic() - ended_s
