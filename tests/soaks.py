@@ -26,6 +26,11 @@ SOAKS = {
         PYTEST + " tests/interrupts && {python} -m tests.interrupts.signals --count {seeds}",
         5_000,
     ),
+    "hosts": Soak(
+        "Simulate slow hosts and damaged files",
+        "{python} -m tests.nodes.simulation.bad_hosts 0 {seeds}",
+        2_000,
+    ),
     "outages": Soak(
         "Simulate outages, slow links, clock steps and outdated cluster files",
         SIMULATE + " outages && {python} -m tests.nodes.simulation.rosters 0 {seeds}",

@@ -1,0 +1,48 @@
+"""What counts as evidence that a process is slow."""
+
+import pytest
+
+from crescando.process import Usage
+from crescando.roles.supervisor.detector import SuperTiming
+from crescando.roles.supervisor.pace import Pace
+from crescando.types import ProcessId
+
+S1, S2, S3 = PEERS = [ProcessId("storage", f"s{i}") for i in (1, 2, 3)]
+
+
+def found_slow_s(delay_s, *, peers_too=False, cpu_share=0.0, is_bulk=False):
+    """Return when s3 is found slow, if ever. From time 1 on, `delay_s` returns the delay of each ping."""
+    pace, replies = Pace(SuperTiming()), []
+    for sent_s in (tick / 10 for tick in range(80)):
+        for peer in PEERS:
+            is_delayed = sent_s >= 1 and (peers_too or peer == S3)
+            replies.append((sent_s + 0.001 + (delay_s(sent_s) if is_delayed else 0), sent_s, peer))
+    for now_s, sent_s, peer in sorted(each for each in replies if each[0] < 8):
+        if is_bulk:
+            pace.on_bulk(now_s)
+        pace.on_reply(peer, sent_s, Usage(now_s * cpu_share * (peer == S3)), now_s)
+        pace.retain(PEERS, now_s)
+        if pace.slowness(S3, now_s):
+            return now_s - 1
+    return None
+
+
+def stutter(sent_s):
+    return -sent_s % 0.28
+
+
+@pytest.mark.parametrize(
+    "delay_s",
+    [stutter, lambda _: 0.3, lambda sent_s: 0.5 if sent_s < 1.05 else 100],
+    ids=["stutter", "queue", "congestion"],
+)
+def test_slow_process_is_found(delay_s):
+    assert found_slow_s(delay_s) < 2.5
+    assert found_slow_s(delay_s, peers_too=True) is None
+
+
+def test_explained_delays_are_no_evidence():
+    assert found_slow_s(stutter, cpu_share=0.5) is None
+    assert found_slow_s(stutter, is_bulk=True) is None
+    assert found_slow_s(lambda _: 0.09) is None
+    assert found_slow_s(lambda sent_s: max(3.5 - sent_s, 0)) is None
