@@ -87,9 +87,7 @@ def test_messages_state_the_extent(look):
     assert "DATA LOST: every replica of 25.0% of the ring" in str(look(s1="rejoined", s2="rejoined"))
     assert "50.0% of the ring has as few as 1 of 2 replicas" in str(look(s1="silent"))
     assert "9.0 of 10.0 MiB" in str(look(s2="full"))
-    assert "crescando hosts replace 127.0.0.1" in str(
-        look(after(CONFIG, SUPER, Suspect(RING[0])), s1="silent")
-    )
+    assert "crescando replace s1" in str(look(after(CONFIG, SUPER, Suspect(RING[0])), s1="silent"))
 
 
 def test_rows_on_disk_are_not_reported_as_lost(look):
