@@ -113,6 +113,9 @@ class Recovery:
         skipped: dict[str, DiskError] = {}
         if skips_damaged:
             found = list(_read_intact(folders, skipped))
+            for replica in [each for each in found if _strands_others(each, found)]:
+                found.remove(replica)
+                skipped[replica.name] = damaged(replica.source, replica.damaged_segment, "records are lost")
         else:
             found = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
         found.sort(key=lambda each: (-each.position, each.name))  # The same order on every node.
@@ -271,6 +274,14 @@ def _read_intact(
                 yield replica
         except DiskError as error:
             skipped[folder.rpartition("/")[2]] = error
+
+
+def _strands_others(replica: StoredReplica, found: Sequence[StoredReplica]) -> bool:
+    """Return whether a log has lost entries before its checkpoint that all replicas of some range need."""
+    if not replica.damaged_segment:
+        return False
+    continued = merged(x for each in found if each.position >= replica.horizon for x in each.scope)
+    return bool(subtract(merged(x for each in found for x in each.scope), continued))
 
 
 def _final_state(replicas: Sequence[StoredReplica]) -> stored.State:

@@ -31,6 +31,8 @@ class StoredReplica:
         The commits and seals in the log, with their positions.
     damage : DamagedLogError or None
         Why the log cannot be read from the checkpoint to its end.
+    damaged_segment : str
+        The path of the cut or corrupt segment that keeps the horizon from being lower, if any.
     torn_segment : str
         The path of the segment that ends in an invalid record, if any.
     """
@@ -43,6 +45,7 @@ class StoredReplica:
         self.commits: dict[stored.LoadEvent, int] = {}
         self.damage: DamagedLogError | None = None
         self.has_log = False
+        self.damaged_segment = ""
         self.torn_segment = ""
         self._first = self._last = manifest.number  # The segments with the entries above `horizon`.
 
@@ -141,6 +144,7 @@ class StoredReplica:
         while self._first > lowest and self._first - 1 in present:
             segment = Segment(self.source, self.folder, self._first - 1)
             if segment.is_corrupt or not (segment.is_closed or segment.number == self._last):
+                self.damaged_segment = segment.path
                 return
             self._first = segment.number
             for record in segment:

@@ -26,7 +26,8 @@ from tests.scale import scaled
 pytestmark = pytest.mark.simulation
 
 
-@pytest.mark.parametrize("seed", range(scaled(8, 100)))
+# Seed 1333 cuts the log before a checkpoint that is ahead of all other logs.
+@pytest.mark.parametrize("seed", [*range(scaled(8, 100)), 1333])
 def test_seed(seed):
     assert run_roster_seed(seed, BadHosts).violations == []
 
