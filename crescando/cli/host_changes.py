@@ -28,7 +28,6 @@ from crescando.nodes.launch.additions import listing, next_number, rewrite
 from crescando.nodes.launch.host_folders import HOSTS_ROOT, founding_source, nodes_of, revoke, write_folder
 from crescando.nodes.launch.host_names import check_reachable, checked_host
 from crescando.nodes.monitor.readiness import ROUTERS_MIN
-from crescando.transport.credentials import DENIED_FILE
 from crescando.types import FULL_RING
 
 
@@ -176,9 +175,9 @@ def _survey(path: Path, *, needs_roster: bool) -> tuple[ClusterFile, Survey]:
     lists = [x.described.vitals.denied for x in found.results.values() if isinstance(x, NodeReply)]
     if lists and (forgotten := frozenset.intersection(*lists) - credentials.denied):
         _note(
-            f"warning: the nodes deny {len(forgotten)} certificates that {file.certificates / DENIED_FILE} "
+            f"warning: the nodes deny {len(forgotten)} certificates that the list in {file.certificates} "
             "lacks, so new folders would accept them again; if this directory is an old copy, take that "
-            "file from a host, and repeat the command"
+            "deny-list from a host, and repeat the command"
         )
     if found.roster is None:
         if needs_roster:

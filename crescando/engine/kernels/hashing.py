@@ -10,9 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.base import kernel
-
-U64, Mask = NDArray[np.uint64], NDArray[np.bool_]
+from crescando.engine.kernels.base import U64, Mask, kernel
 
 FACTOR, SHIFT = np.uint64(0x9E37_79B9_7F4A_7C15), np.uint64(29)
 

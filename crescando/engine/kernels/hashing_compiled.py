@@ -8,7 +8,8 @@ import numpy as np
 from numba import types
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.hashing import FACTOR, SHIFT, U64, Mask
+from crescando.engine.kernels.base import U64, Mask
+from crescando.engine.kernels.hashing import FACTOR, SHIFT
 from crescando.engine.kernels.jit import compiled, inlined, readable
 
 _STATE = types.uint64[::1]

@@ -21,11 +21,11 @@ from crescando.engine.base import Engine, FormerRows
 from crescando.errors import SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.roles.storage.persistence import Journal
-from crescando.routing.batch import Message, MessageKind
+from crescando.routing.batch import Message
 from crescando.routing.control import Depart, encode_message
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster
 from crescando.spec import ClusterSpec
-from crescando.types import ProcessId
+from crescando.types import MessageKind, ProcessId
 
 
 class Genesis(msgspec.Struct, frozen=True, array_like=True):

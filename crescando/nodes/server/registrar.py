@@ -12,7 +12,6 @@ from crescando.durability.catalog import state_of
 from crescando.nodes.neighbours import Neighbours
 from crescando.process import Output
 from crescando.protocol.discovery import NO_LEADER, Enrol, Layout, RemoveNode
-from crescando.routing.batch import MessageKind
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.router import Router
 from crescando.routing.ecast.snapshot import RouterSnapshot
@@ -21,7 +20,7 @@ from crescando.routing.probation import Probations
 from crescando.routing.roster import Roster
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
-from crescando.types import FULL_RING, ProcessId
+from crescando.types import FULL_RING, MessageKind, ProcessId
 
 
 class Registrar(Router[StoreConfig]):
