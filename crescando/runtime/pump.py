@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from crescando._logs import get_logger
-from crescando.errors import CrescandoError, RemoteProtocolError
+from crescando.errors import CrescandoError, DiskError, RemoteProtocolError
 from crescando.process import DRAINED, LEFT, Handle, Output, ProcessCore, Scheduler
 from crescando.transport.base import Channel, Transport
 from crescando.types import ProcessId
@@ -211,10 +211,11 @@ class Pump:
         # The message of a foreign exception may contain row values, so only its type and stack are logged.
         detail = str(error) if isinstance(error, CrescandoError) else ""
         stack = "".join(traceback.format_tb(error.__traceback__))
-        logger.error("process %s stopped: %s: %s\n%s", self.core.me, type(error).__name__, detail, stack)
+        kind = DiskError if isinstance(error, DiskError) else type(error)  # Its subclasses are internal.
+        logger.error("process %s stopped: %s: %s\n%s", self.core.me, kind.__name__, detail, stack)
         self.stop()
         if self._stopped is not None:
-            self._stopped(f"{type(error).__name__}: {error}")
+            self._stopped(f"{kind.__name__}: {error}")
 
     def _carry_out(self, output: Output) -> None:
         """Perform a turn's output: close, connect, send, start slow work, then stop or set the timer."""
