@@ -69,6 +69,12 @@ def test_a_stalled_server_is_not_alive(fresh_server, monkeypatch):
     assert get(url, "/healthz") == (503, "the server is not responding")
 
 
+def joined(store):
+    """Wait for a new session to join, which can take longer than two of the shortened samples."""
+    wait_until(lambda: store._dispatcher.backend._is_connected)
+    return store
+
+
 def test_an_outage_and_its_end_are_logged_once(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(service_monitor, "SAMPLE_S", 0.1)
     Authority.create(certs := tmp_path / "certs")
@@ -76,7 +82,7 @@ def test_an_outage_and_its_end_are_logged_once(tmp_path, monkeypatch, caplog):
     with (
         crescando.open(tmp_path / "db") as host,
         crescando.connect(host.serve(address, tls=certs), tls=certs) as store,
-        ServerThread(store) as running,
+        ServerThread(joined(store)) as running,
         psycopg.connect(running.conninfo, autocommit=True) as connection,
     ):
         url = running.server.serve_metrics(0)
