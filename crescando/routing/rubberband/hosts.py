@@ -41,7 +41,7 @@ def interleaved(storages: Sequence[ProcessId], hosts: Mapping[str, str]) -> list
     names = [hosts.get(each.node, each.node) for each in storages]
     totals, seen, places = Counter(names), Counter[str](), {}
     for process, host in zip(storages, names, strict=True):
-        # Each host begins at another offset, so that hosts with few processes do not bunch.
+        # A different offset for each host keeps hosts with few processes from being adjacent.
         offset = Fraction(list(totals).index(host), len(totals))
         places[process] = (seen[host] + offset) / totals[host]
         seen[host] += 1
