@@ -23,12 +23,14 @@ def store():
 
 def upsert(store, rows, meanwhile=None, job="j", columns=COLUMNS):
     with store.begin_load("t", job=job, write="upsert", columns=columns, ignore_nulls=True) as load:
-        with store.stage(load.ticket, 0, 0) as part:
-            part.write([dict(zip(columns, row, strict=True)) for row in rows])
-            receipt = part.finish()
+        receipts = []
+        for start in range(0, len(rows), 5):
+            with store.stage(load.ticket, start, 0) as part:
+                part.write([dict(zip(columns, row, strict=True)) for row in rows[start : start + 5]])
+                receipts.append(part.finish())
         if meanwhile:
             store.sql(meanwhile)
-        load.commit([receipt])
+        return load.commit(receipts)
 
 
 def test_it_equals_on_conflict_with_coalesce(store):
@@ -39,9 +41,10 @@ def test_it_equals_on_conflict_with_coalesce(store):
     for job in "abcdef":
         rows = [
             (key, rng.randrange(5), rng.choice([None, 6, 7]), rng.choice([None, job]))
-            for key in rng.sample(range(12), 6)
+            for key in rng.choices(range(12), k=12)
         ]
-        upsert(store, rows, job=job)
+        outcome = upsert(store, rows, job=job)
+        assert outcome.inserted + outcome.updated == len(rows)
         for row in rows:
             store.sql(
                 f"INSERT INTO model VALUES ($1, $2, $3, $4) ON CONFLICT (id) DO UPDATE SET {assignments}", row
@@ -52,6 +55,8 @@ def test_it_equals_on_conflict_with_coalesce(store):
 def test_constraints_see_the_kept_values(store):
     with pytest.raises(ConstraintError, match="t_"):
         upsert(store, [(1, 6, None, None)])
+    with pytest.raises(ConstraintError, match="t_"):
+        upsert(store, [(1, 4, None, None), (1, None, 3, None)])
     with pytest.raises(TypeMismatchError, match="'low' is not nullable"):
         upsert(store, [(2, None, 3, None)])
     upsert(store, [(1, None, 8, None)], "UPDATE t SET high = 6")

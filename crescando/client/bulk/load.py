@@ -21,6 +21,8 @@ from itertools import chain
 from types import TracebackType
 from typing import Literal, Self
 
+import msgspec
+
 from crescando._arguments import former_arguments
 from crescando._threads import Future
 from crescando.catalog.load_rules import LOAD_LOCKED
@@ -29,6 +31,7 @@ from crescando.client.bulk.counters import LoadCounters
 from crescando.client.bulk.defaults import completed_rows, supplied_by
 from crescando.client.bulk.global_keys import require_new_keys, resolve
 from crescando.client.bulk.pin import TABLE_DROPPED
+from crescando.client.bulk.repeated_keys import merged_rows
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.bulk.validation import Evidence, LoadPlan, Validation, check_size
@@ -43,7 +46,7 @@ from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
 from crescando.engine.digest import digest_columns
-from crescando.engine.statement.load_steps import ATTEMPT_MAX, REMOVALS, LoadCount
+from crescando.engine.statement.load_steps import ATTEMPT_MAX, PARTITION_MAX, REMOVALS, LoadCount
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.write_results import Count, Rejection
@@ -138,6 +141,7 @@ class Load:
         self._mutex = threading.Lock()
         self._pendings: dict[tuple[str, int], Pending] = {}
         self._own_parts: dict[tuple[int, bytes], PartReceipt] = {}
+        self._n_merged = 0  # The driver's own rows, which storage counts as updates.
         self._outcome: LoadOutcome | None = None
         self._rejected: RowsRejectedError | None = None
         self._aborting: Future[None] | None = None
@@ -389,7 +393,12 @@ class Load:
         try:
             if table is None or (self._plan.marks and table.name != self.ticket.table):
                 raise TableGoneError(f"table {self.ticket.table!r} was renamed")
-            loaded = yield from Validation(self._dispatcher.unordered, self._plan, tables).steps(evidence)
+            validation = Validation(self._dispatcher.unordered, self._plan, tables)
+            loaded, *referencing = validation.decode(evidence)
+            if (merged := merged_rows(self._plan, loaded)) is not None:
+                loaded = Rows.join([loaded, merged])
+                commit = yield from self._with_merged(commit, merged)
+            yield from validation.steps(loaded, referencing)
             if self._plan.is_resolved:
                 commit = yield from self._resolved(commit, table, loaded)
             elif self._plan.rules.global_key:
@@ -403,6 +412,21 @@ class Load:
             commit.winners, commit.staged_at, table.version, commit.counters, commit.counts
         )
         return (yield from steps)
+
+    def _with_merged(self, commit: _Commit, merged: Rows) -> Steps[_Commit]:
+        """Stage the result of `merged_rows` after all other rows."""
+        self._n_merged = len(merged)
+        if self._plan.is_staged_by_driver:
+            return commit
+        if any(partition == PARTITION_MAX for partition, *_ in commit.winners):
+            raise StatementError(
+                f"an upsert that ignores NULLs and repeats keys needs partition {PARTITION_MAX} for itself; "
+                "stage those rows under a lower number"
+            )
+        winners, staged_at = self._winners([(yield from self._stage(PARTITION_MAX, merged))])
+        return replace(
+            commit, winners=(*commit.winners, *winners), staged_at=max(commit.staged_at, staged_at)
+        )
 
     def _resolved(self, commit: _Commit, table: TableSchema, loaded: Rows) -> Steps[_Commit]:
         """Stage what storage needs in order to apply the load by a global key."""
@@ -480,6 +504,7 @@ class Load:
             ]
             published = WriteOutcome(stored.position, (*counts, *overwritten))
         outcome = _outcome_of(published)
+        outcome = msgspec.structs.replace(outcome, updated=max(outcome.updated - self._n_merged, 0))
         yield from counters.settle(
             is_complete=not (outcome.kept or any(x.rejected for x in published.counts))
         )

@@ -244,15 +244,14 @@ class Validation:
         self._written = self._replaced = Rows.empty(plan.table, plan.needed)
         """The needed columns of the rows that the commit writes, and of those that it changes or deletes."""
 
-    def steps(self, evidence: Sequence[tuple[bytes, ...]]) -> Steps[Rows]:
-        """Raise `ConstraintError` if the commit would violate a constraint. `evidence` is by partition.
+    def decode(self, evidence: Sequence[tuple[bytes, ...]]) -> list[Rows]:
+        """Join the evidence of all partitions; return the rows of each of `LoadPlan.groups`."""
+        groups = enumerate(self._plan.groups)
+        return [self._decode(names, [each[index] for each in evidence]) for index, names in groups]
 
-        Return the first part of the evidence, which has all rows.
-        """
+    def steps(self, loaded: Rows, referencing: Sequence[Rows]) -> Steps[None]:
+        """Raise `ConstraintError` if the commit would violate a constraint, given the result of `decode`."""
         plan, table = self._plan, self._table
-        loaded, *referencing = (
-            self._decode(names, [each[index] for each in evidence]) for index, names in enumerate(plan.groups)
-        )
         self._written = staged = loaded.only(plan.validated)
         if plan.is_by_key:
             yield from self._apply(staged)
@@ -265,7 +264,6 @@ class Validation:
             yield from self._check_foreign_key(key, values.without_nulls().distinct())
         for reference in plan.rules.references:
             yield from self._check_reference(reference)
-        return loaded
 
     def _decode(self, names: Sequence[str], encoded: Iterable[bytes]) -> Rows:
         marks = [name for name in self._plan.marks if name in names]
