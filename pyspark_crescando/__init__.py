@@ -9,14 +9,12 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import dataclass
-from importlib.util import find_spec
 from typing import Any
 
 from pyspark.sql.datasource import (
     DataSource,
     DataSourceArrowWriter,
     DataSourceReader,
-    DataSourceStreamArrowWriter,
     DataSourceStreamReader,
     InputPartition,
     WriterCommitMessage,
@@ -25,13 +23,14 @@ from pyspark.sql.types import StructType
 
 from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
+from crescando.spark import versions
 from crescando.spark.arrow import arrow_schema
 from crescando.spark.catalog import declared_options, scan_options, store_options
 from crescando.spark.change_stream import ChangeStream, stream_schema
 from crescando.spark.environment import driver_defaults
 from crescando.spark.options import (
-    ReadOptions,
     WriteOptions,
+    batch_options,
     is_stream,
     names_source,
     read_options,
@@ -39,9 +38,9 @@ from crescando.spark.options import (
     write_options,
 )
 from crescando.spark.pushdown.scan_rule import warn_once
-from crescando.spark.reading import AnyPartition, source_of
 from crescando.spark.selection import Selection
-from crescando.spark.snapshots import fetch_schema, frame_snapshot
+from crescando.spark.snapshots import Frame, fetch_schema, frame_snapshot
+from crescando.spark.sources import AnyPartition, source_of
 from crescando.spark.streaming import (
     EpochPart,
     abort_epoch,
@@ -53,6 +52,12 @@ from crescando.spark.streaming import (
 from crescando.spark.types import columns_of, spark_schema
 from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 
+try:
+    from pyspark.sql.datasource import DataSourceStreamArrowWriter
+except ImportError:
+    # Spark 4.0 lacks the class, and registers no vendor's data source if one package fails to import.
+    DataSourceStreamArrowWriter = object  # type: ignore[assignment,misc]
+
 __all__ = ["DefaultSource"]
 
 
@@ -60,6 +65,7 @@ class DefaultSource(DataSource):
     """A data source with snapshot reads, change streams and atomic writes."""
 
     def __init__(self, options: MutableMapping[str, str]) -> None:
+        versions.require(versions.SOURCE_SINCE, "format('crescando')", "crescando.spark.load and extract")
         declared = declared_options(options)
         super().__init__(options if declared is None else declared)
         self.is_declaration = declared is not None
@@ -85,12 +91,7 @@ class DefaultSource(DataSource):
     def reader(self, schema: StructType) -> Reader:
         """Return a reader for these columns."""
         given = scan_options(schema, {**self.defaults, **self.options})
-        if is_stream(given):
-            raise SpecError(
-                f"the options changes, keep and retain_s do not apply to a batch read of table "
-                f"{given.get('table', 'query')!r}: use spark.readStream, or omit them"
-            )
-        return Reader(read_options(given, defaults={}), schema, self.frame_id)
+        return Reader(Frame(self.frame_id, batch_options(given), schema))
 
     def streamReader(self, schema: StructType) -> DataSourceStreamReader:  # noqa: N802  # Spark's name.
         """Return a reader of the table's changes."""
@@ -100,11 +101,9 @@ class DefaultSource(DataSource):
                 "spark.readStream.format('crescando').options(...).load()"
             )
         options = stream_options(self.options, defaults=self.defaults)
-        if find_spec("pyspark.sql.streaming.datasource") is None:
-            raise SpecError(
-                f"a streaming read of table {options.table!r} needs Spark 4.2 or newer, which passes the "
-                "checkpointed offset to the source: upgrade pyspark"
-            )
+        versions.require(
+            versions.STREAM_READS_SINCE, f"a streaming read of table {options.table!r}", "a feed"
+        )
         from pyspark_crescando.stream_reader import StreamReader
 
         return StreamReader(ChangeStream(options, schema))
@@ -125,8 +124,9 @@ class DefaultSource(DataSource):
     def _write_options(self, overwrite: bool) -> WriteOptions:
         if "table" not in self.options and "path" not in self.options:
             raise SpecError(
-                "a write needs the option table; Spark does not pass a catalog table's options to writes, "
-                "so use df.write.format('crescando').options(...).save() or INSERT INTO ... WITH (options)"
+                "a write needs the option table, unless it is an INSERT into a declared table in a session "
+                "with pushdown: use df.write.format('crescando').options(...).save() or "
+                "INSERT INTO ... WITH (options)"
             )
         return write_options(self.options, overwrites=overwrite, defaults=self.defaults)
 
@@ -139,22 +139,21 @@ class Reader(DataSourceReader):
     `crescando.spark.pushdown` takes its place where it can.
     """
 
-    def __init__(self, options: ReadOptions, schema: StructType, frame_id: str) -> None:
-        self.options = options
-        self.read_schema = schema
-        self.frame_id = frame_id
+    def __init__(self, frame: Frame) -> None:
+        self.frame = frame
 
     def partitions(self) -> Sequence[InputPartition]:
         """Pin the table and return one partition per task."""
-        snapshot = frame_snapshot(self.options, self.read_schema, self.frame_id)
-        warn_once("create the session with crescando.spark.configure, in Spark 4.3 without Spark Connect")
-        selection = Selection(columns=columns_of(snapshot.schema, self.read_schema.fieldNames()))
-        return list(map(InputPartition, source_of(snapshot, self.options.where).partitions(selection)))
+        frame = self.frame
+        snapshot = frame_snapshot(frame)
+        warn_once("create the session with crescando.spark.configure, without Spark Connect")
+        selection = Selection(columns=columns_of(snapshot.schema, frame.schema.fieldNames()))
+        return list(map(InputPartition, source_of(snapshot, frame.options.where).fixed_partitions(selection)))
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Read one task's part."""
         part: AnyPartition = partition.value
-        return part.batches(arrow_schema(self.read_schema))
+        return part.batches(arrow_schema(self.frame.schema))
 
 
 @dataclass

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from inspect import signature
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +12,17 @@ from crescando.errors import TypeMismatchError
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
+
+    from crescando.client.data.answer import Answer
+
+BATCH_ROWS = 1 << 13
+"""The size of the batches in which rows reach Spark. Larger ones burden the JVM's garbage collector."""
+
+
+def answer_batches(answer: Answer, schema: Any) -> Iterator[Any]:
+    """Yield a result as record batches with a pyarrow schema, converting one at a time."""
+    for start in range(0, len(answer), BATCH_ROWS):
+        yield from arrow_rows(answer.slice(start, start + BATCH_ROWS)._columns, schema).to_batches()
 
 
 def arrow_rows(columns: Iterable[Any], fields: Iterable[Any]) -> Any:

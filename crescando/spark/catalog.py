@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
+from crescando.spark import versions
 from crescando.spark.options import names_source
 
 if TYPE_CHECKING:
@@ -25,20 +26,7 @@ _KEY = "__file_source_generated_metadata_col"
 _OLD_KEY = "crescando.options"
 _PREFIX = "option."
 _SELECT_ROWS = ("url", "table", "query", "where")
-
-OWN_SOURCE = "crescando.own_source"
-"""The option with which the optimizer rule marks a data source whose scans all have the same options."""
-
-
-def is_spark_4_3() -> bool:
-    """Return whether Spark is 4.3 or newer, which the optimizer rule requires.
-
-    Older versions resolve all of a statement's scans of a table with the first one's options, which no
-    optimizer rule can undo. They also leave internal column metadata in a frame's schema.
-    """
-    from pyspark import __version__
-
-    return tuple(int(part) for part in __version__.split(".")[:2]) >= (4, 3)
+_OF_WRITES = ("url", "tls", "client", "timeout_s", "table", "columns")
 
 
 def declared_options(properties: Mapping[str, str]) -> dict[str, str] | None:
@@ -55,17 +43,19 @@ def store_options(schema: StructType, options: Mapping[str, str]) -> None:
     schema.fields[0].metadata = {_KEY: json.dumps(dict(options))}
 
 
-def scan_options(schema: StructType, given: Mapping[str, str]) -> dict[str, str]:
+def scan_options(schema: StructType, given: Mapping[str, str], *, is_shared: bool = True) -> dict[str, str]:
     """Return the options of a scan. Unless they name a table, its declaration completes them.
 
     Raises
     ------
     SpecError
-        If no table is named, or if a scan that may share its data source selects other rows than declared.
+        If no table is named, or if options select other rows than declared while Spark may apply them to
+        other scans too (`is_shared`).
     """
     if names_source(given):
         # Before Spark 4.3, the key can also come from a frame's schema that was passed to load().
-        declared, options = _stored_options(schema) if is_spark_4_3() else {}, dict(given)
+        declared = _stored_options(schema) if versions.installed() >= versions.SCAN_OPTIONS_SINCE else {}
+        options = dict(given)
     else:
         declared = _stored_options(schema) or _old_options(schema)
         options = {**declared, **given}
@@ -75,17 +65,35 @@ def scan_options(schema: StructType, given: Mapping[str, str]) -> dict[str, str]
             "created with a column list, AS SELECT or saveAsTable: drop it, which keeps the stored rows, "
             "and declare it with CREATE TABLE name USING crescando OPTIONS (...)"
         )
-    if options.pop(OWN_SOURCE, None) or not declared:
-        return options
+    if is_shared and declared:
+        _require_same_rows(declared, options)
+    return options
+
+
+def check_shared(schema: StructType, given: Mapping[str, str]) -> None:
+    """Raise `SpecError` if the options of a catalog table's scan select other rows than declared."""
+    if declared := _stored_options(schema) or _old_options(schema):
+        _require_same_rows(declared, given if names_source(given) else {**declared, **given})
+
+
+def insert_options(schema: StructType, given: Mapping[str, str]) -> dict[str, str]:
+    """Return the options of a write to a catalog table, completed like those of a scan."""
+    declared = {} if names_source(given) else _stored_options(schema) or _old_options(schema)
+    if "query" in declared:
+        raise SpecError("a catalog table with the option query cannot be written: write to one of its tables")
+    return {**{name: value for name, value in declared.items() if name in _OF_WRITES}, **given}
+
+
+def _require_same_rows(declared: Mapping[str, str], options: Mapping[str, str]) -> None:
     source = declared.get("table", "query")
     for name in _SELECT_ROWS:
         if options.get(name) != declared.get(name):
             raise SpecError(
                 f"a scan cannot change the option {name} of the catalog table for {source!r} in "
-                "this session, because Spark would apply it to other scans: use a WHERE clause, or "
+                f"this session, which needs pushdown and Spark {versions.SCAN_OPTIONS_SINCE} to keep scans "
+                "apart: use a WHERE clause, or "
                 "spark.read.format('crescando').options(...).load()"
             )
-    return options
 
 
 def _stored_options(schema: StructType) -> dict[str, str]:

@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from crescando.spark import versions
 from crescando.spark.connections import connected
 from crescando.spark.options import CLIENT, connection_options
 
@@ -25,7 +26,7 @@ def declare_tables(
     client: str = CLIENT,
     timeout_s: float | None = None,
 ) -> dict[str, str]:
-    """Declare every table and view of a store in Spark's catalog, so that ``spark.sql`` can read them.
+    """Declare every table and view of a store in Spark's catalog, so that ``spark.sql`` can use them.
 
     Call it again after a schema change: it replaces earlier declarations, but keeps those of dropped tables.
     If a table of another format or a view has the name, it logs a warning and skips that table.
@@ -46,6 +47,7 @@ def declare_tables(
         Spark's name for each declared name of the store. It is in lower case, with an underscore for each
         character that is not an ASCII letter or digit.
     """
+    versions.require(versions.SOURCE_SINCE, "declare_tables", "crescando.spark.extract")
     given = {"url": url, "tls": tls, "client": client, "timeout_s": timeout_s}
     target, timeout_s = connection_options(given)
     with connected(target, timeout_s) as store:

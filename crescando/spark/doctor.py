@@ -19,12 +19,7 @@ from pathlib import Path
 from crescando.nodes.launch.doctor import CheckResult, check_java
 from crescando.nodes.monitor.inspection import VERSION
 from crescando.spark.session import SETTINGS
-
-SOURCE_SINCE = (4, 1)
-"""The first pyspark with Arrow-based Python data sources. The functions need only `FUNCTIONS_SINCE`."""
-
-FUNCTIONS_SINCE = (3, 5)
-UNKNOWN_FROM = (5, 0)
+from crescando.spark.versions import FUNCTIONS_SINCE, NEWEST_TESTED, SOURCE_SINCE
 
 REQUIRED = {"pyarrow": ((18,), None), "pandas": ((2, 2), (3,))}
 """Each package's minimum version and exclusive upper bound."""
@@ -89,9 +84,12 @@ def _pyspark() -> Iterator[CheckResult]:
             f"which requires {_format_version(SOURCE_SINCE)}",
             "use crescando.spark.load, extract, lookup and update_from, or " + _INSTALL_HINT,
         )
-    elif version >= UNKNOWN_FROM:
+    elif version[:2] > NEWEST_TESTED:
         yield CheckResult(
-            "pyspark", "warning", f"pyspark {installed} is newer than the tested versions", _INSTALL_HINT
+            "pyspark",
+            "warning",
+            f"pyspark {installed} is newer than the tested versions, so pushdown is off",
+            f"pass pushdown=True to configure, or install the spark extra with pyspark {NEWEST_TESTED}",
         )
     else:
         yield CheckResult("pyspark", "good", f"pyspark {installed}")

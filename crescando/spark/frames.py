@@ -7,7 +7,7 @@ Each load task returns its receipt as a row, so the driver sees exactly one atte
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -27,9 +27,9 @@ from crescando.spark.options import (
     read_options,
     write_options,
 )
-from crescando.spark.reading import AnyPartition, source_of
 from crescando.spark.selection import Selection
 from crescando.spark.snapshots import take_snapshot
+from crescando.spark.sources import AnyPartition, source_of
 from crescando.spark.types import numbered, spark_schema
 from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, stage
 
@@ -251,7 +251,7 @@ def extract(
     with snapshot.released_on_error():
         schema = spark_schema(snapshot.schema, options.columns)
         selection = Selection(columns=tuple(schema.fieldNames()))
-        partitions = source_of(snapshot, where).partitions(selection, n_parts=n_parts or _parallelism(spark))
+        partitions = source_of(snapshot, where).fixed_partitions(selection, n_parts or _parallelism(spark))
     indices = spark.range(0, len(partitions), 1, len(partitions))
     return indices.mapInArrow(partial(_extract_task, partitions, schema), schema)
 
@@ -264,7 +264,7 @@ def _parallelism(spark: SparkSession) -> int | None:
         return None
 
 
-def _extract_task(partitions: list[AnyPartition], schema: Any, batches: Iterable[Any]) -> Iterator[Any]:
+def _extract_task(partitions: Sequence[AnyPartition], schema: Any, batches: Iterable[Any]) -> Iterator[Any]:
     for batch in batches:
         for index in batch.column(0).to_pylist():
             yield from partitions[index].batches(arrow_schema(schema))

@@ -16,6 +16,7 @@ from crescando.client.matching import Matcher
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.protocol.requests import Isolation
 from crescando.schema import TableSchema
+from crescando.spark import versions
 from crescando.spark.arrow import arrow_rows, arrow_schema
 from crescando.spark.connections import connected
 from crescando.spark.options import CLIENT, ReadOptions, read_options
@@ -140,6 +141,7 @@ def lookup_udf(
         If ``on`` includes the primary key, it returns the match or NULL. Otherwise it returns an array
         of all matches, which may be empty.
     """
+    versions.require(versions.SOURCE_SINCE, "lookup_udf", "crescando.spark.lookup")
     from pyspark.sql.pandas.functions import arrow_udf
     from pyspark.sql.types import ArrayType, StructType
 

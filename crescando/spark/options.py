@@ -216,6 +216,16 @@ def read_options(given: Mapping[str, object], *, defaults: Mapping[str, str] | N
     return ReadOptions(_connection_info(parsed), **parsed)
 
 
+def batch_options(given: Mapping[str, object]) -> ReadOptions:
+    """Like `read_options`, for the complete options of a data source that Spark has begun to scan."""
+    if is_stream(given):
+        raise SpecError(
+            f"the options changes, keep and retain_s do not apply to a batch read of table "
+            f"{given.get('table', 'query')!r}: use spark.readStream, or omit them"
+        )
+    return read_options(given, defaults={})
+
+
 def names_source(given: Mapping[str, object]) -> bool:
     """Return whether options say what to read. Those of a catalog table's scan usually do not."""
     return "table" in given or "query" in given

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import cached_property
 from typing import NamedTuple
 
 from crescando.catalog.constraints import quoted
@@ -24,7 +23,7 @@ class Fragment:
     params: Mapping[str, object]
     type: DataType
 
-    @cached_property
+    @property
     def expression(self) -> Expr:
         return expr(self.sql, self.params)
 
@@ -70,7 +69,10 @@ class SortKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """Of the rows that pass all `filters`, either some `columns`, or `keys` and `aggregates`."""
+    """Of the rows that pass all `filters`, either some `columns`, or `keys` and `aggregates`.
+
+    With `is_ordered`, the source completes `order`, so that every read has the rows in the same sequence.
+    """
 
     filters: tuple[Fragment, ...] = ()
     columns: tuple[str, ...] = ()
@@ -78,6 +80,7 @@ class Selection:
     aggregates: tuple[Aggregate, ...] = ()
     order: tuple[SortKey, ...] = ()
     limit: int | None = None
+    is_ordered: bool = False
 
     def statement(self, relation: str) -> tuple[str, dict[str, object]]:
         """Return the query of a relation, and its parameters."""

@@ -21,17 +21,20 @@ SETTINGS = {
 """Put the cause on an error's first line, let workers keep connections, and silence the console."""
 
 
-def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
+def configure(builder: SparkSession.Builder, *, pushdown: bool | None = None) -> SparkSession.Builder:
     """Apply the recommended settings to a Spark session builder.
 
     In the session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
-    In Spark 4.3 and newer without Spark Connect, it also pushes filters, columns, limits and aggregates to
-    the store, and each scan of a catalog table can have its own options.
+    Without Spark Connect, it also pushes filters, columns, limits and aggregates to the store. Both apply
+    as well if ``getOrCreate`` returns an existing session.
 
     Parameters
     ----------
     builder : SparkSession.Builder
         The builder to configure.
+    pushdown : bool, optional
+        Whether to add pushdown to the session. It depends on Spark's internals, so by default it is added
+        only in tested versions.
 
     Returns
     -------
@@ -64,7 +67,7 @@ def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     def get_or_create() -> SparkSession:
         session = create()
         publish()
-        install(session)
+        install(session, pushdown)
         return session
 
     # Both steps need the running application, and Spark has no hook for its start.

@@ -6,9 +6,9 @@ A pin is a log entry (RB13 §5.4), so they see the rows at its log position rega
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -23,7 +23,7 @@ from crescando.protocol.pins import PinHolding, PinnedRange, PinTicket, ReleaseP
 from crescando.schema import TableSchema
 from crescando.session.pinned_snapshot import Pinned
 from crescando.spark.connections import ConnectionInfo, connected, open_connection
-from crescando.spark.files import forget, once
+from crescando.spark.files import forget, once, recall
 from crescando.spark.options import ReadOptions
 from crescando.spark.types import check_read
 from crescando.sql.clock import Clock
@@ -33,6 +33,14 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
     from crescando.session.store import Store
+
+
+class Frame(NamedTuple):
+    """One ``load()``, or one statement's use of a catalog table, with everything that is derived from it."""
+
+    id: str
+    options: ReadOptions
+    schema: StructType
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -46,6 +54,8 @@ class Snapshot(msgspec.Struct, frozen=True):
         These fix ``now()`` and ``random()``.
     parallelism : int or None
         Spark's default parallelism; None unless the optimizer rule took the snapshot.
+    frames : tuple of str
+        The ids of the frames that share the pin.
     """
 
     target: ConnectionInfo
@@ -58,6 +68,12 @@ class Snapshot(msgspec.Struct, frozen=True):
     ranges: dict[int, tuple[PinnedRange, ...]]
     holdings: tuple[tuple[ProcessId, PinHolding], ...]
     entries: tuple[TableSchema, ...]
+    frames: tuple[str, ...] = ()
+
+    @property
+    def result_key(self) -> str:
+        """The key in `files` of a query's result, if that is computed only once."""
+        return f"result-{self.seed}"
 
     @property
     def clock(self) -> Clock:
@@ -125,42 +141,66 @@ def _schema(store: Store[Any], options: ReadOptions) -> TableSchema:
     return found if found is not None and found.view else store.table(options.table).schema
 
 
-def take_snapshot(options: ReadOptions, parallelism: int | None = None) -> Snapshot:
+def take_snapshot(options: ReadOptions) -> Snapshot:
     """Pin the table, or the tables that the view or query uses."""
-    with connected(options.target, options.timeout_s) as store:
-        query = None if options.query is None else _schema(store, options)
-        names = [options.table] if query is None else [each.table for each in query.view_sources]
-        if not names:
+    return take_snapshots([options], None)[0]
+
+
+def take_snapshots(reads: Sequence[ReadOptions], parallelism: int | None) -> list[Snapshot]:
+    """Like `take_snapshot`, with one pin for several reads of a store."""
+    target, timeout_s = reads[0].target, reads[0].timeout_s
+    with connected(target, timeout_s) as store:
+        queries = {each: _schema(store, each) for each in reads if each.query is not None}
+        if not all(each.view_sources for each in queries.values()):
             raise SpecError("option query reads no table; run it with spark.sql instead")
-        pinned = store.pin(*names, lease_s=options.lease_s, timeout_s=options.timeout_s)
-    return Snapshot(
-        target=options.target,
-        timeout_s=options.timeout_s,
-        schema=query or pinned.ticket.schema(options.table),
-        time_s=time.time(),
-        seed=new_seed(),
-        parallelism=parallelism,
-        ticket=pinned.ticket,
-        ranges={table: tuple(ranges) for table, ranges in pinned._ranges.items()},
-        holdings=tuple(pinned._holdings.items()),
-        entries=pinned._entries,
+        names = [each.table for each in reads if each.query is None]
+        names += [source.table for each in queries.values() for source in each.view_sources]
+        pinned = store.pin(*names, lease_s=max(each.lease_s for each in reads), timeout_s=timeout_s)
+    time_s = time.time()
+    return [
+        Snapshot(
+            target=each.target,
+            timeout_s=each.timeout_s,
+            schema=queries.get(each) or pinned.ticket.schema(each.table),
+            time_s=time_s,
+            seed=new_seed(),
+            parallelism=parallelism,
+            ticket=pinned.ticket,
+            ranges={table: tuple(ranges) for table, ranges in pinned._ranges.items()},
+            holdings=tuple(pinned._holdings.items()),
+            entries=pinned._entries,
+        )
+        for each in reads
+    ]
+
+
+def pin_frames(frames: Sequence[Frame], parallelism: int | None = None) -> None:
+    """Take one snapshot of each store for the frames that have none yet."""
+    by_store: dict[str, list[Frame]] = {}
+    for frame in frames:
+        if recall(f"frame-{frame.id}") is None:
+            by_store.setdefault(frame.options.target.url, []).append(frame)
+    for sharing in by_store.values():
+        for frame, snapshot in zip(sharing, _checked_snapshots(sharing, parallelism), strict=True):
+            once(f"frame-{frame.id}", snapshot.encode)
+
+
+def frame_snapshot(frame: Frame, parallelism: int | None = None) -> Snapshot:
+    """Take a snapshot when a frame is first planned, and return the same one for every later plan."""
+    return Snapshot.decode(
+        once(f"frame-{frame.id}", lambda: _checked_snapshots([frame], parallelism)[0].encode())
     )
 
 
-def frame_snapshot(
-    options: ReadOptions, schema: StructType, frame_id: str, parallelism: int | None = None
-) -> Snapshot:
-    """Take a snapshot when a frame is first planned, and return the same one for every later plan."""
-
-    def first_plan() -> bytes:
-        snapshot = take_snapshot(options, parallelism)
+def _checked_snapshots(frames: Sequence[Frame], parallelism: int | None) -> list[Snapshot]:
+    snapshots = take_snapshots([each.options for each in frames], parallelism)
+    for frame, snapshot in zip(frames, snapshots, strict=True):
         with snapshot.released_on_error():
-            check_read(schema, snapshot.schema)
-            if options.where is not None:
-                check_where(snapshot.schema, expr(options.where))
-        return snapshot.encode()
-
-    return Snapshot.decode(once(f"frame-{frame_id}", first_plan))
+            check_read(frame.schema, snapshot.schema)
+            if frame.options.where is not None:
+                check_where(snapshot.schema, expr(frame.options.where))
+    ids = tuple(each.id for each in frames)
+    return [msgspec.structs.replace(each, frames=ids) for each in snapshots]
 
 
 def check_where(schema: TableSchema, where: Expr) -> None:
@@ -174,5 +214,8 @@ def release_frame(frame_id: str) -> None:
     """Release the snapshot of a frame that the optimizer rule has seen disappear."""
     if encoded := forget(f"frame-{frame_id}"):
         snapshot = Snapshot.decode(encoded)
+        forget(snapshot.result_key)
+        if any(recall(f"frame-{each}") for each in snapshot.frames):
+            return
         if snapshot.parallelism is not None:  # Otherwise it may have readers that the rule does not know.
             snapshot.release()

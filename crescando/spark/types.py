@@ -352,6 +352,7 @@ def check_write(
         if definition.type.descriptor.element and is_untyped(getattr(field.dataType, "elementType", None)):
             continue  # array() or array(NULL).
         if type(field.dataType).__name__ in _DOCUMENTS and definition.string_type.name in ("json", "jsonb"):
+            _check_document(field.dataType, field.name)
             continue
         kind = data_type(field.dataType, field.name)
         target = definition.type
@@ -362,6 +363,27 @@ def check_write(
                 f"{table.name!r} expects {expected}: cast it, as in col({field.name!r}).cast({expected!r})"
             )
     return tuple(name for name in table.column_names if name in wanted)
+
+
+def _check_document(kind: spark.DataType, column: str) -> None:
+    """Refuse the nested types whose Arrow form is an encoding, which JSON would show instead of the value."""
+    from pyspark.sql import types as spark
+
+    if isinstance(kind, spark.StructType):
+        for field in kind.fields:
+            _check_document(field.dataType, column)
+    elif isinstance(kind, spark.MapType):
+        _check_document(kind.keyType, column)
+        _check_document(kind.valueType, column)
+    elif isinstance(kind, spark.ArrayType):
+        _check_document(kind.elementType, column)
+    elif isinstance(kind, spark.UserDefinedType):
+        _check_document(kind.sqlType(), column)
+    elif type(kind).__name__ not in (*_TYPES, "DecimalType", "CharType", "VarcharType", "NullType"):
+        raise TypeMismatchError(
+            f"column {column!r} contains a value of type {kind.simpleString()}, which cannot be stored in a "
+            f"document: convert the column, as in to_json({column!r})"
+        )
 
 
 def _check_names(names: tuple[str, ...], wanted: tuple[str, ...], table: TableSchema, write: str) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from crescando.spark import versions
 from crescando.warming import VARIABLE
 from tests.client.partitioners import distribution
 from tests.system import JDBC_DRIVER, missing
@@ -59,6 +60,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 item.add_marker(pytest.mark.xdist_group("spark"))
             if reason:
                 item.add_marker(pytest.mark.skip(reason=reason))
+
+
+def needs_spark(major, minor):
+    return pytest.mark.skipif(versions.installed() < (major, minor), reason=f"needs Spark {major}.{minor}")
 
 
 def _missing() -> str:

@@ -6,14 +6,14 @@ from pyspark.sql.types import LongType, StructField, StructType
 
 from crescando.errors import SpecError
 from crescando.spark import catalog, configure
-from crescando.spark.catalog import is_spark_4_3
 from pyspark_crescando import DefaultSource
 from tests.scale import full_only, scaled
+from tests.spark.conftest import needs_spark
 from tests.spark.tables import fresh, keyed
 
 pytestmark = full_only
 
-needs_4_3 = pytest.mark.skipif(not is_spark_4_3(), reason="requires Spark 4.3")
+needs_4_3 = needs_spark(4, 3)
 
 
 def clause(options):
@@ -90,7 +90,6 @@ def test_a_session_without_the_rule_refuses_another_predicate(spark, declared):
         spark.newSession().read.option("where", "id = 2").table(declared).collect()
 
 
-@needs_4_3
 def test_the_rule_is_installed_once(spark):
     assert configure(type(spark).builder).getOrCreate() is spark
     assert spark._jsparkSession.experimental().extraOptimizations().size() == 1

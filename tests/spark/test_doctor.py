@@ -42,7 +42,7 @@ def test_a_good_host_has_no_fault(capsys: pytest.CaptureFixture[str]) -> None:
     [
         ("pyspark", "3.3.1", "fault", "is older than 3.5"),
         ("pyspark", "3.5.9", "warning", "does not support format('crescando'), which requires 4.1"),
-        ("pyspark", "5.0.0", "warning", "is newer than the tested versions"),
+        ("pyspark", "4.4.0", "warning", "is newer than the tested versions"),
         ("pyspark", None, "fault", "is not installed"),
         ("pandas", "3.0.1", "fault", "versions below 3"),
         ("pyarrow", "15.0.0", "fault", "is older than 18"),

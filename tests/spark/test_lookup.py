@@ -19,6 +19,7 @@ from crescando.spark import lookup, lookup_udf
 from crescando.spark.lookup import BATCH_ROWS
 from tests.scale import full_only
 from tests.spark import programs
+from tests.spark.conftest import needs_spark
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows
 
 if TYPE_CHECKING:
@@ -114,6 +115,7 @@ def test_a_lookup_that_cannot_be_is_an_error_of_the_call(
         lookup(frame, table, {"x": "id"}, columns=["price"], **at)
 
 
+@needs_spark(4, 1)
 def test_any_column_matches_like_a_left_join(spark, at, table):
     keys = spark.createDataFrame(
         list(enumerate(["n\u00e4me 1", None, "", "none", "n\u00e4me 1"])), "n int, name string"
@@ -175,6 +177,7 @@ def test_a_key_that_no_row_can_have_matches_none(find, name, key):
 
 
 @full_only
+@needs_spark(4, 1)
 def test_keys_matches_and_query_results_span_batches(spark, store, at):
     n = BATCH_ROWS + 20_000
     rows = {"id": list(range(n)), "kind": [0] * n}

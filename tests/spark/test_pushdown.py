@@ -117,8 +117,8 @@ def test_long_predicates_and_threads(read, table):
 
 
 def test_a_snapshot_ends_with_its_frame_but_not_before_its_rdd(spark, read, table, monkeypatch):
-    taken, take = [], snapshots.take_snapshot
-    monkeypatch.setattr(snapshots, "take_snapshot", lambda *given: taken.append(take(*given)) or taken[-1])
+    taken, take = [], snapshots.take_snapshots
+    monkeypatch.setattr(snapshots, "take_snapshots", lambda *given: taken.append(take(*given)) or taken[-1])
     assert read(table=table.name).count() == N
     with monkeypatch.context() as patch:
         patch.setattr(planner, "CARRIED_BYTES", 1)
@@ -130,7 +130,7 @@ def test_a_snapshot_ends_with_its_frame_but_not_before_its_rdd(spark, read, tabl
         spark._jvm.System.gc()
         assert kept.count() == N
         try:
-            with taken[0].opened() as pinned:
+            with taken[0][0].opened() as pinned:
                 pinned.renew()
         except SnapshotExpiredError:
             return True

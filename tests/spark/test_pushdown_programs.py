@@ -2,11 +2,12 @@
 
 import random
 from collections import Counter
+from contextlib import closing, contextmanager
 
 import pytest
 from pyspark.sql import functions as F  # noqa: N812
 
-from crescando.spark import extract
+from crescando.spark import extract, reading
 from crescando.spark.pushdown import planner, translation
 from tests.scale import full_only, scaled
 from tests.spark.conftest import settings
@@ -17,6 +18,10 @@ ZONES = ["UTC", "America/New_York", "Asia/Kathmandu"]
 SOURCES = [{"table": "programs"}] * 3 + [
     {"table": "programs_view"},
     {"query": "SELECT * FROM programs; -- all"},
+    {"table": "programs_keyless"},
+    {"query": "SELECT * FROM programs WHERE id < 99 UNION ALL SELECT * FROM programs WHERE id >= 99"},
+    {"query": "SELECT * FROM programs ORDER BY small"},
+    {"query": "SELECT * FROM programs ORDER BY random()"},
 ]
 
 
@@ -24,35 +29,61 @@ SOURCES = [{"table": "programs"}] * 3 + [
 def parquet(spark, store, at, tmp_path_factory):
     with store.subsession(dialect="postgres") as postgres:
         create_table(postgres, "programs")
+        postgres.sql("CREATE TABLE programs_keyless AS SELECT * FROM programs")
         postgres.sql("CREATE VIEW programs_view AS SELECT * FROM programs")
     path = str(tmp_path_factory.mktemp("programs") / "rows")
     extract(spark, "programs", **at).coalesce(1).write.parquet(path)
     return spark.read.parquet(path)
 
 
-def differences(spark, at, parquet, seeds, monkeypatch):
+@contextmanager
+def changed_rows(store, frames):
+    """Take the frames' snapshots, and yield a function that changes all rows until the block ends."""
+    shifts = []
+
+    def shift(amount=1000):
+        shifts.append(amount)
+        for name in ("programs", "programs_keyless"):
+            store.sql(f"UPDATE {name} SET id = id + ?", (amount,))
+
+    assert {each.count() for each in frames} == {300}
+    try:
+        yield shift
+    finally:
+        shift(-sum(shifts))
+
+
+def differences(spark, store, at, parquet, seeds, monkeypatch):
     # Frames are reused, so that one program's pushdown could leak into the next.
     frames = [spark.read.format("crescando").load(**at, **each) for each in SOURCES]
-    carried_bytes = planner.CARRIED_BYTES
-    for seed in seeds:
-        rng = random.Random(f"settings {seed}")
-        monkeypatch.setattr(planner, "CARRIED_BYTES", carried_bytes if rng.random() < 0.8 else 200)
-        chosen = {
-            "spark.sql.session.timeZone": rng.choice(ZONES),
-            "spark.sql.ansi.enabled": rng.random() < 0.7,
-            "spark.sql.parquet.filterPushdown": False,  # Parquet's statistics omit NaN.
-        }
-        with settings(spark, chosen):
-            frame = rng.choice(frames)
-            found, expected = Program(seed).run(frame), Program(seed).run(parquet)
-            if found != expected:
-                print(seed, chosen, list(found[1] - expected[1])[:3], list(expected[1] - found[1])[:3])
-                Program(seed).result(frame).explain()
-                yield seed
+    carried_bytes, sorted_bytes = planner.CARRIED_BYTES, reading.SORTED_BYTES
+    with changed_rows(store, frames) as write:
+        for seed in seeds:
+            rng = random.Random(f"settings {seed}")
+            # The keys take less than 3,000 bytes, and whole rows more.
+            monkeypatch.setattr(
+                planner, "CARRIED_BYTES", rng.choice([carried_bytes, carried_bytes, 3_000, 200])
+            )
+            monkeypatch.setattr(reading, "SORTED_BYTES", rng.choice([sorted_bytes, sorted_bytes, 45_000]))
+            chosen = {
+                "spark.sql.session.timeZone": rng.choice(ZONES),
+                "spark.sql.ansi.enabled": rng.random() < 0.7,
+                "spark.sql.parquet.filterPushdown": False,  # Parquet's statistics omit NaN.
+            }
+            with settings(spark, chosen):
+                frame = rng.choice(frames)
+                found, expected = Program(seed).run(frame), Program(seed).run(parquet)
+                if found != expected:
+                    print(seed, chosen, list(found[1] - expected[1])[:3], list(expected[1] - found[1])[:3])
+                    Program(seed).result(frame).explain()
+                    yield seed
+                if not Program(seed).agrees_with_itself(frame, write):
+                    Program(seed).arbitrary_rows(frame).explain()
+                    yield seed
 
 
 @pytest.mark.parametrize("first", scaled([0], range(0, 500, BATCH)))
-def test_programs_agree(spark, at, parquet, first, monkeypatch, caplog):
+def test_programs_agree(spark, store, at, parquet, first, monkeypatch, caplog):
     pushed, describe = Counter(), planner._Scan._description
 
     def counted(scan, selection, outcome):
@@ -61,19 +92,30 @@ def test_programs_agree(spark, at, parquet, first, monkeypatch, caplog):
 
     monkeypatch.setattr(planner._Scan, "_description", counted)
     caplog.set_level("INFO", planner.__name__)
-    assert list(differences(spark, at, parquet, range(first, first + BATCH), monkeypatch)) == []
+    assert list(differences(spark, store, at, parquet, range(first, first + BATCH), monkeypatch)) == []
     print(dict(pushed), [each.getMessage()[:150] for each in caplog.records if each.name == planner.__name__])
     assert {"PushedFilters", "Rows", "Tasks"} <= pushed.keys()
 
 
 @pytest.mark.parametrize("planted", scaled([{"<=": "<", ">": ">="}], [{"<=": "<"}]))
-def test_a_planted_translation_is_found(spark, at, parquet, planted, monkeypatch):
+def test_a_planted_translation_is_found(spark, store, at, parquet, planted, monkeypatch):
     monkeypatch.setattr(translation, "COMPARISONS", translation.COMPARISONS | planted)
-    assert next(differences(spark, at, parquet, range(500), monkeypatch), None) is not None
+    with closing(differences(spark, store, at, parquet, range(500), monkeypatch)) as seeds:
+        assert next(seeds, None) is not None
+
+
+def test_a_planted_order_is_found(spark, at, parquet, monkeypatch):
+    frame, order = spark.read.format("crescando").load(**at, table="programs"), reading.TableSource._order
+    monkeypatch.setattr(
+        reading.TableSource,
+        "_order",
+        lambda source, selection: order(source, selection) if len(selection.columns) > 2 else None,
+    )
+    assert not all(Program(seed).agrees_with_itself(frame, lambda: None) for seed in range(20))
 
 
 @full_only
-@pytest.mark.parametrize("source", [SOURCES[0], SOURCES[-1]])
+@pytest.mark.parametrize("source", [SOURCES[0], SOURCES[4]])
 @pytest.mark.parametrize("name", COLUMNS)
 def test_every_aggregate_of_every_type_agrees(spark, at, parquet, name, source):
     frame, value = spark.read.format("crescando").load(**at, **source), column(name)

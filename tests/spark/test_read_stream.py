@@ -12,13 +12,14 @@ from crescando import Store
 from crescando.cluster.embedded import Cluster
 from examples import spark_stream
 from tests.scale import full_only
-from tests.spark.conftest import PATIENCE_S
+from tests.spark.conftest import PATIENCE_S, needs_spark
 from tests.spark.tables import fresh, keyed
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
 
+@needs_spark(4, 2)
 def test_a_restart_replays_the_failed_micro_batch_and_continues(
     spark: SparkSession, store: Store[Cluster], at: dict[str, str], tmp_path: Path
 ) -> None:
@@ -69,5 +70,6 @@ def test_the_option_changes_must_match_the_kind_of_read(
 
 
 @full_only
+@needs_spark(4, 2)
 def test_the_example_mirrors_the_table(spark: SparkSession, tmp_path: Path) -> None:
     assert spark_stream.run(spark, tmp_path, 2_000) == 0

@@ -5,6 +5,7 @@ import java.lang.ref.*;
 import java.util.*;
 import java.util.function.Function;
 import org.apache.spark.QueryContext;
+import org.apache.spark.SparkContext;
 import org.apache.spark.sql.AnalysisException;
 import org.apache.spark.unsafe.Platform;
 import scala.Option;
@@ -16,7 +17,7 @@ public class Planner {
 
     private final Function python;
     private final ObjectMapper json = new ObjectMapper();
-    private final Map frames = new HashMap();  // From a frame's id to a weak reference to its data source.
+    private final Map frames = new HashMap();  // From a frame's id to a weak reference to Spark's table.
     private final Map readers = new WeakHashMap();
     private int nextCollection = FRAMES_PER_COLLECTION;
 
@@ -24,9 +25,11 @@ public class Planner {
         this.python = python;
     }
 
-    public Map call(Object source, String step, Map scan) {
-        Map request = new HashMap(scan);
-        request.put("step", step);
+    /** Sends one of the classes of requests.py, and returns the result. */
+    public Object call(String kind, Map fields) {
+        Map request = new HashMap(fields);
+        request.put("request", kind);
+        request.put("parallelism", SparkContext.getOrCreate().defaultParallelism());
         request.put("finished", finishedFrames());
         Map reply;
         try {
@@ -40,8 +43,7 @@ public class Planner {
                 (String) reply.get("error"), none, none, none, none,
                 scala.collection.immutable.Map$.MODULE$.empty(), new QueryContext[0]));
         }
-        watch(reply.get("frame"), source);
-        return reply;
+        return reply.get("result");
     }
 
     /** Keeps a frame's snapshot as long as a reader, which an RDD can hold after the frame is gone. */
@@ -49,7 +51,7 @@ public class Planner {
         readers.put(reader, source);
     }
 
-    private synchronized void watch(Object frame, Object source) {
+    public synchronized void watch(Object frame, Object source) {
         frames.put(frame, new WeakReference(source));
     }
 

@@ -45,16 +45,21 @@ public class StoreScan implements SupportsReportStatistics, Statistics, Batch {
     public Statistics estimateStatistics() { return this; }
 
     public OptionalLong numRows() {
-        return rows == null ? OptionalLong.empty() : OptionalLong.of(rows.length);
+        return rows == null ? estimate("n_rows") : OptionalLong.of(rows.length);
     }
 
     public OptionalLong sizeInBytes() {
-        if (rows == null) return OptionalLong.empty();
+        if (rows == null) return estimate("n_bytes");
         long size = 1;
         for (UnsafeRow row : rows) {
             size += row.getSizeInBytes();
         }
         return OptionalLong.of(size);
+    }
+
+    private OptionalLong estimate(String name) {
+        Number value = (Number) planned.get(name);
+        return value == null ? OptionalLong.empty() : OptionalLong.of(value.longValue());
     }
 
     public InputPartition[] planInputPartitions() {

@@ -10,7 +10,7 @@ import org.apache.spark.sql.connector.read.*;
 import org.apache.spark.sql.types.StructType;
 import org.apache.spark.sql.util.CaseInsensitiveStringMap;
 
-/** The table of one scan. It collects what Spark offers in a planner.Offer. */
+/** The table of one scan. It collects what Spark offers in a requests.Offer. */
 public class StoreTable implements SupportsRead {
     private final Planner planner;
     private final Object source;
@@ -41,7 +41,7 @@ public class StoreTable implements SupportsRead {
 
         public Predicate[] pushPredicates(Predicate[] predicates) {
             offer.put("filters", Terms.of(predicates));
-            List accepted = (List) planner.call(source, "filters", offer).get("accepted");
+            List accepted = (List) plan("filters");
             List remaining = new ArrayList();
             for (int i = 0; i < predicates.length; i++) {
                 (Boolean.TRUE.equals(accepted.get(i)) ? pushed : remaining).add(predicates[i]);
@@ -71,7 +71,7 @@ public class StoreTable implements SupportsRead {
                 aggregation = offered;
                 offer.put("keys", Terms.of(offered.groupByExpressions()));
                 offer.put("aggregates", Terms.of(offered.aggregateExpressions()));
-                groups = (Map) planner.call(source, "groups", offer).get("scan");
+                groups = (Map) plan("groups");
             }
             return pushAggregation(offered);
         }
@@ -79,8 +79,13 @@ public class StoreTable implements SupportsRead {
         public boolean pushAggregation(Aggregation offered) { return groups != null && offered == aggregation; }
 
         public Scan build() {
-            Map planned = groups != null ? groups : (Map) planner.call(source, "rows", offer).get("scan");
+            Map planned = groups != null ? groups : (Map) plan("rows");
             return new StoreScan(planner, source, planned);
+        }
+
+        private Object plan(String step) {
+            offer.put("step", step);
+            return planner.call("offer", offer);
         }
     }
 }

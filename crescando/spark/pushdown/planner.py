@@ -9,25 +9,28 @@ the meaning that the session's settings require.
 
 from __future__ import annotations
 
-import json
 import logging
 import pickle
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from crescando.catalog.constraints import quoted
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow_stored import expanded_bytes
 from crescando.errors import CrescandoError, StatementError
+from crescando.schema import DataType
 from crescando.spark.arrow import arrow_rows, arrow_schema
-from crescando.spark.pushdown.translation import Term, Translator, UntranslatableError, shared_type
-from crescando.spark.reading import source_of
-from crescando.spark.selection import Fragment, Selection
-from crescando.spark.snapshots import frame_snapshot, release_frame
+from crescando.spark.catalog import check_shared, insert_options
+from crescando.spark.pushdown.requests import AnyRequest, CheckShared, Insert, Offer, Pin
+from crescando.spark.pushdown.translation import Translator, UntranslatableError, shared_type
+from crescando.spark.selection import Aggregate, Fragment, Selection
+from crescando.spark.snapshots import frame_snapshot, pin_frames, release_frame
+from crescando.spark.sources import source_of
 from crescando.spark.types import column_of, spark_type
 
 if TYPE_CHECKING:
@@ -38,33 +41,11 @@ logger = logging.getLogger(__name__)
 CARRIED_BYTES = 2 << 20
 """The size of the largest result that passes through the driver."""
 
+MEASURED_BYTES = 256 << 20
+"""The size of a join's input is measured if its estimate is at most this, since Spark may broadcast it."""
 
-class Offer(msgspec.Struct, frozen=True):
-    """What Spark would leave to one scan.
 
-    Attributes
-    ----------
-    source, schema
-        The pickled data source of the frame, and the JSON of its schema.
-    keeps_layout : bool
-        Whether a sample or a generated id depends on the partition and position of each row. Those must
-        then be the same in all actions, whichever columns and however many rows they need.
-    finished : tuple of str
-        The ids of other frames, which no longer exist.
-    """
-
-    step: Literal["filters", "groups", "rows"]
-    source: bytes
-    schema: str
-    parallelism: int
-    keeps_layout: bool
-    finished: tuple[str, ...] = ()
-    filters: tuple[Term, ...] = ()
-    keys: tuple[Term, ...] = ()
-    aggregates: tuple[Term, ...] = ()
-    columns: tuple[str, ...] | None = None
-    order: tuple[Term, ...] = ()
-    limit: int | None = None
+_REQUESTS: msgspec.json.Decoder[AnyRequest] = msgspec.json.Decoder(AnyRequest)
 
 
 class PlannedScan(msgspec.Struct, frozen=True):
@@ -75,6 +56,8 @@ class PlannedScan(msgspec.Struct, frozen=True):
     rows: bytes | None = None
     function: bytes = b""
     partitions: tuple[bytes, ...] = ()
+    n_rows: int | None = None
+    n_bytes: int | None = None
 
 
 class Planner:
@@ -83,40 +66,52 @@ class Planner:
     class Java:
         implements = ("java.util.function.Function",)
 
-    def apply(self, request: str) -> str:
-        """Answer an `Offer`, in JSON."""
-        offer = msgspec.json.decode(request, type=Offer)
+    def apply(self, encoded: str) -> str:
+        """Answer a `Request`, in JSON."""
+        request = _REQUESTS.decode(encoded)
         try:
-            scan = _Scan(offer)
-            reply: dict[str, object] = {"frame": scan.frame_id}
-            if offer.step == "filters":
-                reply["accepted"] = scan.accepted_filters()
-            else:
-                reply["scan"] = scan.groups() if offer.step == "groups" else scan.rows()
+            reply = {"result": _result_of(request)}
         except CrescandoError as error:
             reply = {"error": f"crescando.errors.{type(error).__name__}: {error}"}
-        for frame_id in offer.finished:
+        for frame_id in request.finished:
             release_frame(frame_id)
         return msgspec.json.encode(reply).decode()
 
 
+def _result_of(request: AnyRequest) -> object:
+    match request:
+        case Pin():
+            frames = [each.frame() for each in request.relations]
+            pin_frames(frames, request.parallelism)
+            return [each.id for each in frames]
+        case CheckShared(relation=relation):
+            check_shared(relation.struct_type(), relation.options)
+            return None
+        case Insert(relation=relation):
+            return insert_options(relation.struct_type(), relation.options)
+        case Offer(step="filters"):
+            return _Scan(request).accepted_filters()
+    return _Scan(request).groups() if request.step == "groups" else _Scan(request).rows()
+
+
 class _Scan:
     def __init__(self, offer: Offer) -> None:
-        from pyspark.sql.types import StructType
-
-        self._offer, self._schema = offer, StructType.fromJson(json.loads(offer.schema))
-        reader = pickle.loads(offer.source).reader(self._schema)
-        self.frame_id: str = reader.frame_id
-        snapshot = frame_snapshot(reader.options, self._schema, self.frame_id, offer.parallelism)
-        self._source = source_of(snapshot, reader.options.where)
+        frame = offer.relation.frame()
+        self._offer, self._schema = offer, frame.schema
+        snapshot = frame_snapshot(frame, offer.parallelism)
+        self._source = source_of(snapshot, frame.options.where)
         self._columns = {name: column_of(snapshot.schema, name) for name in self._schema.fieldNames()}
         # A column that is read as another type, such as a number as a string, compares differently.
         comparable = [
             x.name for x in self._schema if shared_type(x.dataType.json()) is self._columns[x.name].type
         ]
-        self._translator = Translator({name: self._columns[name] for name in comparable})
+        self._translator = Translator(
+            {name: self._columns[name] for name in comparable}, is_view=bool(snapshot.schema.view)
+        )
 
     def accepted_filters(self) -> list[bool]:
+        if not self._source.accepts_pushdown:
+            return [False] * len(self._offer.filters)
         filters: tuple[Fragment, ...] = ()
         accepted = []
         for term in self._offer.filters:
@@ -134,12 +129,14 @@ class _Scan:
         from pyspark.sql.types import StructType
 
         offer, translator = self._offer, self._translator
+        if not (offer.allows_groups and self._source.accepts_pushdown):
+            return None
         try:
             keys = tuple(map(translator.key, offer.keys))
             aggregates = tuple(map(translator.aggregate, offer.aggregates))
         except UntranslatableError:
             return None
-        if not (keys or aggregates) or (keys and offer.keeps_layout):
+        if not (keys or aggregates) or (keys and offer.need == "positions"):
             return None
         schema = StructType()
         for index, key in enumerate(keys):
@@ -151,25 +148,56 @@ class _Scan:
     def rows(self) -> PlannedScan:
         from pyspark import cloudpickle
 
-        offer, schema = self._offer, self._pruned_schema()
-        selection = Selection(self._filters(), tuple(self._columns[each.name].name for each in schema))
-        n_carried = CARRIED_BYTES // self._source.row_bytes(selection.columns)
-        if not offer.keeps_layout and offer.limit is not None and offer.limit <= n_carried:
-            with suppress(UntranslatableError):
-                order = tuple(map(self._translator.sort_key, offer.order))
-                if first := self._carried(replace(selection, order=order, limit=offer.limit), schema):
-                    return first
-        n_rows = self._source.count(selection)
-        is_small = not offer.keeps_layout and n_rows is not None and n_rows <= n_carried
+        schema = self._pruned_schema()
+        selection = self._selection(schema)
+        row_bytes = self._source.row_bytes(selection.columns)
+        n_rows = selection.limit
+        if n_rows is None or n_rows * row_bytes > CARRIED_BYTES:
+            n_rows = self._source.count(selection)
+        is_small = n_rows is not None and n_rows * row_bytes <= CARRIED_BYTES
+        if is_small and self._offer.need == "positions":  # Carried rows form one partition.
+            is_small = len(self._source.partitions(selection, n_rows)) == 1
         if is_small and (carried := self._carried(selection, schema)):
             return carried
         partitions = self._source.partitions(selection, n_rows)
+        n_bytes = None if n_rows is None else n_rows * row_bytes
+        if self._offer.is_joined and (n_bytes is None or n_bytes <= MEASURED_BYTES):
+            n_rows, n_bytes = self._measured(selection)
         return PlannedScan(
             schema.json(),
             self._description(selection, f"Tasks: {len(partitions)}"),
             function=cloudpickle.dumps((partial(_read_task, schema), schema)),  # type: ignore[no-untyped-call]
             partitions=tuple(map(pickle.dumps, partitions)),
+            n_rows=n_rows,
+            n_bytes=n_bytes,
         )
+
+    def _selection(self, schema: StructType) -> Selection:
+        offer, columns = self._offer, tuple(self._columns[each.name].name for each in schema)
+        selection = Selection(self._filters(), columns, is_ordered=offer.need != "rows")
+        if offer.need == "order" and offer.limit is not None and self._source.accepts_pushdown:
+            with suppress(UntranslatableError):
+                order = tuple(map(self._translator.sort_key, offer.order))
+                return replace(selection, order=order, limit=offer.limit)
+        return selection
+
+    def _measured(self, selection: Selection) -> tuple[int | None, int | None]:
+        """Count a result's rows and bytes. The store keeps a repeated string once, but Spark does not."""
+        if not self._source.accepts_pushdown:
+            answer = self._source.read(selection)
+            return len(answer), expanded_bytes(answer._columns)
+        totals = [Aggregate("count", None, DataType.INT64)]
+        for column in self._columns.values():
+            if column.name in selection.columns and column.type.is_textual:
+                length = Fragment(f"length(CAST({quoted(column.name)} AS string))", {}, DataType.INT32)
+                totals.append(Aggregate("sum", length, DataType.INT64))
+        try:
+            n_rows, *lengths = self._source.read(
+                Selection(selection.filters, aggregates=tuple(totals))
+            ).rows()[0]
+        except CrescandoError:  # The tasks report it, if it concerns them.
+            return None, None
+        return n_rows, 8 * n_rows * len(selection.columns) + int(sum(filter(None, lengths)))
 
     def _filters(self) -> tuple[Fragment, ...]:
         return tuple(map(self._translator.fragment, self._offer.filters))
@@ -178,7 +206,7 @@ class _Scan:
         from pyspark.sql.types import StructField, StructType
 
         fields, required = self._schema.fields, self._offer.columns
-        if required is not None and not self._offer.keeps_layout:
+        if required is not None:
             # Rows cannot be read without a column.
             cheapest = min(fields, key=lambda each: self._columns[each.name].type.is_textual)
             fields = [each for each in fields if each.name in required] or [cheapest]
@@ -193,7 +221,7 @@ class _Scan:
             )
             if len(answer) > n_rows_max or expanded_bytes(answer._columns) > CARRIED_BYTES:
                 return None
-            rows = _arrow_stream(answer, schema)
+            rows = _arrow_stream(answer, schema, len(selection.keys))
         except CrescandoError as error:
             logger.info("leaving a read of %s to Spark's tasks: %s", self._source.name, error)
             return None
@@ -203,10 +231,14 @@ class _Scan:
         return ", ".join([self._source.name, *selection.explained(), outcome])
 
 
-def _arrow_stream(answer: Answer, schema: StructType) -> bytes:
+def _arrow_stream(answer: Answer, schema: StructType, n_keys: int) -> bytes:
+    """Encode a result. Groups are sorted by their keys, as ``RowOrder.java`` sorts those of Spark."""
     import pyarrow as pa
 
     rows, sink = arrow_rows(answer._columns, arrow_schema(schema)), pa.BufferOutputStream()
+    if n_keys:
+        descending = rows.sort_by([(name, "descending") for name in rows.column_names[:n_keys]])
+        rows = descending[::-1] if len(rows) else rows  # NULL comes first.
     with pa.ipc.new_stream(sink, rows.schema) as writer:
         writer.write_table(rows)
     return bytes(sink.getvalue())

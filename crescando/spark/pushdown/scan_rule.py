@@ -11,21 +11,38 @@ from functools import cache
 from importlib.resources import files
 from typing import Any
 
-from crescando.spark.catalog import is_spark_4_3
+from crescando.spark import versions
 from crescando.spark.files import once
 from crescando.spark.pushdown.planner import Planner
 
 logger = logging.getLogger(__name__)
 
-_CLASSES = ("Terms", "Planner", "StoreScan", "StoreTable", "ScanRule", "ScanStrategy")
+_CLASSES = (
+    "Terms",
+    "Plans",
+    "Planner",
+    "StoreScan",
+    "StoreTable",
+    "RowOrder",
+    "Frames",
+    "ScanRule",
+    "ScanStrategy",
+)
 """Each can use those before it."""
 
 _RULE = "crescando.ScanRule"
 
 
-def install(session: Any) -> None:
-    """Add the rule to a session, once, if possible."""
-    if not is_spark_4_3() or not hasattr(session, "_jsparkSession"):  # Spark Connect exposes no JVM.
+def install(session: Any, is_wanted: bool | None = None) -> None:
+    """Add the rule to a session, once, if possible. By default, only a tested version gets it."""
+    if is_wanted:
+        versions.require(versions.SOURCE_SINCE, "pushdown", "the arguments where and columns of extract")
+    if is_wanted is False or versions.installed() < versions.SOURCE_SINCE:
+        return
+    if not hasattr(session, "_jsparkSession"):  # Spark Connect exposes no JVM.
+        return
+    if is_wanted is None and versions.installed() > versions.NEWEST_TESTED:
+        warn_once(f"pass pushdown=True to configure, although Spark {versions.installed()} is untested")
         return
     from py4j.protocol import Py4JError  # type: ignore[import-untyped]
     from pyspark.java_gateway import ensure_callback_server_started
@@ -39,10 +56,10 @@ def install(session: Any) -> None:
         rule = _class_loader(gateway).loadClass(_RULE).newInstance()
         strategy = _class_loader(gateway).loadClass("crescando.ScanStrategy").newInstance()
         ensure_callback_server_started(gateway)  # type: ignore[no-untyped-call]
-        rule.connect(Planner())
+        rule.connect(Planner(), versions.installed() < versions.SCAN_OPTIONS_SINCE)
     except Py4JError as error:
         cause = " ".join(str(error).splitlines()[:2])
-        warn_once(f"use Apache Spark 4.3; the optimizer rule does not load in this build ({cause})")
+        warn_once(f"use Apache's build of Spark; the optimizer rule does not load in this one ({cause})")
         return
     getattr(experimental, "extraOptimizations_$eq")(rules.prepended(rule))
     getattr(experimental, "extraStrategies_$eq")(experimental.extraStrategies().appended(strategy))
@@ -64,6 +81,7 @@ def warn_once(remedy: str) -> None:
     """Report, once per application, that reads run without the rule."""
     message = (
         "crescando reads whole tables, because this session cannot push filters, columns, limits or "
-        "aggregates to the store. Set the options where and columns, or %s"
+        "aggregates to the store. Each table has its own snapshot, and Spark may ignore the options of a "
+        "catalog table's scan. Pass the options where and columns to load(), or %s"
     )
     once("pushdown-warning", lambda: logger.warning(message, remedy))

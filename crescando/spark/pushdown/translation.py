@@ -78,10 +78,13 @@ def shared_type(spark_json: str) -> DataType | None:
 
 
 class Translator:
-    """Translates the expressions of one scan. `columns` has those that they may use, by Spark's name."""
+    """Translates the expressions of one scan. `columns` has those that they may use, by Spark's name.
 
-    def __init__(self, columns: Mapping[str, ColumnDef]) -> None:
-        self._columns = columns
+    In a view (`is_view`), a string without a declared type may still compare as a UUID, JSON or ``char(n)``.
+    """
+
+    def __init__(self, columns: Mapping[str, ColumnDef], *, is_view: bool = False) -> None:
+        self._columns, self._is_view = columns, is_view
         self._params: dict[str, object] = {}
         self._n_params = 0
 
@@ -125,6 +128,8 @@ class Translator:
             case "column", [] if term.value and term.value in self._columns:
                 column = self._columns[term.value]
                 _require(column.string_type.name in ("text", "varchar") and not column.enum)
+                if self._is_view and column.type is DataType.STRING and not column.declared:
+                    return _Value(f"CAST({quoted(column.name)} AS string)", column.type)
                 return _Value(quoted(column.name), column.type)
             case "literal", [] if term.value is not None:
                 return _Value(self._parameter(_constant(term)), _type_of(term))

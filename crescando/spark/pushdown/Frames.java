@@ -1,0 +1,152 @@
+package crescando;
+
+import java.lang.reflect.Field;
+import java.util.*;
+import org.apache.spark.SparkContext;
+import org.apache.spark.sql.catalyst.analysis.UnresolvedRelation;
+import org.apache.spark.sql.catalyst.parser.ParseException;
+import org.apache.spark.sql.catalyst.plans.logical.LogicalPlan;
+import org.apache.spark.sql.classic.SparkSession;
+import org.apache.spark.sql.connector.catalog.Identifier;
+import org.apache.spark.sql.connector.catalog.Table;
+import org.apache.spark.sql.execution.QueryExecution;
+import org.apache.spark.sql.execution.SQLExecution;
+import org.apache.spark.sql.execution.datasources.v2.DataSourceV2Relation;
+import org.apache.spark.sql.execution.datasources.v2.DataSourceV2ScanRelation;
+import org.apache.spark.sql.execution.datasources.v2.python.PythonDataSourceV2;
+import org.apache.spark.sql.execution.datasources.v2.python.PythonTable;
+import org.apache.spark.sql.util.CaseInsensitiveStringMap;
+import scala.Option;
+
+/** Identifies the frames that a statement reads, and has their snapshots taken together. */
+public class Frames {
+    private final Map ids = new WeakHashMap();  // By catalog table, which is new in each statement, and options.
+    private final Field sourceField;
+    private final Planner planner;
+
+    public Frames(Planner planner) throws NoSuchFieldException {
+        this.planner = planner;
+        sourceField = PythonTable.class.getDeclaredField("ds");
+        sourceField.setAccessible(true);
+    }
+
+    public static boolean isOurs(Object relation) {
+        if (!(relation instanceof DataSourceV2Relation)) return false;
+        Table table = ((DataSourceV2Relation) relation).table();
+        return table instanceof PythonTable && table.name().equalsIgnoreCase("crescando");
+    }
+
+    /** Pins the frames of a plan; returns false if it scans none. */
+    public boolean pin(LogicalPlan plan) {
+        List relations = relations(plan);
+        if (relations.isEmpty() || Plans.find(plan, DataSourceV2ScanRelation.class).isEmpty()) return false;
+        // A later action may need the catalog tables that the optimizer has removed from this one.
+        for (Object each : relations(analyzed(plan))) {
+            if (((DataSourceV2Relation) each).identifier().isDefined()) relations.add(each);
+        }
+        List described = new ArrayList();
+        for (Object each : relations) {
+            described.add(describe((DataSourceV2Relation) each));
+        }
+        List frames = (List) planner.call("pin", Collections.singletonMap("relations", described));
+        for (int i = 0; i < frames.size(); i++) {
+            planner.watch(frames.get(i), ((DataSourceV2Relation) relations.get(i)).table());
+        }
+        return true;
+    }
+
+    /** Validates the options of all scans. Before Spark 4.3, only the SQL still has those of a repeated one. */
+    public void checkSharedOptions(LogicalPlan plan) {
+        LogicalPlan analyzed = analyzed(plan);
+        List written = null;
+        for (Object each : relations(analyzed)) {
+            DataSourceV2Relation relation = (DataSourceV2Relation) each;
+            if (relation.identifier().isEmpty()) continue;
+            if (written == null) written = writtenScans(analyzed);
+            checkShared(relation, relation.options());
+            for (Object other : written) {
+                UnresolvedRelation scan = (UnresolvedRelation) other;
+                String name = (String) scan.multipartIdentifier().last();
+                if (name.equalsIgnoreCase(((Identifier) relation.identifier().get()).name())) {
+                    checkShared(relation, scan.options());
+                }
+            }
+        }
+    }
+
+    /** Returns the requests.Relation of a scan. */
+    public Map describe(DataSourceV2Relation relation) {
+        Table table = relation.table();
+        Map described = withOptions(relation, relation.options());
+        if (relation.identifier().isDefined()) {
+            described.put("id", idOf(table, relation.options()));
+            return described;
+        }
+        PythonDataSourceV2 source = sourceOf(table);
+        synchronized (source) {
+            described.put("source", source.getOrCreateDataSourceInPython(
+                table.name(), relation.options(), Option.apply(table.schema())).dataSource());
+        }
+        return described;
+    }
+
+    public static Map withOptions(DataSourceV2Relation relation, CaseInsensitiveStringMap options) {
+        Map described = new HashMap();
+        described.put("schema", relation.table().schema().json());
+        described.put("options", new HashMap(options));
+        return described;
+    }
+
+    private void checkShared(DataSourceV2Relation relation, CaseInsensitiveStringMap options) {
+        if (options.isEmpty()) return;
+        planner.call("check_shared", Collections.singletonMap("relation", withOptions(relation, options)));
+    }
+
+    private static List writtenScans(LogicalPlan plan) {
+        Set statements = new HashSet();
+        List scans = new ArrayList();
+        for (Object each : Plans.find(plan, LogicalPlan.class)) {
+            Option sql = ((LogicalPlan) each).origin().sqlText();
+            if (sql.isEmpty() || !statements.add(sql.get())) continue;
+            try {
+                LogicalPlan parsed = SparkSession.active().sessionState().sqlParser().parsePlan((String) sql.get());
+                scans.addAll(Plans.find(parsed, UnresolvedRelation.class));
+            } catch (ParseException error) {
+                continue;  // The node comes from an expression.
+            }
+        }
+        return scans;
+    }
+
+    /** Returns the running action's plan before optimization. Outside an action, only this one is known. */
+    private static LogicalPlan analyzed(LogicalPlan plan) {
+        String id = SparkContext.getOrCreate().getLocalProperty(SQLExecution.EXECUTION_ID_KEY());
+        QueryExecution action = id == null ? null : SQLExecution.getQueryExecution(Long.parseLong(id));
+        return action == null ? plan : action.analyzed();
+    }
+
+    private static List relations(LogicalPlan plan) {
+        List relations = new ArrayList();
+        for (Object each : Plans.find(plan, LogicalPlan.class)) {
+            Object relation = each;
+            if (each instanceof DataSourceV2ScanRelation) relation = ((DataSourceV2ScanRelation) each).relation();
+            if (isOurs(relation)) relations.add(relation);
+        }
+        return relations;
+    }
+
+    private synchronized Object idOf(Table table, Map options) {
+        if (!ids.containsKey(table)) ids.put(table, new HashMap());
+        Map byOptions = (Map) ids.get(table);
+        if (!byOptions.containsKey(options)) byOptions.put(options, UUID.randomUUID().toString());
+        return byOptions.get(options);
+    }
+
+    private PythonDataSourceV2 sourceOf(Table table) {
+        try {
+            return (PythonDataSourceV2) sourceField.get(table);
+        } catch (IllegalAccessException error) {
+            throw new IllegalStateException(error);
+        }
+    }
+}

@@ -1,0 +1,53 @@
+"""Decide whether a query returns the same rows each time that it runs on a snapshot."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.query.bind.binder import bind
+from crescando.query.logical import plan, walk
+from crescando.query.logical.row_order import is_ordered
+from crescando.query.logical.volatility import is_volatile
+from crescando.sql.parser import parse
+
+_ORDER_FREE = frozenset({"count", "sum", "avg", "min", "max", "bool_and", "bool_or", "rank", "dense_rank"})
+
+
+class OutputKey(NamedTuple):
+    """A sort key that is a column of the result."""
+
+    column: int
+    is_descending: bool
+    are_nulls_first: bool
+
+
+def repeatable_order(relation: str, catalog: Catalog) -> list[OutputKey] | None:
+    """Return the sort keys of a view or subquery; None unless those and its rows can be reproduced."""
+    root = bind(parse(f"SELECT * FROM {relation}"), catalog)
+    if is_volatile(root) or any(map(_depends_on_ties, walk.queries(root))):
+        return None
+    source = root.pipeline.source
+    return _output_keys(source.query if isinstance(source, plan.SubqueryScan) else root)
+
+
+def _depends_on_ties(query: plan.Query) -> bool:
+    pipeline = query.pipeline
+    if pipeline.limit or (pipeline.distinct and pipeline.distinct.keys):
+        return True
+    if any(each.form == "ARRAY" for each in query.subqueries):
+        return True
+    return any(x.name not in _ORDER_FREE or (x.window and x.window.frame) for x in pipeline.calls)
+
+
+def _output_keys(query: plan.Query) -> list[OutputKey] | None:
+    sort, outputs = query.pipeline.sort, query.pipeline.outputs
+    if sort is None:
+        return None if is_ordered(query) else []
+    meanings, keys = [plan.meaning_of(each) for each in outputs], []
+    for key in sort.keys:
+        meaning = plan.meaning_of(plan.Output("", key.term, sort.location))
+        if meaning not in meanings:
+            return None
+        keys.append(OutputKey(meanings.index(meaning), key.is_descending, key.are_nulls_first))
+    return keys

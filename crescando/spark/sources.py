@@ -1,0 +1,15 @@
+"""Choose how the snapshot of a table, view or query is read."""
+
+from __future__ import annotations
+
+from crescando.expressions.expression import Expr
+from crescando.spark.query_source import QueryPartition, QuerySource, ResultPartition
+from crescando.spark.reading import ReadPartition, SortedPartition, TableSource
+from crescando.spark.snapshots import Snapshot
+
+AnyPartition = ReadPartition | SortedPartition | QueryPartition | ResultPartition
+
+
+def source_of(snapshot: Snapshot, where: str | Expr | None) -> TableSource | QuerySource:
+    """Return the rows of a snapshot that match the user's own predicate."""
+    return QuerySource(snapshot, where) if snapshot.schema.view else TableSource(snapshot, where)
