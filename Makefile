@@ -76,9 +76,9 @@ test-rest: kernels ## Run the other tests; CI runs both targets
 	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_SAMPLE)
 	$(PYTEST) $(addprefix --ignore ,$(FIRST_TIER))
 
-test-full: $(DBT) ## Run both with all seeds and cases, then the next three targets
+test-full: $(DBT) ## Run both with all seeds and cases, then the next four targets
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest
-	$(MAKE) test-thresholds test-placements test-sqlalchemy
+	$(MAKE) test-thresholds test-placements test-sqlalchemy test-spark-versions
 
 test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones
 	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
@@ -89,6 +89,16 @@ test-placements: kernels ## Run the tests of writes with reference tables, and p
 
 test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
 	$(BIN)/python -m pytest -q tests/dbapi/suite
+
+# The lock file has the newest version. Those before 4.1 have only the functions.
+SPARK_VERSIONS ?= 3.5 4.0 4.1 4.2
+SPARK_FUNCTION_TESTS := tests/spark/test_versions.py tests/spark/test_lookup.py
+test-spark-versions: $(SPARK_VERSIONS:%=test-spark-%) ## Run the connector's tests on the earlier versions of Spark
+
+test-spark-%: $(READY)
+	test -d build/spark-$*/pyspark || $(BIN)/python -m pip install --quiet --no-compile --target build/spark-$* 'pyspark==$*.*'
+	PYTHONPATH=$(abspath build/spark-$*) SPARK_HOME=$(abspath build/spark-$*/pyspark) \
+		$(BIN)/python -m pytest -q $(if $(filter 3.5 4.0,$*),$(SPARK_FUNCTION_TESTS),tests/spark)
 
 quick: $(READY) ## Run only the unit tests
 	$(PYTEST) -m "not slow and not simulation and not differential and not spark"
