@@ -47,7 +47,10 @@ _SPREAD_PER_CONSTANT = 128
 Set by ``bench-engine``."""
 
 _BITS_MAX = 1 << 22
-"""The largest hash or bucket bitmap, 512 KiB."""
+"""The largest hash or bucket bitmap, 512 KiB, unless a hash bitmap would be too full."""
+
+_BITS_PER_CONSTANT_MIN, _LARGE_BITS_MAX = 16, 1 << 30
+"""A probe compares all constants of a bitmap word, so the millions of keys of a load need more words."""
 
 _SPREAD_MAX = 1 << 21
 """The largest directly addressed bitmap, 256 KiB, which leaves room in the L2 cache.
@@ -164,7 +167,8 @@ class PointIndex:
     def _hash(self, n: int) -> None:
         """Order the slots by hash, and build the bitmap of hashes."""
         n_bits = max(_BITS_PER_CONSTANT * n, min(4 * _BITS_PER_CONSTANT * n, _BITS_SMALL))
-        width = (min(n_bits, _BITS_MAX) - 1).bit_length()
+        n_bits_max = min(max(_BITS_MAX, _BITS_PER_CONSTANT_MIN * n), _LARGE_BITS_MAX)
+        width = (min(n_bits, n_bits_max) - 1).bit_length()
         self._shift = 32 - width
         hashed = hash_keys(self._keys, self._shift)
         # Sorting packed (hash, index) integers is several times faster than argsort.
