@@ -9,7 +9,7 @@ from crescando.errors import SpecError
 from crescando.spark import declare_tables, extract, files, load, lookup, lookup_udf, update_from, versions
 from crescando.spark.pushdown import scan_rule
 from tests.spark.conftest import needs_spark
-from tests.spark.programs import create_table, rows_of
+from tests.spark.programs import create_table
 from tests.spark.tables import fresh
 
 
@@ -19,7 +19,7 @@ def test_the_functions_work(spark, store, at):
         create_table(postgres, name, 50)
     frame = extract(spark, name, **at)
     assert load(frame, copy, create_table=True, primary_key="id", **at).inserted == 50
-    assert rows_of(extract(spark, copy, **at)) == rows_of(frame)
+    assert frame.exceptAll(extract(spark, copy, **at)).count() == 0
     assert update_from(spark.sql("SELECT 7L AS id, 'new' AS name"), copy, **at).updated == 1
     assert lookup(spark.range(7, 8), copy, "id", columns=["name"], **at).collect() == [(7, "new")]
 
