@@ -7,7 +7,6 @@ runs only once, and the driver keeps its result for the frame.
 from __future__ import annotations
 
 import logging
-import pickle
 import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -16,6 +15,7 @@ from typing import Any
 
 from crescando.catalog.constraints import quoted
 from crescando.client.data.answer import Answer
+from crescando.engine.statement.shape import Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import ReadFailedError, SpecError
 from crescando.expressions.binder.arguments import expr
 from crescando.expressions.draws import has_draws
@@ -30,6 +30,9 @@ logger = logging.getLogger(__name__)
 
 KEPT_BYTES = 12 << 20
 """The compressed size of the largest result that the driver keeps. In Base64, it must fit Jackson's limit."""
+
+_COLUMNS = Shape(Kind.INSERT, 0, 0)
+"""Selects the encoding of parameters as columns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +58,7 @@ class QueryPartition:
 
 @dataclass(frozen=True, slots=True)
 class ResultPartition:
-    """Some columns of a kept result, which has all columns, pickled and compressed."""
+    """Some columns of a kept result, which has all columns, encoded and compressed."""
 
     result: bytes
     position: Position
@@ -63,7 +66,7 @@ class ResultPartition:
 
     def answer(self) -> Answer:
         """Decode the columns."""
-        stored = pickle.loads(zlib.decompress(self.result))
+        stored = decode_parameters(_COLUMNS, zlib.decompress(self.result))
         return Answer.of(self.position, tuple(self.columns), [stored[at] for at in self.columns.values()])
 
     def batches(self, schema: Any) -> Iterator[Any]:
@@ -147,7 +150,7 @@ class QuerySource:
         except ReadFailedError as error:  # A filter or an aggregate may avoid it.
             cause = str(error)
         else:
-            result = zlib.compress(pickle.dumps(tuple(answer._columns)), level=1)
+            result = zlib.compress(encode_parameters(_COLUMNS, tuple(answer._columns)), level=1)
             if len(answer) <= n_rows_max and len(result) <= KEPT_BYTES:
                 return result
             cause = f"it exceeds {KEPT_BYTES >> 20} MiB"

@@ -25,11 +25,13 @@ from crescando.client.data.arrow_stored import expanded_bytes
 from crescando.errors import CrescandoError, StatementError
 from crescando.schema import DataType
 from crescando.spark.arrow import arrow_rows, arrow_schema
-from crescando.spark.catalog import check_shared, insert_options
-from crescando.spark.pushdown.requests import AnyRequest, CheckShared, Insert, Offer, Pin
+from crescando.spark.catalog import check_shared, insert_options, scan_options
+from crescando.spark.environment import local_defaults
+from crescando.spark.options import batch_options, names_source
+from crescando.spark.pushdown.requests import AnyRequest, CheckShared, Insert, Offer, Pin, Relation
 from crescando.spark.pushdown.translation import Translator, UntranslatableError, shared_type
 from crescando.spark.selection import Aggregate, Fragment, Selection
-from crescando.spark.snapshots import frame_snapshot, pin_frames, release_frame
+from crescando.spark.snapshots import Frame, frame_snapshot, pin_frames, release_frame
 from crescando.spark.sources import source_of
 from crescando.spark.types import column_of, spark_type
 
@@ -81,7 +83,7 @@ class Planner:
 def _result_of(request: AnyRequest) -> object:
     match request:
         case Pin():
-            frames = [each.frame() for each in request.relations]
+            frames = [_frame_of(each) for each in request.relations]
             pin_frames(frames, request.parallelism)
             return [each.id for each in frames]
         case CheckShared(relation=relation):
@@ -94,9 +96,19 @@ def _result_of(request: AnyRequest) -> object:
     return _Scan(request).groups() if request.step == "groups" else _Scan(request).rows()
 
 
+def _frame_of(relation: Relation) -> Frame:
+    schema, given = relation.struct_type(), relation.options
+    if relation.source:
+        frame: Frame = pickle.loads(relation.source).reader(schema).frame
+        return frame
+    if names_source(given):
+        given = local_defaults() | given
+    return Frame(relation.id, batch_options(scan_options(schema, given, is_shared=False)), schema)
+
+
 class _Scan:
     def __init__(self, offer: Offer) -> None:
-        frame = offer.relation.frame()
+        frame = _frame_of(offer.relation)
         self._offer, self._schema = offer, frame.schema
         snapshot = frame_snapshot(frame, offer.parallelism)
         self._source = source_of(snapshot, frame.options.where)

@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 import json
-import pickle
 from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
-from crescando.spark.catalog import scan_options
-from crescando.spark.environment import local_defaults
-from crescando.spark.options import batch_options, names_source
 from crescando.spark.pushdown.translation import Term
-from crescando.spark.snapshots import Frame
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -31,15 +26,6 @@ class Relation(msgspec.Struct, frozen=True):
         from pyspark.sql.types import StructType
 
         return StructType.fromJson(json.loads(self.schema))
-
-    def frame(self) -> Frame:
-        """Validate the options of a read."""
-        schema = self.struct_type()
-        if self.source:
-            frame: Frame = pickle.loads(self.source).reader(schema).frame
-            return frame
-        given = local_defaults() | self.options if names_source(self.options) else self.options
-        return Frame(self.id, batch_options(scan_options(schema, given, is_shared=False)), schema)
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, tag_field="request"):

@@ -271,9 +271,9 @@ def test_a_commit_waits_for_a_lock_even_of_its_own_session(store, table):
 def test_a_commit_follows_earlier_writes_and_overtakes_those_that_wait_for_it(store, monkeypatch):
     steps, later = validation.Validation.steps, []
 
-    def write_while_locked(self, evidence):
+    def write_while_locked(self, *evidence):
         later.append(store.table("parent").delete("id = 4"))
-        return steps(self, evidence)
+        return steps(self, *evidence)
 
     monkeypatch.setattr(validation.Validation, "steps", write_while_locked)
     begun, receipts = staged(store, "child", {"parent": [4]})
