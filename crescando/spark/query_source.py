@@ -14,8 +14,8 @@ from functools import cached_property, partial
 from typing import Any
 
 from crescando.catalog.constraints import quoted
+from crescando.client.bulk.rows import decode_columns, encode_columns
 from crescando.client.data.answer import Answer
-from crescando.engine.statement.shape import Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import ReadFailedError, SpecError
 from crescando.expressions.binder.arguments import expr
 from crescando.expressions.draws import has_draws
@@ -30,9 +30,6 @@ logger = logging.getLogger(__name__)
 
 KEPT_BYTES = 12 << 20
 """The compressed size of the largest result that the driver keeps. In Base64, it must fit Jackson's limit."""
-
-_COLUMNS = Shape(Kind.INSERT, 0, 0)
-"""Selects the encoding of parameters as columns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +63,7 @@ class ResultPartition:
 
     def answer(self) -> Answer:
         """Decode the columns."""
-        stored = decode_parameters(_COLUMNS, zlib.decompress(self.result))
+        stored = decode_columns(zlib.decompress(self.result))
         return Answer.of(self.position, tuple(self.columns), [stored[at] for at in self.columns.values()])
 
     def batches(self, schema: Any) -> Iterator[Any]:
@@ -150,7 +147,7 @@ class QuerySource:
         except ReadFailedError as error:  # A filter or an aggregate may avoid it.
             cause = str(error)
         else:
-            result = zlib.compress(encode_parameters(_COLUMNS, tuple(answer._columns)), level=1)
+            result = zlib.compress(encode_columns(tuple(answer._columns)), level=1)
             if len(answer) <= n_rows_max and len(result) <= KEPT_BYTES:
                 return result
             cause = f"it exceeds {KEPT_BYTES >> 20} MiB"

@@ -17,7 +17,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.distinct import equality_keys, factorise
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.expressions.values import from_column
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import ReadFailedError
 from crescando.expressions.binder.template import Prepared, Template
 from crescando.expressions.expression import ColumnName, Expr, call, param
@@ -29,6 +29,19 @@ LISTED_MAX = 262_144
 
 SLICES_MAX = 4_096
 """A read that exceeds the size limit of a result is split by hash, into at most this many."""
+
+_COLUMNS = Shape(Kind.INSERT, 0, 0)
+"""Selects the encoding of parameters as columns."""
+
+
+def encode_columns(columns: tuple[Column, ...]) -> bytes:
+    """Serialise columns for another process."""
+    return encode_parameters(_COLUMNS, columns)
+
+
+def decode_columns(data: bytes) -> tuple[Column, ...]:
+    """Decode the result of `encode_columns`."""
+    return decode_parameters(_COLUMNS, data)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,14 +15,14 @@ from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey, Reference, Unique
 from crescando.catalog.load_rules import load_rules
-from crescando.client.bulk.rows import Rows, stored_rows
+from crescando.client.bulk.rows import Rows, decode_columns, encode_columns, stored_rows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
-from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
+from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError, ConstraintError, StatementError
 from crescando.expressions.values.columns import null_column
 from crescando.schema import ColumnDef, DataType, TableSchema
@@ -35,9 +35,6 @@ EXISTED = "\0existed"
 
 WAS_NULL = "\0null:"
 """Before a column's name, another: whether the worker replaced a NULL with what it found stored."""
-
-_COLUMNS = Shape(Kind.INSERT, 0, 0)
-"""Selects the encoding of parameters as columns."""
 
 
 class LoadPlan:
@@ -231,7 +228,7 @@ class Evidence:
                 encoded.append(b"")
                 continue
             rows = Rows.join(parts).distinct() if index else Rows.join(parts)
-            encoded.append(encode_parameters(_COLUMNS, tuple(rows.columns.values())))
+            encoded.append(encode_columns(tuple(rows.columns.values())))
         return tuple(encoded)
 
 
@@ -272,7 +269,7 @@ class Validation:
         parts = [Rows(empty)]
         for data in filter(None, encoded):
             try:
-                parts.append(Rows(dict(zip(names, decode_parameters(_COLUMNS, data), strict=True))))
+                parts.append(Rows(dict(zip(names, decode_columns(data), strict=True))))
             except (msgspec.MsgspecError, ValueError) as error:
                 raise StatementError(f"a receipt is damaged: {error}; pass it on unmodified") from None
         return Rows.join(parts)
