@@ -172,6 +172,9 @@ class Supervisor(Generic[C]):
             case ConfigState():
                 if peer == self.multicast.lead:
                     self._detector.on_report(message.lagging, message.lost, now_s)
+                    if message.lagging and self._detector.members:
+                        for each in self.follower.config.replica_sets():
+                            self._detector.excuse_shared_lag(each.owners, now_s)
                     self._expel(message.lost)
             case SizeReply():
                 move = self.balancing.on_reply(self.follower.config, peer, message)

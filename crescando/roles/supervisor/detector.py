@@ -25,6 +25,11 @@ from crescando.types import ProcessId
 RECONNECT_S = 3.0
 """How long refusals and reports of lag are ignored after an outage, unless `suspicion_s` is shorter."""
 
+SHARED_LAG_S = 60.0
+"""How long lag is tolerated if all replicas of some data have it. They are probably applying a large write,
+and a vote could only make that data unavailable.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class SuperTiming:
@@ -76,6 +81,7 @@ class Peer:
     answered_s: float = -math.inf
     refusals_from_s: float = -math.inf
     lag_from_s: float = -math.inf
+    lagging_since_s: float = -math.inf
     refusals: int = 0
     was_refused: bool = False  # Since its last response; `refusals` also restarts with a connection.
     has_responded: bool = False
@@ -142,8 +148,17 @@ class FailureDetector:
         """Record the leader's report of overdue confirmations and of members on lost nodes."""
         has_recovered = any(peer.is_lagging and each not in lagging for each, peer in self.members.items())
         for process, peer in self.members.items():
+            if not peer.is_lagging:
+                peer.lagging_since_s = now_s
             peer.is_lagging, peer.is_lost = process in lagging, process in lost
             if has_recovered:
+                peer.lag_from_s = now_s + self._reconnect_s
+
+    def excuse_shared_lag(self, replicas: Iterable[ProcessId], now_s: float) -> None:
+        """Disregard the last report against the replicas of some data, if it names all of them."""
+        peers = [self.members[each] for each in replicas if each in self.members]
+        if all(peer.is_lagging and now_s < peer.lagging_since_s + SHARED_LAG_S for peer in peers):
+            for peer in peers:
                 peer.lag_from_s = now_s + self._reconnect_s
 
     def restart(self, now_s: float, outage_s: float = 0.0) -> None:

@@ -341,6 +341,20 @@ def test_one_that_lives_but_lags_is_voted_upon_until_it_gets_on() -> None:
     assert watch.votes()[2:] == [Trust(S0)]
 
 
+def test_replicas_that_all_lag_get_time_to_finish() -> None:
+    watch = Watch()
+    watch.connect(S0, S1, PEER)
+
+    def votes_after(seconds):
+        for _ in range(seconds):
+            lagging(watch, S0, S1)
+            watch.pass_time(1.0, alive=EVERYBODY)
+        return set(watch.votes())
+
+    assert not votes_after(60)
+    assert votes_after(5) == {OpenInquiry(S0), OpenInquiry(S1)}
+
+
 def test_only_the_leader_says_who_lags() -> None:
     watch = Watch()
 
