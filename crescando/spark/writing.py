@@ -8,6 +8,7 @@ not help, and the driver should report the error.
 from __future__ import annotations
 
 import threading
+import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from crescando.client.bulk.chunks import BUFFER_BYTES, BUFFER_ROWS
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
 from crescando.errors import (
@@ -157,7 +159,7 @@ def stage(
     with connected(target, timeout_s) as store:
         try:
             with store.stage(ticket, partition, attempt) as part:
-                for batch in remaining:
+                for batch in combined(remaining, ticket.lease_s / RENEWALS_PER_LEASE):
                     names = [resolve(name, ticket.columns, ticket.table) for name in batch.schema.names]
                     part.write(batch.rename_columns(names), timeout_s)
                 return TaskResult(partition, part.finish(timeout_s).encode())
@@ -168,6 +170,26 @@ def stage(
     # Spark reuses a worker only if it has consumed all of its input.
     _drain(remaining)
     return result
+
+
+def combined(batches: Iterable[Any], wait_s: float) -> Iterator[Any]:
+    """Join record batches into tables that fill a part's buffer, so that a chunk has each string only once.
+
+    The first batch is not delayed, so that a mismatch is found early. Later ones wait for about `wait_s` at
+    most, because only a write renews the load's lease.
+    """
+    import pyarrow as pa
+
+    waiting, n_rows, n_bytes, due_s = [], 0, 0, time.monotonic()
+    for batch in batches:
+        waiting.append(batch)
+        n_rows += batch.num_rows
+        n_bytes += batch.get_total_buffer_size()
+        if n_rows >= BUFFER_ROWS or n_bytes >= BUFFER_BYTES or time.monotonic() >= due_s:
+            yield pa.Table.from_batches(waiting)
+            waiting, n_rows, n_bytes, due_s = [], 0, 0, time.monotonic() + wait_s
+    if waiting:
+        yield pa.Table.from_batches(waiting)
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import pyarrow as pa
 import pytest
 from pyspark.errors import AnalysisException, PySparkException
 
@@ -27,6 +28,7 @@ from crescando.errors import (
     ValueTooLongError,
 )
 from crescando.spark import extract, load, lookup, table_schema, update_from
+from crescando.spark.writing import combined
 from tests.scale import full_only, quick_cases, scaled
 from tests.spark.tables import fresh, keyed
 
@@ -369,3 +371,15 @@ def test_generated_columns_and_computed_keys(
     with pytest.raises(ConstraintError):
         load(frame(spark, [(10, 1, "N1")]), table.name, **at)
     assert store.sql(f"SELECT sum(twice) FROM {table.name}").rows() == [(24,)]
+
+
+@pytest.mark.parametrize(
+    ("width", "wait_s", "n_batches"),
+    [(1, 600, [1, 14, 5]), (1000, 600, [1, 4, 4, 4, 4, 3]), (1, 0, [1] * 20)],
+)
+def test_batches_are_combined_up_to_a_count_a_size_or_a_time(width, wait_s, n_batches):
+    strings = pa.array(["x" * width] * 10_000)
+    batches = [pa.record_batch({"n": [n] * 10_000, "s": strings}) for n in range(20)]
+    tables = list(combined(batches, wait_s))
+    assert [len(each) // 10_000 for each in tables] == n_batches
+    assert pa.concat_tables(tables) == pa.Table.from_batches(batches)
