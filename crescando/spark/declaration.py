@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from crescando.spark import versions
 from crescando.spark.connections import connected
 from crescando.spark.options import CLIENT, connection_options
+from crescando.spark.pushdown.scan_rule import install
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -30,6 +31,7 @@ def declare_tables(
 
     Call it again after a schema change: it replaces earlier declarations, but keeps those of dropped tables.
     If a table of another format or a view has the name, it logs a warning and skips that table.
+    Like `configure`, it adds pushdown to the session, since a statement needs that to read one snapshot.
 
     Parameters
     ----------
@@ -53,6 +55,7 @@ def declare_tables(
     with connected(target, timeout_s) as store:
         names = {*store.tables(timeout_s=timeout_s), *store.views(timeout_s=timeout_s)}
         tables = [each for name, each in sorted(store.schemas().items()) if name in names]
+    install(spark)
     options = {"url": target.url, "tls": target.tls}
     options |= {name: str(value) for name, value in given.items() if value is not None}
     declared: dict[str, str] = {}

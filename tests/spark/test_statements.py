@@ -5,8 +5,9 @@ from pyspark.errors import PySparkException
 from pyspark.sql import functions as F  # noqa: N812
 
 from crescando.errors import TypeMismatchError
-from crescando.spark import load, query_source, snapshots, versions
-from crescando.spark.pushdown import planner
+from crescando.session.store import Store
+from crescando.spark import declare_tables, load, query_source, snapshots, versions
+from crescando.spark.pushdown import planner, scan_rule
 from tests.spark.tables import fresh
 from tests.spark.test_pushdown import plan_of, rows
 
@@ -117,3 +118,13 @@ def test_a_union_of_uuids_compares_strings(spark, store, at):
         format="crescando", query=f"SELECT * FROM {name} UNION ALL SELECT * FROM {name}", **at
     )
     assert [both.where(both.token == each).count() for each in (token, token.upper())] == [2, 0]
+
+
+@pytest.mark.parametrize("is_declined", [False, True])
+def test_declaring_tables_adds_pushdown(spark, at, monkeypatch, is_declined):
+    monkeypatch.setattr(Store, "schemas", lambda _store: {})  # The shared store has many tables.
+    session = spark.newSession()
+    if is_declined:
+        scan_rule.install(session, False)
+    declare_tables(session, **at)
+    assert session._jsparkSession.experimental().extraOptimizations().isEmpty() == is_declined

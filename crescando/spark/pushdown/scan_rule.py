@@ -32,16 +32,24 @@ _CLASSES = (
 
 _RULE = "crescando.ScanRule"
 
+_CHOICE = "spark.crescando.pushdown"
+"""The setting in which a session remembers the argument of `configure`."""
+
 
 def install(session: Any, is_wanted: bool | None = None) -> None:
     """Add the rule to a session, once, if possible. By default, only a tested version gets it."""
     if is_wanted:
         versions.require(versions.SOURCE_SINCE, "pushdown", "the arguments where and columns of extract")
-    if is_wanted is False or versions.installed() < versions.SOURCE_SINCE:
+    if versions.installed() < versions.SOURCE_SINCE:
         return
     if not hasattr(session, "_jsparkSession"):  # Spark Connect exposes no JVM.
         return
-    if is_wanted is None and versions.installed() > versions.NEWEST_TESTED:
+    if is_wanted is not None:
+        session.conf.set(_CHOICE, is_wanted)
+    choice = session.conf.get(_CHOICE, None)
+    if choice == "false":
+        return
+    if choice is None and versions.installed() > versions.NEWEST_TESTED:
         warn_once(f"pass pushdown=True to configure, although Spark {versions.installed()} is untested")
         return
     from py4j.protocol import Py4JError  # type: ignore[import-untyped]
