@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
@@ -42,17 +43,42 @@ def shipped_name(path: str) -> str | None:
     return path if given.parts and ".." not in given.parts else None
 
 
+def shipped_file(name: str) -> Path | None:
+    """Return this host's copy of a shipped file, if there is one."""
+    return next((root / name for root in _roots() if (root / name).exists()), None)
+
+
 def shipped_certificate(name: str) -> Path | None:
-    """Return this host's copy of a shipped certificate, if there is one."""
-    for root in _roots():
-        path = root / name
-        if path.exists():
-            if path.is_file() and not path.is_symlink():
-                # Executors download files with default permissions. If this fails, connecting reports it.
-                with suppress(OSError):
-                    path.chmod(0o600)
-            return path
-    return None
+    """Like `shipped_file`, and make the copy private."""
+    path = shipped_file(name)
+    if path is not None and path.is_file() and not path.is_symlink():
+        # Executors download files with default permissions. If this fails, connecting reports it.
+        with suppress(OSError):
+            path.chmod(0o600)
+    return path
+
+
+def can_ship() -> bool:
+    """Return whether this process is the driver, and not a planner or a Spark Connect client."""
+    if not _roots():
+        return False
+    from pyspark import SparkContext
+
+    return SparkContext._active_spark_context is not None
+
+
+def ship(data: bytes) -> str:
+    """Send a file to the executors, which keep it until the application ends, and return its name."""
+    from pyspark import SparkContext
+
+    directory = _roots()[-1] / _STATE
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with tempfile.NamedTemporaryFile(dir=directory, prefix="crescando-", delete=False) as file:
+        file.write(data)
+    # A query's own thread would add the file to its session, not to the application.
+    with ThreadPoolExecutor(1) as other:
+        other.submit(SparkContext.getOrCreate().addFile, file.name).result()
+    return Path(file.name).name
 
 
 def recall(key: str) -> Any:

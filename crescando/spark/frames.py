@@ -213,6 +213,7 @@ def extract(
     tls: Path | str | None = None,
     client: str = CLIENT,
     n_parts: int | None = None,
+    rerun: bool = False,
     lease_s: float = READ_LEASE_S,
     timeout_s: float | None = None,
 ) -> DataFrame:
@@ -233,6 +234,8 @@ def extract(
     n_parts : int, optional
         The requested number of partitions; there is at least one per storage process that is read.
         Defaults to Spark's default parallelism; under Spark Connect, it depends on the table's size.
+    rerun : bool
+        Run a view in each action, even if ties or random values might change its rows.
     lease_s : float
         The snapshot expires after this many seconds without a read. Using the DataFrame
         after that is an error, so save or cache it first.
@@ -245,7 +248,12 @@ def extract(
         The rows as of this call; later writes are not visible.
     """
     options = read_options(
-        {**_common_options(url, tls, client, table, columns), "lease_s": lease_s, "timeout_s": timeout_s}
+        {
+            **_common_options(url, tls, client, table, columns),
+            "rerun": rerun,
+            "lease_s": lease_s,
+            "timeout_s": timeout_s,
+        }
     )
     snapshot = take_snapshot(options)
     with snapshot.released_on_error():

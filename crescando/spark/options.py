@@ -54,6 +54,8 @@ class ReadOptions:
         The timeout for each step.
     query : str or None
         A query to read. `table` is then empty.
+    rerun : bool
+        Whether a view or query runs in each action even if it might return other rows.
     """
 
     target: ConnectionInfo
@@ -63,6 +65,7 @@ class ReadOptions:
     lease_s: float = READ_LEASE_S
     timeout_s: float | None = None
     query: str | None = None
+    rerun: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,14 +182,15 @@ _CONNECTION: dict[str, Callable[[str, object], Any]] = {
     "timeout_s": _seconds,
 }
 _COMMON = {**_CONNECTION, "table": _string, "columns": _names, "lease_s": _seconds}
-_READ = {**_COMMON, "where": _string, "query": _string}
+_READ = {**_COMMON, "where": _string, "query": _string, "rerun": _boolean}
 _STREAM_ONLY = {
     "changes": _boolean,
     "keep": _one_of(get_args(Keep)),
     "retain_s": _seconds,
     "by_stored_key": _boolean,
 }
-_STREAM = {name: check for name, check in _READ.items() if name not in ("lease_s", "query")} | _STREAM_ONLY
+_BATCH_ONLY = ("lease_s", "query", "rerun")
+_STREAM = {name: check for name, check in _READ.items() if name not in _BATCH_ONLY} | _STREAM_ONLY
 _WRITE = {
     **_COMMON,
     "write": _one_of(get_args(Write)),

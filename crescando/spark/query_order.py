@@ -22,10 +22,13 @@ class OutputKey(NamedTuple):
     are_nulls_first: bool
 
 
-def repeatable_order(relation: str, catalog: Catalog) -> list[OutputKey] | None:
-    """Return the sort keys of a view or subquery; None unless those and its rows can be reproduced."""
+def repeatable_order(relation: str, catalog: Catalog, *, is_trusted: bool = False) -> list[OutputKey] | None:
+    """Return the sort keys of a view or subquery; None unless those and its rows can be reproduced.
+
+    With `is_trusted`, the rows are assumed to be the same in every run.
+    """
     root = bind(parse(f"SELECT * FROM {relation}"), catalog)
-    if is_volatile(root) or any(map(_depends_on_ties, walk.queries(root))):
+    if not is_trusted and (is_volatile(root) or any(map(_depends_on_ties, walk.queries(root)))):
         return None
     source = root.pipeline.source
     return _output_keys(source.query if isinstance(source, plan.SubqueryScan) else root)

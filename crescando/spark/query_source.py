@@ -1,7 +1,7 @@
 """Read a `Selection` from the snapshot of a view or query, in one partition.
 
 Most queries run again in each action, with whatever Spark pushes down. One that could then return other rows
-runs only once, and the driver keeps its result for the frame.
+runs only once, on the driver, and its result is kept for the frame.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from crescando.catalog.constraints import quoted
 from crescando.client.bulk.rows import decode_columns, encode_columns
@@ -21,7 +21,7 @@ from crescando.expressions.binder.arguments import expr
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, connect
 from crescando.spark.arrow import answer_batches
-from crescando.spark.files import once
+from crescando.spark.files import can_ship, once, ship, shipped_file
 from crescando.spark.selection import Fragment, Selection, SortKey
 from crescando.spark.snapshots import Snapshot, check_where
 from crescando.types import Position
@@ -29,7 +29,26 @@ from crescando.types import Position
 logger = logging.getLogger(__name__)
 
 KEPT_BYTES = 12 << 20
-"""The compressed size of the largest result that the driver keeps. In Base64, it must fit Jackson's limit."""
+"""The compressed size of the largest result within a partition. In Base64, it must fit Jackson's limit."""
+
+
+class KeptResult(NamedTuple):
+    """All columns of a result, encoded and compressed: in `data`, or else in a shipped `file`."""
+
+    n_rows: int
+    data: bytes = b""
+    file: str = ""
+
+    def read(self) -> bytes:
+        """Return the encoded columns."""
+        if not self.file:
+            return zlib.decompress(self.data)
+        if (path := shipped_file(self.file)) is None:
+            raise SpecError(
+                f"Spark has not sent the file {self.file}, which holds a query's result, to this task: "
+                "store the result in a table, or set the option rerun"
+            )
+        return zlib.decompress(path.read_bytes())
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,15 +74,15 @@ class QueryPartition:
 
 @dataclass(frozen=True, slots=True)
 class ResultPartition:
-    """Some columns of a kept result, which has all columns, encoded and compressed."""
+    """Some columns of a kept result."""
 
-    result: bytes
+    result: KeptResult
     position: Position
     columns: dict[str, int]
 
     def answer(self) -> Answer:
         """Decode the columns."""
-        stored = decode_columns(zlib.decompress(self.result))
+        stored = decode_columns(self.result.read())
         return Answer.of(self.position, tuple(self.columns), [stored[at] for at in self.columns.values()])
 
     def batches(self, schema: Any) -> Iterator[Any]:
@@ -82,7 +101,7 @@ class QuerySource:
         # A line break ends any comment.
         self._relation = quoted(view.name) if view in snapshot.ticket.tables else f"({view.view}\n) AS query"
         catalog = {each.name: each for each in (*snapshot.entries, *snapshot.ticket.tables)}
-        self._own_order = repeatable_order(self._relation, catalog)
+        self._own_order = repeatable_order(self._relation, catalog, is_trusted=snapshot.rerun)
         if isinstance(where, Expr):
             raise SpecError(f"{view.name!r} is a view: pass the predicate as an SQL string")
         if where is not None:
@@ -104,7 +123,7 @@ class QuerySource:
 
     def count(self, selection: Selection) -> int | None:
         # Otherwise, counting would cost as much as the query.
-        return len(self.read(selection)) if self._result else None
+        return self._result.n_rows if self._result else None
 
     def read(self, selection: Selection) -> Answer:
         return self._partition(selection).answer()
@@ -135,26 +154,37 @@ class QuerySource:
         return QueryPartition(self._snapshot.encode(), *selection.statement(self._relation))
 
     @cached_property
-    def _result(self) -> bytes:
-        """The kept result; empty if the query runs in each action."""
-        return once(self._snapshot.result_key, self._run_once) if self._own_order is None else b""
+    def _result(self) -> KeptResult | None:
+        """The kept result; None if the query runs in each action."""
+        if self._own_order is not None or self._snapshot.rerun:
+            return None
+        fields = once(self._snapshot.result_key, self._run_once)
+        return None if fields is None else KeptResult(*fields)
 
-    def _run_once(self) -> bytes:
+    def _run_once(self) -> KeptResult | None:
         names = self._snapshot.schema.column_names
-        n_rows_max = KEPT_BYTES // len(names)
+        limit = None if can_ship() else KEPT_BYTES // len(names) + 1
         try:
-            answer = self._query(Selection(columns=names, limit=n_rows_max + 1)).answer()
+            answer = self._query(Selection(columns=names, limit=limit)).answer()
         except ReadFailedError as error:  # A filter or an aggregate may avoid it.
             cause = str(error)
         else:
-            result = zlib.compress(encode_columns(tuple(answer._columns)), level=1)
-            if len(answer) <= n_rows_max and len(result) <= KEPT_BYTES:
-                return result
-            cause = f"it exceeds {KEPT_BYTES >> 20} MiB"
+            data = zlib.compress(encode_columns(tuple(answer._columns)), level=1)
+            if len(answer) != limit and len(data) <= KEPT_BYTES:
+                return KeptResult(len(answer), data)
+            if can_ship():
+                logger.warning(
+                    "the result of %r takes %d MiB on each host's disk until the application ends; if it "
+                    "depends on neither ties nor random values, set the option rerun",
+                    self.name,
+                    len(data) >> 20,
+                )
+                return KeptResult(len(answer), file=ship(data))
+            cause = f"it exceeds {KEPT_BYTES >> 20} MiB, and the session has no pushdown"
         logger.warning(
             "the result of %r cannot be kept (%s), so each action runs it again; if it depends on ties or "
             "random values, checkpoint the frame or store the result in a table",
             self.name,
             cause,
         )
-        return b""
+        return None

@@ -69,6 +69,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     holdings: tuple[tuple[ProcessId, PinHolding], ...]
     entries: tuple[TableSchema, ...]
     frames: tuple[str, ...] = ()
+    rerun: bool = False
 
     @property
     def result_key(self) -> str:
@@ -169,6 +170,7 @@ def take_snapshots(reads: Sequence[ReadOptions], parallelism: int | None) -> lis
             ranges={table: tuple(ranges) for table, ranges in pinned._ranges.items()},
             holdings=tuple(pinned._holdings.items()),
             entries=pinned._entries,
+            rerun=each.rerun,
         )
         for each in reads
     ]

@@ -83,8 +83,26 @@ def test_a_query_with_random_values_runs_once(spark, at, declare, monkeypatch, c
     assert rows(frame.where("r < 0.5")) == chosen
     assert spark.read.load(format="crescando", query=f"{query} WHERE id < 0", **at).count() == 0
     monkeypatch.setattr(query_source, "KEPT_BYTES", 100)
+    monkeypatch.setattr(query_source, "can_ship", lambda: False)
     assert spark.read.load(format="crescando", query=query, **at).count() == 200
     assert caplog.text.count("each action runs it again") == 1
+
+
+def test_a_large_result_is_kept_in_a_file(spark, at, declare, caplog):
+    name = declare(1500)
+    query = f"SELECT random() AS r FROM {name} a CROSS JOIN {name} b"
+    frame = spark.read.load(format="crescando", query=query, **at)
+    least = frame.agg(F.min("r")).first()[0]
+    assert rows(frame.where(F.col("r") <= least)) == [(least,)]
+    assert caplog.text.count("set the option rerun") == 1
+
+
+def test_rerun_gives_a_query_with_possible_ties_pushdown(spark, at, declare):
+    query = f"SELECT id, row_number() OVER (ORDER BY id DESC) AS n FROM {declare(20)}"
+    for rerun in (False, True):
+        first = spark.read.load(format="crescando", query=query, rerun=rerun, **at).where("n = 1")
+        assert rows(first) == [(19, 1)]
+        assert ("PushedFilters" in plan_of(first)) == rerun
 
 
 def test_a_constant_has_one_distinct_value(spark, declare):
