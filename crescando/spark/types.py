@@ -240,9 +240,7 @@ def is_checked_by_value(source: DataType, target: DataType) -> bool:
         return is_checked_by_value(source.descriptor.element, target.descriptor.element)
     if source is DataType.STRING:
         return _has_string_form(target)
-    if source.is_decimal or source.is_wide_decimal:
-        return target.is_exact or target.is_wide_decimal
-    return source.is_integer and (target.is_decimal or target.is_wide_decimal)
+    return all(each.is_exact or each.is_wide_decimal for each in (source, target))
 
 
 def _has_string_form(kind: DataType) -> bool:
@@ -288,7 +286,7 @@ def check_read(requested: spark.StructType, table: TableSchema) -> tuple[str, ..
             raise TypeMismatchError(
                 f"column {field.name!r} of table {table.name!r} is {kind.simpleString()}, but the read "
                 f"schema declares {field.dataType.simpleString()}: read it with the table's type and "
-                "cast it in Spark"
+                "cast it in Spark; if the table was altered, create the frame or declare the table again"
             )
         if definition.nullable and not field.nullable:
             # Spark would optimize NULL tests away and return wrong rows.

@@ -146,3 +146,25 @@ def test_declaring_tables_adds_pushdown(spark, at, monkeypatch, is_declined):
         scan_rule.install(session, False)
     declare_tables(session, **at)
     assert session._jsparkSession.experimental().extraOptimizations().isEmpty() == is_declined
+
+
+def test_integers_are_narrowed_and_arrays_become_documents(spark, store, at):
+    name = fresh("narrow")
+    store.sql(f"CREATE TABLE {name} (n int, listed smallint[], body jsonb)")
+
+    def write(n, element):
+        load(spark.sql(f"SELECT {n}L AS n, array({element}L) AS listed, array(1) AS body"), name, **at)
+
+    write(2**31 - 1, 7)
+    with pytest.raises(TypeMismatchError, match="'n'"):
+        write(2**31, 7)
+    with pytest.raises(TypeMismatchError, match="'listed'"):
+        write(1, 2**15)
+    assert store.sql(f"SELECT n, array_get(listed, 1), body FROM {name}").rows() == [(2**31 - 1, 7, "[1]")]
+
+
+def test_a_scan_that_is_clearly_large_is_not_measured(spark, declare, monkeypatch):
+    monkeypatch.setattr(planner, "CARRIED_BYTES", 1)
+    monkeypatch.setattr(planner, "MEASURED_BYTES", 1)
+    monkeypatch.delattr(planner._Scan, "_measured")
+    assert spark.range(5).join(spark.table(declare(20)), "id").count() == 5

@@ -137,11 +137,11 @@ def test_a_frame_of_the_tables_columns_in_any_order_is_written() -> None:
         ({**GOOD, "seats": "double"}, "insert", None, TypeMismatchError, r"col\('seats'\)\.cast\('bigint'\)"),
         ({**GOOD, "seats": "void"}, "insert", None, TypeMismatchError, "has no type"),
         (
-            {**GOOD, "id": "long"},
+            {**GOOD, "id": "double"},
             "insert",
             None,
             TypeMismatchError,
-            "is bigint, but table 'flights' expects int",
+            "is double, but table 'flights' expects int",
         ),
         (
             {**GOOD, "origin": spark.ArrayType(spark.StringType())},

@@ -56,7 +56,7 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
     if array.null_count == len(array):
         return null_column(definition, len(array))
     valid = _validity(array)
-    if is_json(definition) and types.is_nested(kind):
+    if types.is_nested(kind) and (is_json(definition) or definition.string_type.name in ("json", "jsonb")):
         array = _as_json(array, definition).cast(kind := pa.large_string())
     if form_of(definition) is UUID and types.is_large_binary(kind):
         return column_from_list(array.to_pylist(), definition)
