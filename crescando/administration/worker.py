@@ -21,7 +21,7 @@ Job = Callable[[], Any]
 
 
 class Worker:
-    """A job queue whose thread starts with the first job.
+    """A job queue whose thread runs only while it has work.
 
     `poll` runs after each job and returns the delay until its next call, or None to wait for a job.
     `on_error` receives its exceptions, so that waiting callers can be failed.
@@ -66,6 +66,9 @@ class Worker:
         delay_s: float | None = None
         while True:
             with self._changed:
+                if not self._jobs and delay_s is None:
+                    self._thread = None  # An idle thread would keep an unused store open.
+                    return
                 if not self._jobs and not self._is_closed:
                     self._changed.wait(delay_s)
                 if self._is_closed:

@@ -9,13 +9,13 @@ from __future__ import annotations
 import os
 import time
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando._logs import get_logger
 from crescando._signals import refuse_reentry
@@ -23,29 +23,23 @@ from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ClusterStatus, ProcessStatus
 from crescando.backend.loop_backend import LoopBackend
-from crescando.backend.sequences import Reserves
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
-from crescando.cluster.client_metrics import ClientFigures, client_families
-from crescando.cluster.closing import close_at_exit
+from crescando.cluster.closing import Claim, close_when_unused, release_if_unused
+from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.served import LIFETIME, published
 from crescando.cluster.standbys import Standbys
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
-from crescando.composition.durable import LocalStore
+from crescando.composition.durable import LocalStore, ReadOnlyStore
 from crescando.composition.hosting import Processes
 from crescando.composition.sole_replica import SoleReplica
-from crescando.consensus.base import ReadRounds
 from crescando.dashboard import PORT
-from crescando.dashboard.server import Dashboard
-from crescando.dashboard.view import Service
-from crescando.durability.directory import locked
-from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
-from crescando.nodes.monitor.endpoints import MonitoringServer
-from crescando.nodes.monitor.health import Health, embedded_health
-from crescando.nodes.monitor.inspection import describe_processes
-from crescando.nodes.server.embedded import EmbeddedServer
+from crescando.durability.directory import checked_root, locked
+from crescando.durability.local_disk import LocalSource
+from crescando.durability.lock import excluding_writers, in_use, is_shared
+from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
@@ -59,7 +53,16 @@ from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
 from crescando.warming import warm_kernels
 
+if TYPE_CHECKING:
+    from crescando.dashboard.server import Dashboard
+    from crescando.nodes.monitor.endpoints import MonitoringServer
+    from crescando.nodes.monitor.health import Health
+    from crescando.nodes.server.embedded import EmbeddedServer
+
 logger = get_logger(__name__)
+
+_kept_alive: set[object] = set()
+"""The locks of running clusters, and the clusters that listen on a port."""
 
 
 class Cluster(Administration):
@@ -82,18 +85,19 @@ class Cluster(Administration):
         seed: int | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         path: str | os.PathLike[str] | None = None,
+        read_only: bool = False,
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
         self.spec = spec
         self.path: Path | None = None
-        self._disk_error: DiskError | None = None  # Once set, all work fails with it.
+        self._is_read_only = read_only
         self.components = components = Components.of(spec)
         self._server: EmbeddedServer | None = None
-        self._backends: dict[ProcessId, LoopBackend] = {}
-        self._n_clients = 0
+        self._monitor: MonitoringServer | None = None
+        self._dashboard: Dashboard | None = None
         self._statuses: dict[str, tuple[ProcessStatus, ...]] = {}
         self._leader: ProcessId | None = None
-        self.on_shutdown: Callable[[], object] | None = None
+        self._store: object = None  # It stays open while the program refers to its cluster.
         require_native_threads()
         if components.uses_kernels:
             warm_kernels(may_wait=True)
@@ -105,10 +109,15 @@ class Cluster(Administration):
             make_engine = partial(
                 components.make_engine, self._team, durable=path is not None, reuse=spec.reuse
             )
-            stored = None
-            if path is not None:
+            self._keep_alive(self._directory_lock)  # The collector would release it before the store closes.
+            stored: LocalStore | ReadOnlyStore | None = None
+            if path is not None and read_only:
+                self.path = checked_root(path)
+                self._directory_lock.enter_context(excluding_writers(self.path))
+                stored = ReadOnlyStore(LocalSource(self.path), spec, make_engine)
+            elif path is not None:
                 disk = self._directory_lock.enter_context(locked(path))
-                self._publish = partial(published, disk.lock)
+                self._lock = disk.lock
                 # The random value identifies the store if the directory is new.
                 self.path, stored = disk.root, LocalStore(disk, spec, make_engine, os.urandom(16).hex())
             self._assembly = Assembly(spec) if stored is None else stored.assembly
@@ -123,11 +132,10 @@ class Cluster(Administration):
             if spec.routers == spec.storages == 1:
                 self._processes.sole_replica = SoleReplica(self._readers)
             undo.callback(self._loop.call, self._stop)
-            self._monitor = MonitoringServer.embedded(self._loop, self._processes, client_families)
-            figures = ClientFigures()
-            self._dashboard = Dashboard(self._health, service=lambda: figures.added_to(Service()))
             self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
-            self._processes.on_disk_error = self._on_disk_error
+            self._sessions = LocalSessions(
+                self._processes, self._assembly, self._loop, self._transport, self._routers
+            )
             # Starts all storage processes and supervisors, including the initial ones.
             self._standbys = Standbys(
                 self._processes, self._assembly, self._loop, self._routers, make_engine, stored
@@ -136,12 +144,14 @@ class Cluster(Administration):
             self.default = self.connect("default")
             undo.pop_all()
 
+    def _keep_alive(self, value: object) -> None:
+        _kept_alive.add(value)
+        self._directory_lock.callback(_kept_alive.discard, value)
+
     def _start(self) -> None:
         names = self._assembly.names
         for me in (*names.routers, *names.standby_routers):
             self._routers.start(me)
-        self._read_refusal = self._processes.refusal(ReadRounds)
-        self._reserves = Reserves()
         for me in (*names.storages, *names.supers):
             self._standbys.start(me)
 
@@ -160,33 +170,7 @@ class Cluster(Administration):
 
     def connect(self, name: str) -> LoopBackend:
         """Start a new client process and return its backend."""
-
-        def make() -> ProcessId:
-            self._n_clients += 1
-            return ProcessId("client", name, self._n_clients)
-
-        if self._disk_error is not None:
-            raise self._disk_error
-        core = self._assembly.client(self._loop.call(make), self.routers())
-        backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, core.me))
-        backend.read_refusal, backend.reserves = self._read_refusal, self._reserves
-        backend.store_failure, backend.sole_config = self._failure, self._routers.sole_config
-        if (replica := self._processes.sole_replica) is not None:
-            backend.read_directly, backend.scan_directly = replica.read, replica.scan
-            backend.watch_directly, backend.count_directly = replica.watch, replica.approximate_rows
-        self._backends[core.me] = backend
-        return backend
-
-    def _failure(self) -> str:
-        """Return why the store cannot work if no router or no storage process runs; for any thread."""
-        for role in ("storage", "router"):
-            hosted = [self._processes[each] for each in list(self._processes) if each.role == role]
-            if not any(each.is_running or not each.reason for each in hosted):
-                return f"the store has stopped: its last {role} process has failed ({hosted[-1].reason})"
-        return ""
-
-    def _session_ended(self, client: ProcessId) -> None:
-        self._backends.pop(client, None)
+        return self._sessions.connect(name)
 
     def serve(self, address: str, tls: Path | str | None) -> str:
         """Accept connections from remote clients; see `Store.serve`."""
@@ -198,12 +182,14 @@ class Cluster(Administration):
             raise SpecError("a store without a data directory needs certificates; use serve(tls=...)")
         try:
             listen = partial(self._listen, address, LIFETIME)
-            return self._directory_lock.enter_context(self._publish(listen))
+            return self._directory_lock.enter_context(published(self._lock, listen))
         except BaseException:
             self._loop.call(self._stop_serving)
             raise
 
     def _listen(self, address: str, lifetime: timedelta | None, tls: Path | str) -> str:
+        from crescando.nodes.server.embedded import EmbeddedServer
+
         server = EmbeddedServer(
             self._loop,
             self._transport,
@@ -216,6 +202,7 @@ class Cluster(Administration):
         )
         url = server.start(address)
         self._server = server
+        self._keep_alive(self)
         return url
 
     def _stop_serving(self) -> None:
@@ -233,7 +220,14 @@ class Cluster(Administration):
         SpecError
             If the address is unusable, metrics are already served, or the ``metrics`` extra is missing.
         """
-        return self._monitor.start(host, port)
+        from crescando.cluster.client_metrics import client_families
+        from crescando.nodes.monitor.endpoints import MonitoringServer
+
+        if self._monitor is None:
+            self._monitor = MonitoringServer.embedded(self._loop, self._processes, client_families)
+        url = self._monitor.start(host, port)
+        self._keep_alive(self)
+        return url
 
     def serve_dashboard(self, port: int = PORT, *, host: str = "127.0.0.1") -> str:
         """Serve a read-only status page until the store is closed; return its URL.
@@ -245,9 +239,21 @@ class Cluster(Administration):
         SpecError
             If the address is unusable or the dashboard is already served.
         """
-        return self._dashboard.start(host, port)
+        from crescando.cluster.client_metrics import ClientFigures
+        from crescando.dashboard.server import Dashboard
+        from crescando.dashboard.view import Service
+
+        if self._dashboard is None:
+            figures = ClientFigures()
+            self._dashboard = Dashboard(self._health, service=lambda: figures.added_to(Service()))
+        url = self._dashboard.start(host, port)
+        self._keep_alive(self)
+        return url
 
     def _health(self) -> Health:
+        from crescando.nodes.monitor.health import embedded_health
+        from crescando.nodes.monitor.inspection import describe_processes
+
         described = self._loop.call(lambda: describe_processes(self._processes, (), (), 0))
         return embedded_health(described, is_durable=self.path is not None)
 
@@ -386,7 +392,7 @@ class Cluster(Administration):
 
     def _statistics(self) -> dict[str, dict[str, int]]:
         counters = {str(me): values for me, values in self._processes.counters().items()}
-        for backend in list(self._backends.values()):
+        for backend in self._sessions.backends():
             counters[str(backend.core.me)] = {
                 "in_flight": backend.core.n_in_flight,
                 "resubmitted": backend.core.resubmitted,
@@ -409,31 +415,28 @@ class Cluster(Administration):
         """
         if self.path is None:
             raise SpecError("this store has no data directory; open it with crescando.open(path)")
-        is_done = self._disk_error is None and self._processes.checkpoint(timeout_s)
-        if self._disk_error is not None:
-            raise self._disk_error
+        if self._is_read_only:
+            raise SpecError("a read-only store writes no checkpoint; open it without read_only")
+        is_done = self._sessions.disk_error is None and self._processes.checkpoint(timeout_s)
+        if self._sessions.disk_error is not None:
+            raise self._sessions.disk_error
         if not is_done:
             raise DeadlineError(f"the checkpoint of {self.path} did not finish within {timeout_s:g} s")
 
-    def _on_disk_error(self, error: DiskError) -> None:
-        # All storage processes share the disk, so none can take over.
-        self._disk_error = error
-        for backend in list(self._backends.values()):
-            backend.fail(error)
-
     def shutdown(self, timeout_s: float) -> None:
         """Stop all processes and threads."""
-        if self.on_shutdown is not None:
-            self.on_shutdown()
-        self._monitor.stop()
+        if self._monitor is not None:
+            self._monitor.stop()
         deadline_s = time.monotonic() + timeout_s
-        self._dashboard.stop(timeout_s)
+        if self._dashboard is not None:
+            self._dashboard.stop(timeout_s)
         self.leave(timeout_s)
-        for backend in list(self._backends.values()):
+        for backend in self._sessions.backends():
             backend.abandon("the store was closed before the operation completed")
 
-        if self.path is not None:
+        if self.path is not None and not self._is_read_only:
             try:
+                self._lock.check()  # An exit handler may have removed a temporary directory.
                 self.checkpoint(deadline_s - time.monotonic())
             except CrescandoError as error:
                 logger.info("closing without a checkpoint; the next open replays the log: %s", error)
@@ -478,6 +481,19 @@ def _check_labelled_nodes(spec: ClusterSpec) -> None:
         )
 
 
+def _check_access(*, has_path: bool, shared: object, read_only: object) -> None:
+    for name, value in (("shared", shared), ("read_only", read_only)):
+        if not isinstance(value, bool):
+            raise SpecError(f"{name} must be True or False, not {value!r}")
+        if value and not has_path:
+            raise SpecError(f"{name} requires a data directory; use crescando.open(path, {name}=True)")
+    if shared and read_only:
+        raise SpecError(
+            "shared and read_only cannot be combined, since any sharing process may have to hold the "
+            "directory; use crescando.open(path, shared=True).subsession(read_only=True)"
+        )
+
+
 def open(  # Shadows the built-in, like `gzip.open`.
     path: str | os.PathLike[str] | None = None,
     *,
@@ -498,6 +514,8 @@ def open(  # Shadows the built-in, like `gzip.open`.
     atomic_statements: bool = False,
     dialect: str = "crescando",
     reuse: bool | None = None,
+    shared: bool = False,
+    read_only: bool = False,
 ) -> Store[Cluster]:
     """Open an embedded store, which runs a whole cluster in this process.
 
@@ -531,17 +549,26 @@ def open(  # Shadows the built-in, like `gzip.open`.
     reuse : bool, optional
         Whether the store keeps the partial results of grouping scans for later queries, as it does by
         default. Overrides `spec`.
+    shared : bool
+        Whether any number of processes on this host may open the directory, all with the same settings. One
+        holds the rows and serves the others, and another takes over when it ends. ``store.cluster`` is then
+        that of `connect`.
+    read_only : bool
+        Whether to open an existing directory without writing to it. Changes raise `ReadOnlyError`. Several
+        processes can do so at once, but none can write meanwhile.
 
     Returns
     -------
     Store
-        A context manager. A store that is not closed runs until the interpreter exits, because its tables may
-        still be in use.
+        A context manager. A store that is not closed runs until the interpreter exits, or until the garbage
+        collector finds that it serves nobody and that nothing refers to it, its tables or its operations.
 
     Raises
     ------
     SpecError
-        If the settings are invalid.
+        If the settings are invalid, or differ from those of the processes that share the directory.
+    DiskError
+        If the directory is in use or cannot be opened.
     """
     choices = zip(
         (*COMPONENTS, "labels", "reuse"),
@@ -573,17 +600,34 @@ def open(  # Shadows the built-in, like `gzip.open`.
         if path is None:
             raise SpecError("sync requires a data directory; use crescando.open(path, sync=...)")
         spec = replace(spec, durability=replace(spec.durability, sync=sync))
-    cluster = Cluster(spec, seed=seed, timeout_s=timeout_s, path=path)
+    _check_access(has_path=path is not None, shared=shared, read_only=read_only)
+    root = None if path is None else Path(path).expanduser().absolute()
+    claim = None if root is None else Claim(os.path.realpath(root), shared, read_only)
+    if claim is not None:
+        release_if_unused(claim)
+    start = partial(Cluster, spec, seed=seed, timeout_s=timeout_s, path=root, read_only=read_only)
+    cluster: Any
+    if root is not None and shared:
+        from crescando.cluster.shared import Participant
+
+        cluster = Participant(root, spec, start, timeout_s).join()
+    elif root is not None and is_shared(root):
+        raise in_use(root)
+    else:
+        cluster = start()
     store = Store(
         cluster.default,
         connect=cluster.connect,
         cluster=cluster,
         shutdown=cluster.shutdown,
-        description=describe(spec, cluster.path),
+        description=describe(spec, root) + (", shared" if shared else ", read-only" if read_only else ""),
         serve=cluster.serve,
         timeout_s=timeout_s,
         atomic_statements=atomic_statements,
         dialect=dialect,
+        read_only=read_only,
     )
-    close_at_exit(store)
+    if not shared:
+        cluster._store = store
+    close_when_unused(store, claim)
     return store

@@ -93,6 +93,15 @@ class Locator:
         """Fetch the description and the addresses; return whether a router has responded."""
         return await asyncio.shield(self._begin_refresh())
 
+    def forget(self) -> None:
+        """Discard all connections and addresses except `entries`, because their nodes have stopped."""
+        self.close()
+        self._refreshing, self._lost_s, self._due_s = None, None, 0.0
+        for place in self._addresses.places():
+            if place.role == NODE:
+                self._rpc.disconnect(node_of(place.node))
+        self._addresses.replace(())
+
     def close(self) -> None:
         """End the search in progress."""
         if self._refreshing is not None:

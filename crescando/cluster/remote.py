@@ -129,7 +129,6 @@ class RemoteCluster(Administration):
         directory: Path | None = None,
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
-        self.on_shutdown: Callable[[], object] | None = None
         self._directory = directory
         self._reserves = Reserves()
         self._backends: dict[object, LoopBackend] = {}
@@ -195,15 +194,17 @@ class RemoteCluster(Administration):
         key = object()
         ended = partial(self._session_ended, key)
         backend = self._backends[key] = (
-            ReconnectingBackend(
-                partial(self._make_core, FencedClient), self._discover, self._loop, self._transport, ended
-            )
+            self._reconnecting_backend(ended)
             if reconnects
             else LoopBackend(self._make_core(Client), self._loop, self._transport, ended)
         )
         backend.read_refusal = self._description.read_refusal
         backend.timeout_s, backend.reserves = self._timeout_s, self._reserves
         return backend
+
+    def _reconnecting_backend(self, ended: Callable[[], None]) -> ReconnectingBackend:
+        make_core = partial(self._make_core, FencedClient)
+        return ReconnectingBackend(make_core, self._discover, self._loop, self._transport, ended)
 
     def _make_core(self, kind: type[C]) -> C:
         me, described = self._next_process(), self._description
@@ -213,14 +214,13 @@ class RemoteCluster(Administration):
 
     def _discover(self) -> asyncio.Task[StoreConfig | None]:
         """Look for a working router; all sessions share one search."""
-
-        async def search() -> StoreConfig | None:
-            self._relocate()
-            return decode_config(self._description.config) if await self._locator.refresh() else None
-
         if self._search is None or self._search.done():
-            self._search = self._loop.loop.create_task(search())
+            self._search = self._loop.loop.create_task(self._find_config())
         return self._search
+
+    async def _find_config(self) -> StoreConfig | None:
+        self._relocate()
+        return decode_config(self._description.config) if await self._locator.refresh() else None
 
     def _relocate(self) -> None:
         """Adopt the new address and certificate of a served directory after a restart."""
@@ -477,8 +477,6 @@ class RemoteCluster(Administration):
 
     def shutdown(self, timeout_s: float) -> None:
         """Close all connections and stop the background thread. The cluster keeps running."""
-        if self.on_shutdown is not None:
-            self.on_shutdown()
         deadline_s = time.monotonic() + timeout_s
         self.leave(timeout_s)
         for backend in list(self._backends.values()):

@@ -14,16 +14,16 @@ from __future__ import annotations
 import datetime
 import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from crescando.durability.disk import unwritable
-from crescando.durability.lock import DirectoryLock
+from crescando.durability.lock import DirectoryLock, LockFile
 from crescando.errors import CredentialsError
 
 ACCESS = "access"
 _CLIENT, _URL = "client.pem", "url"
-CERTIFICATE = f"{ACCESS}/{_CLIENT}"
+CERTIFICATE, URL = f"{ACCESS}/{_CLIENT}", f"{ACCESS}/{_URL}"
 
 LIFETIME = datetime.timedelta(days=100 * 365)
 """The certificates are never renewed, so they must outlast any run."""
@@ -32,8 +32,6 @@ LIFETIME = datetime.timedelta(days=100 * 365)
 @contextmanager
 def published(lock: DirectoryLock, listen: Callable[[Path], str]) -> Iterator[str]:
     """Create a CA, call `listen` with its directory, and publish the resulting URL."""
-    import fcntl
-
     from crescando.certificates import Authority, write_private
 
     with ExitStack() as stack:
@@ -44,7 +42,7 @@ def published(lock: DirectoryLock, listen: Callable[[Path], str]) -> Iterator[st
             url = listen(folder)
             # Locked before clients can find it, so that a stopped client cannot hold up the start.
             write_private(draft := folder / "url.new", url.encode())
-            fcntl.flock(stack.enter_context(draft.open("r+b")), fcntl.LOCK_EX)
+            stack.enter_context(closing(LockFile(draft, os.O_RDWR))).try_lock()
             draft.replace(folder / _URL)
         except OSError as error:
             raise unwritable(str(lock.root / ACCESS), error) from error

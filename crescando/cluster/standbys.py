@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from crescando.cluster.router_group import RouterGroup
 from crescando.composition.assembly import Assembly
-from crescando.composition.durable import LocalStore
+from crescando.composition.durable import LocalStore, ReadOnlyStore
 from crescando.composition.hosting import Processes
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, SpecError
@@ -43,7 +43,7 @@ class Standbys:
         loop: LoopThread,
         routers: RouterGroup,
         make_engine: Callable[[str], Engine],
-        stored: LocalStore | None = None,
+        stored: LocalStore | ReadOnlyStore | None = None,
     ) -> None:
         self._processes = processes
         self._assembly = assembly
@@ -60,6 +60,7 @@ class Standbys:
         if me.role == "storage":
             engine, journal = self._stored.storage(me) if self._stored else (self._make_engine(me.node), None)
             core = self._assembly.storage(me, routers, journal)
+            core.is_restored = self._stored is not None
             # An initial ring member owns its ranges from the start; a joining process owns none.
             engine.set_ranges(self._assembly.config.owned_arcs(me))
         else:

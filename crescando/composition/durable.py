@@ -13,13 +13,13 @@ from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.components import Components
 from crescando.composition.restart_ring import replication_after, restart_config
 from crescando.durability.catalog import plugin_of, with_state
-from crescando.durability.directory import DataDirectory
-from crescando.durability.disk import Disk
-from crescando.durability.format import State
+from crescando.durability.directory import DataDirectory, check_kind, read_marker, restored
+from crescando.durability.disk import Disk, ReadableDisk
+from crescando.durability.format import Marker, State
 from crescando.durability.recovery import Recovery
 from crescando.durability.set_aside import SET_ASIDE
 from crescando.engine.base import Engine
-from crescando.errors import PluginError
+from crescando.errors import DiskError, PluginError
 from crescando.registry import Plugin, select
 from crescando.roles.storage.persistence import Journal
 from crescando.routing.placement import rule_of
@@ -101,6 +101,15 @@ def _resume_embedded(spec: ClusterSpec, state: State, position: int) -> Assembly
     return resume_assembly(spec, state, position, [x.node for x in InitialProcesses.of(spec).storages])
 
 
+def _recover_embedded(source: ReadableDisk, marker: Marker, spec: ClusterSpec) -> tuple[Recovery, Assembly]:
+    recovery = Recovery([source], marker.generation, partial=marker.kind == SET_ASIDE)
+    state = recovery.state
+    if marker.kind == SET_ASIDE:
+        _log.warning("%s was set aside and has only the key ranges of one node", source.describe(""))
+        state = replace_fields(state, founding_replication=0)  # The cluster's replicas are not needed.
+    return recovery, _resume_embedded(spec, state, recovery.position)
+
+
 class LocalStore:
     """Recovers an embedded cluster, whose storage processes all share one disk.
 
@@ -113,12 +122,7 @@ class LocalStore:
         self._make_engine = make_engine
         self._directory = directory = DataDirectory(disk, spec.durability)
         marker = directory.marker
-        recovery = Recovery([disk], marker.generation, partial=marker.kind == SET_ASIDE)
-        state = recovery.state
-        if marker.kind == SET_ASIDE:
-            _log.warning("%s was set aside and has only the key ranges of one node", disk.describe(""))
-            state = replace_fields(state, founding_replication=0)  # The cluster's replicas are not needed.
-        self.assembly = _resume_embedded(spec, state, recovery.position)
+        recovery, self.assembly = _recover_embedded(disk, marker, spec)
         directory.begin(recovery)
         self._recovered = {
             me: directory.recover(me, self.assembly.config, recovery, partial(make_engine, me.node))
@@ -130,3 +134,24 @@ class LocalStore:
     def storage(self, me: ProcessId) -> tuple[Engine, Journal]:
         """Return the engine and the journal of a storage process that is about to start."""
         return self._recovered.pop(me, None) or (self._make_engine(me.node), self._directory.journal(me))
+
+
+class ReadOnlyStore:
+    """Like `LocalStore`, but its storage processes have no journals, so nothing is written."""
+
+    def __init__(self, source: ReadableDisk, spec: ClusterSpec, make_engine: Callable[[str], Engine]) -> None:
+        self._make_engine = make_engine
+        if (marker := read_marker(source)) is None:
+            raise DiskError(
+                source.describe(""), "has no store; correct the path, or omit read_only to create one"
+            )
+        check_kind(source, marker, "embedded")
+        recovery, self.assembly = _recover_embedded(source, marker, spec)
+        self._engines = {
+            me: restored(me, self.assembly.config, recovery, partial(make_engine, me.node))[0]
+            for me in self.assembly.names.storages
+        }
+
+    def storage(self, me: ProcessId) -> tuple[Engine, None]:
+        """See `LocalStore.storage`."""
+        return self._engines.pop(me) if me in self._engines else self._make_engine(me.node), None

@@ -173,7 +173,7 @@ class SoleReplica:
 
     def fail(self) -> None:
         """Close for good, because a process has stopped. Reads must then report an outage as writes do."""
-        self._has_failed = True
+        self._has_failed, self._sole_engine = True, None
         self.close()
 
     def update(self, storage: Storage, engine: Engine | None) -> None:

@@ -196,12 +196,12 @@ class CrescandoDialect(reflection.ReflectingDialect):
                 raise exc.ArgumentError(
                     f"the URL option {name} takes one {kind}, not {', '.join(values)}"
                 ) from None
-        if (flag := options.get("atomic_statements")) is not None:
+        for name in options.keys() & {"atomic_statements", "read_only", "reuse", "shared"}:
             try:
-                options["atomic_statements"] = asbool(flag)
+                options[name] = asbool(options[name])
             except ValueError:
                 raise exc.ArgumentError(
-                    f"the URL option atomic_statements takes true or false, not {flag}"
+                    f"the URL option {name} takes true or false, not {options[name]}"
                 ) from None
         if "autocommit" in options:
             raise exc.ArgumentError("autocommit is not a URL option; pass isolation_level='AUTOCOMMIT'")

@@ -21,10 +21,10 @@ from crescando.durability.format import MARKER as MARKER
 from crescando.durability.format import VERSION, Marker
 from crescando.durability.journal import DiskJournal
 from crescando.durability.local_disk import LocalDisk, LocalSource
-from crescando.durability.lock import LOCK, DirectoryLock
+from crescando.durability.lock import LOCK, SHARED_LOCK, DirectoryLock
 from crescando.durability.log import segment_path, segments
 from crescando.durability.manifest import MANIFEST, read_manifest
-from crescando.durability.recovery import DamagedCheckpointError, Recovery, generation_path
+from crescando.durability.recovery import DamagedCheckpointError, Recovery, Reusable, generation_path
 from crescando.durability.roster_file import ROSTER
 from crescando.durability.sealed_json import is_intact, sealed
 from crescando.durability.set_aside import (
@@ -52,7 +52,7 @@ _OTHER_KIND = {
 _CLOSE_S = 10.0
 """How long closing waits for the disk's thread, which can no longer change anything."""
 
-_IGNORED = {LOCK, MARKER + TEMP_SUFFIX, "lost+found", ".DS_Store"}
+_IGNORED = {LOCK, SHARED_LOCK, MARKER + TEMP_SUFFIX, "lost+found", ".DS_Store"}
 
 _log = get_logger(__name__)
 
@@ -96,6 +96,37 @@ def _node_remedy(names: set[str]) -> str:
     return " (if other nodes have the rows, move this directory away)" if ROSTER in names else ""
 
 
+def checked_root(path: str | os.PathLike[str]) -> Path:
+    """Return the absolute path of a data directory, or of a place for one; otherwise raise `DiskError`."""
+    root = Path(path).expanduser().absolute()
+    if root.exists() and not root.is_dir():
+        raise DiskError(str(root), "is a file; a store needs a directory")
+    read_marker(LocalSource(root))  # Before the lock file is created in an unrelated directory.
+    return root
+
+
+def check_kind(source: ReadableDisk, marker: Marker, kind: str) -> None:
+    """Raise `DiskError` unless a store of this kind may open the directory."""
+    # Opening would rewrite a backup, or let one node's possibly outdated replica supersede the others.
+    if marker.kind != kind and (marker.kind, kind) != (SET_ASIDE, "embedded"):
+        raise DiskError(source.describe(""), _OTHER_KIND.get(marker.kind, "is of an unknown kind"))
+
+
+def restored(
+    me: ProcessId, config: StoreConfig, recovery: Recovery, make_engine: Callable[[], Engine]
+) -> tuple[Engine, Reusable | None]:
+    """Return an engine with the rows of an initial storage process. This only reads."""
+    tables = {each.id for each in config.tables if config.stores(me, each.id)}
+    while True:
+        engine = make_engine()
+        try:
+            if recovery.state.routing is None:
+                return engine, recovery.restore(me, config.owned_arcs(me), engine, make_engine)
+            return engine, recovery.restore_tables(me, tables, engine, make_engine)
+        except DamagedCheckpointError as error:
+            recovery.exclude(error)
+
+
 @contextmanager
 def locked(path: str | os.PathLike[str], kind: type[LocalDisk] = LocalDisk) -> Iterator[LocalDisk]:
     """Create a data directory if necessary and hold its lock.
@@ -105,10 +136,7 @@ def locked(path: str | os.PathLike[str], kind: type[LocalDisk] = LocalDisk) -> I
     DiskError
         If it is in use, read-only or not a data directory.
     """
-    root = Path(path).expanduser().absolute()
-    if root.exists() and not root.is_dir():
-        raise DiskError(str(root), "is a file; a store needs a directory")
-    read_marker(LocalSource(root))  # Before the lock file is created in an unrelated directory.
+    root = checked_root(path)
     with ExitStack() as stack:
         lock = DirectoryLock(root)
         stack.callback(lock.release)
@@ -136,9 +164,7 @@ class DataDirectory:
         marker = read_marker(disk)
         self._kind = kind
         self.marker = marker or Marker(VERSION, "", 0, kind)
-        # Opening would rewrite a backup, or let one node's possibly outdated replica supersede the others.
-        if self.marker.kind != kind and (self.marker.kind, kind) != (SET_ASIDE, "embedded"):
-            raise DiskError(disk.describe(""), _OTHER_KIND.get(self.marker.kind, "is of an unknown kind"))
+        check_kind(disk, self.marker, kind)
         self._generation = self.marker.generation
         if marker is None:
             self._write_marker(self.marker)
@@ -169,17 +195,7 @@ class DataDirectory:
         self, me: ProcessId, config: StoreConfig, recovery: Recovery, make_engine: Callable[[], Engine]
     ) -> tuple[Engine, DiskJournal]:
         """Recover an initial storage process's rows and write its first checkpoint."""
-        tables = {each.id for each in config.tables if config.stores(me, each.id)}
-        while True:
-            engine = make_engine()
-            try:
-                if recovery.state.routing is None:
-                    reusable = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
-                else:
-                    reusable = recovery.restore_tables(me, tables, engine, make_engine)
-                break
-            except DamagedCheckpointError as error:
-                recovery.exclude(error)
+        engine, reusable = restored(me, config, recovery, make_engine)
         journal = self.journal(me)
         local = reusable if reusable is not None and reusable.checkpoint.source is self.disk else None
         for _ in journal.initialize(config, recovery.position, engine, local):

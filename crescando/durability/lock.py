@@ -11,7 +11,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from crescando.durability.disk import sync_directory, unwritable
@@ -19,8 +19,87 @@ from crescando.errors import DiskError
 
 LOCK = "store.lock"
 
-_lock_files: set[int] = set()
-"""The descriptors of the lock files that this process has open."""
+SHARED_LOCK = "shared.lock"
+"""See `cluster.sharing_locks`."""
+
+
+class LockFile:
+    """An open file or directory whose lock ends with this process, and is not passed to a forked child."""
+
+    def __init__(self, path: Path | str, flags: int, dir_fd: int | None = None) -> None:
+        self.descriptor = os.open(path, flags, 0o666, dir_fd=dir_fd)
+        self._pid = os.getpid()
+        _lock_files.add(self)
+
+    def try_lock(self, *, is_shared: bool = False) -> bool:
+        """Take the lock, unless another holder excludes that."""
+        import fcntl
+
+        try:
+            fcntl.flock(self.descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        return True
+
+    def unlock(self) -> None:
+        """Release the lock, if it is held."""
+        import fcntl
+
+        if self._pid == os.getpid():
+            fcntl.flock(self.descriptor, fcntl.LOCK_UN)
+
+    def read(self) -> bytes:
+        """Return the content of the file."""
+        return os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0)
+
+    def close(self) -> None:
+        """Release the lock and the descriptor. Closing again has no effect."""
+        if self in _lock_files:
+            self.unlock()
+            _lock_files.discard(self)
+            os.close(self.descriptor)
+
+
+_lock_files: set[LockFile] = set()
+
+
+def in_use(root: Path) -> DiskError:
+    """Return the error for a directory that another store has locked."""
+    return DiskError(
+        str(root),
+        "is in use by another store; close that one, open both with shared=True, or reach it with "
+        "crescando.connect() once its server has started or its program has called serve()",
+    )
+
+
+def is_shared(root: Path) -> bool:
+    """Return whether any process has opened a directory with ``shared=True``, even if none holds it now."""
+    if sys.platform == "win32":
+        return False
+    try:
+        with closing(LockFile(root / SHARED_LOCK, os.O_RDONLY)) as file:
+            return not file.try_lock()
+    except OSError:
+        return False
+
+
+@contextmanager
+def excluding_writers(root: Path) -> Iterator[None]:
+    """Hold a directory's lock together with other readers, without writing anything."""
+    if sys.platform == "win32":
+        raise DiskError(str(root), "cannot be opened read-only on Windows; omit read_only")
+    with ExitStack() as stack:
+        try:
+            file = stack.enter_context(closing(LockFile(root / LOCK, os.O_RDONLY)))
+            if not file.try_lock(is_shared=True):
+                raise in_use(root)
+        except FileNotFoundError:
+            pass  # A copy may lack the file, in which case no store has opened it.
+        except OSError as error:
+            raise DiskError(
+                str(root / LOCK), f"cannot be read: {error.strerror}; check its permissions"
+            ) from error
+        yield
 
 
 class DirectoryLock:
@@ -40,18 +119,14 @@ class DirectoryLock:
     """
 
     def __init__(self, root: Path) -> None:
-        self.root = root
+        self.root, self._pid = root, os.getpid()
         self.descriptor: int | None = None
         with ExitStack() as stack:
             try:
-                _make_directory(root)
+                make_directory(root)
                 self._acquire(stack)
-            except (BlockingIOError, TimeoutError):
-                raise DiskError(
-                    str(root),
-                    "is in use by another store; close that one, or reach it with crescando.connect() once "
-                    "its server has started or its program has called serve()",
-                ) from None
+            except TimeoutError:
+                raise in_use(root) from None
             except OSError as error:
                 raise unwritable(str(root), error) from error
             self._resources = stack.pop_all()
@@ -63,18 +138,14 @@ class DirectoryLock:
             stack.enter_context(filelock.FileLock(self.root / LOCK, timeout=0, thread_local=False))
             self._identities = {path: path.stat() for path in (self.root, self.root / LOCK)}
             return
-        import fcntl
-
         self.descriptor = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY)
         stack.callback(os.close, self.descriptor)
-        file = os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666, dir_fd=self.descriptor)
-        stack.callback(os.close, file)
-        _lock_files.add(file)
-        stack.callback(_lock_files.discard, file)
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        stack.callback(fcntl.flock, file, fcntl.LOCK_UN)
+        file = LockFile(LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, self.descriptor)
+        stack.callback(file.close)
+        if not file.try_lock():
+            raise in_use(self.root)
         # An open descriptor keeps the inode number from being reused.
-        self._identities = {self.root: os.fstat(self.descriptor), self.root / LOCK: os.fstat(file)}
+        self._identities = {self.root: os.fstat(self.descriptor), self.root / LOCK: os.fstat(file.descriptor)}
 
     def locate(self, path: str) -> str:
         """Return the name by which a function of `os` finds a file, given ``dir_fd=descriptor``."""
@@ -111,6 +182,8 @@ class DirectoryLock:
             yield pinned if pinned.is_dir() else self.root / name
 
     def _remove_folder(self, name: str) -> None:
+        if os.getpid() != self._pid:  # A forked child must not remove its parent's files.
+            return
         with suppress(DiskError):
             self.check()
             shutil.rmtree(self.locate(name), ignore_errors=True, dir_fd=self.descriptor)
@@ -130,18 +203,18 @@ def replaced(root: Path) -> DiskError:
     )
 
 
-def _make_directory(path: Path) -> None:
+def make_directory(path: Path) -> None:
     """Create a directory and its parents durably, accessible to the owner only."""
     if not path.is_dir():
-        _make_directory(path.parent)
+        make_directory(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
         sync_directory(str(path.parent))
 
 
 def _close_inherited() -> None:
     """Keep a forked child from holding the locks after its parent has died."""
-    while _lock_files:
-        os.close(_lock_files.pop())
+    for file in _lock_files.copy():
+        file.close()
 
 
 if hasattr(os, "register_at_fork"):

@@ -45,7 +45,12 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSetti
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.placement_advice import Advice
 from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
-from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
+from crescando.client.execution.subsessions import (
+    ReadOnlyDispatcher,
+    ReadOnlyRootDispatcher,
+    SubsessionDispatcher,
+    refuse_change,
+)
 from crescando.client.execution.temporary import drop_temporary
 from crescando.client.futures.procedures import cleanups, run_procedure
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, block_all, checked_timeout
@@ -131,12 +136,13 @@ class Session:
         *,
         atomic_statements: bool = False,
         dialect: str = NATIVE,
+        read_only: bool = False,
     ) -> None:
         backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
         # Compared by identity, since an explicit timeout of the same length must keep running.
         if backend.timeout_s is TIMEOUT_S_DEFAULT or isinstance(timeout_s, IdleTimeout):
             backend.timeout_s = backend.idle_timeout(TIMEOUT_S_DEFAULT)
-        dispatcher = Dispatcher(backend, backend.timeout_s)
+        dispatcher = (ReadOnlyRootDispatcher if read_only else Dispatcher)(backend, backend.timeout_s)
         dispatcher.lock = new_mutex()
         dispatcher.view_planner = ViewPlanner(following_views, is_readable)
         self._open(dispatcher, name, atomic_statements, dialect)
@@ -1154,10 +1160,20 @@ class Store(Session, Generic[C]):
         timeout_s: float = TIMEOUT_S_DEFAULT,
         atomic_statements: bool = False,
         dialect: str = NATIVE,
+        read_only: bool = False,
     ) -> None:
         # `connect` opens a session's backend by name; `shutdown` takes a timeout in seconds;
         # `serve` is None unless the store is embedded.
-        super().__init__(backend, "default", timeout_s, atomic_statements=atomic_statements, dialect=dialect)
+        super().__init__(
+            backend,
+            "default",
+            timeout_s,
+            atomic_statements=atomic_statements,
+            dialect=dialect,
+            read_only=read_only,
+        )
+        self._dispatcher.owner = self
+        self._finalizer: object = None  # See `cluster.closing`.
         self._connect = connect
         self._cluster = cluster
         self._shutdown = shutdown
@@ -1223,7 +1239,9 @@ class Store(Session, Generic[C]):
                     seconds,
                     atomic_statements=is_atomic,
                     dialect=chosen,
+                    read_only=self._dispatcher.is_read_only,
                 )
+                found._dispatcher.owner = self
                 found._on_close = partial(self._forget, name, found)
             elif dialect is not None and found.dialect != dialect:
                 raise SpecError(
@@ -1282,6 +1300,8 @@ class Store(Session, Generic[C]):
                 "only an embedded store can serve, and this one is a client of a cluster; "
                 "connect to the cluster directly"
             )
+        if self._dispatcher.is_read_only:
+            raise SpecError("a read-only store cannot serve; open the directory read-only in each process")
         return self._serve(address, tls)
 
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:

@@ -27,6 +27,7 @@ from itertools import repeat
 from typing import Any, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+from crescando._forks import MARK, process_mark
 from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
 from crescando._threads import Future, in_one_step
@@ -153,21 +154,6 @@ STATEMENTS_MAX = 2048
 V = TypeVar("V")
 
 
-class _ForkCounter:
-    """Detects forks without a `getpid` system call for each operation."""
-
-    generation = 0
-
-    def forked(self) -> None:
-        """Called in the child process."""
-        self.generation += 1
-
-
-_forks = _ForkCounter()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forks.forked)
-
-
 @dataclass(slots=True)
 class LockSettings:
     """How the transactions of a session use row locks; see `Session.locking`.
@@ -211,7 +197,7 @@ def evict_outdated_plans() -> None:
     evicted = []  # The application's finalizers must not run under a lock.
     for reference in _roots.valuerefs():
         # In a forked child, the lock of an inherited session may never be released.
-        if (root := reference()) is None or root._generation != _forks.generation:
+        if (root := reference()) is None or root.is_forked:
             continue
         with root.lock:
             for cache in (root.statements, *root.subsession_caches.values()):
@@ -230,7 +216,7 @@ class Dispatcher:
     """Whether SQL writes that could fail half way need guards. Those of a transaction never do."""
 
     is_read_only = False
-    """Whether this is the `home` of a subsession that refuses all changes."""
+    """Whether this is the `home` of a session that refuses all changes."""
 
     execution = "auto"
     """On `home`, where queries run; see `Session.subsession`."""
@@ -240,6 +226,9 @@ class Dispatcher:
 
     draft: PrivateTables | None = None
     """Set once a transaction has run DDL that rolls back."""
+
+    owner: object = None
+    """On `root`, the store, which stays open while a table or an operation refers to the dispatcher."""
 
     order: WriteOrder
     """Set by the session."""
@@ -252,7 +241,7 @@ class Dispatcher:
         self.timeout_s = timeout_s
         self.renewals = LeaseRenewals()
         self.unread = UnreadWrites(backend)
-        self._generation = _forks.generation
+        self._process = process_mark()
         self.lock: AbstractContextManager[object] = threading.Lock()
         self._is_closed = False
         self.statements: OrderedDict[Hashable, Any] = OrderedDict()
@@ -331,7 +320,7 @@ class Dispatcher:
     @property
     def is_forked(self) -> bool:
         """Whether this process is a child of the one that opened the session."""
-        return _forks.generation != self._generation
+        return self._process != MARK[0]
 
     def check_usable(self) -> None:
         """Raise `ClosedError` if the session is closed or this is a forked child."""
@@ -346,10 +335,11 @@ class Dispatcher:
 
     def check_process(self) -> None:
         """Raise `ClosedError` in a forked child."""
-        if _forks.generation != self._generation:
+        if self._process != MARK[0]:
             raise ClosedError(
                 "a store and its handles cannot be used in a forked process; "
-                "open a new store or connection after the fork"
+                "open a new store or connection after the fork (in gunicorn, omit --preload; in uWSGI, "
+                "set lazy-apps)"
             )
 
     def refuse_new_work(self) -> bool:
@@ -464,7 +454,7 @@ class Dispatcher:
 
         Skipping the slicing in `send` saves about 10% of a pipelined statement's CPU time.
         """
-        if self._is_closed or self._generation != _forks.generation:
+        if self._is_closed or self._process != MARK[0]:
             self.check_usable()
         sent = SentOperation(source, inputs, self)
         if request.shape.kind is _READ:
@@ -496,14 +486,14 @@ class Dispatcher:
 
     def read_now(self, shape: Shape, parameters: tuple[Any, ...]) -> ReadOutcome | None:
         """On `home`, read by key from the replica in this process; return None if the read must be sent."""
-        if self._is_closed or self._generation != _forks.generation or not self.has_replica:
+        if self._is_closed or self._process != MARK[0] or not self.has_replica:
             return None
         found = self.backend.read_now(shape, parameters, None if self.party is None else 0)
         return None if found is None else outcome_of(shape, found[1], Position(found[0] + 1))
 
     def scan_now(self, reads: Reads) -> DirectScan | None:
         """If it `reads_replica`, start reads there; return None if they must be sent."""
-        if self._is_closed or self._generation != _forks.generation:
+        if self._is_closed or self._process != MARK[0]:
             return None
         if not self.reuse.is_on:
             reads = [(shape_without_reuse(shape), parameters, first) for shape, parameters, first in reads]

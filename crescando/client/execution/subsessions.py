@@ -22,8 +22,8 @@ _CHANGING = frozenset(
 
 
 def refuse_change(*_: object, **__: object) -> NoReturn:
-    """Raise the error of a read-only subsession."""
-    raise ReadOnlyError("the session is read-only; use another one to write")
+    """Raise the error of a read-only session."""
+    raise ReadOnlyError("the session is read-only; use another one to write, opened without read_only")
 
 
 class SubsessionDispatcher(Dispatcher):
@@ -52,15 +52,10 @@ class SubsessionDispatcher(Dispatcher):
         return self._root
 
 
-class ReadOnlyDispatcher(SubsessionDispatcher):
-    """The `home` of a subsession that refuses writes, loads and DDL."""
+class _RefusingWrites(Dispatcher):
+    """Refuses writes and DDL; a `_ReadOnlyBackend` refuses the other changes."""
 
     is_read_only = True
-
-    def __init__(self, root: Dispatcher, timeout_s: float, execution: str = "auto") -> None:
-        super().__init__(root, timeout_s, execution)
-        # Joins share a round only if they have the same backend.
-        self.backend = cast("Backend", root.shared.setdefault("read-only", _ReadOnlyBackend(self.backend)))
 
     def send(
         self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
@@ -79,6 +74,22 @@ class ReadOnlyDispatcher(SubsessionDispatcher):
     def before_ddl(self, table: str | None) -> None:
         """Refuse DDL."""
         refuse_change()
+
+
+class ReadOnlyDispatcher(_RefusingWrites, SubsessionDispatcher):
+    """The `home` of a subsession that refuses writes, loads and DDL."""
+
+    def __init__(self, root: Dispatcher, timeout_s: float, execution: str = "auto") -> None:
+        SubsessionDispatcher.__init__(self, root, timeout_s, execution)
+        # Joins share a round only if they have the same backend.
+        self.backend = cast("Backend", root.shared.setdefault("read-only", _ReadOnlyBackend(self.backend)))
+
+
+class ReadOnlyRootDispatcher(_RefusingWrites):
+    """The `root` of each session of a read-only store."""
+
+    def __init__(self, backend: Backend, timeout_s: float) -> None:
+        super().__init__(cast("Backend", _ReadOnlyBackend(backend)), timeout_s)
 
 
 class _ReadOnlyBackend:

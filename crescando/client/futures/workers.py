@@ -7,7 +7,6 @@ store, and it keeps idle threads for every session and transaction.
 from __future__ import annotations
 
 import asyncio
-import atexit
 import os
 import threading
 import time
@@ -99,8 +98,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=SPARES.reset)
 
 
-@atexit.register  # It runs after the handlers that close stores and cancel their work.
-def _join_workers() -> None:
+def join_workers() -> None:
     """Let cancelled work end. A daemon thread that is still in C++ code at exit aborts the process."""
     SPARES.release()
     end_s = time.monotonic() + _EXIT_WAIT_S

@@ -41,6 +41,11 @@ class FencedClient(Client):
         """Whether no operation or configuration message awaits its outcome."""
         return not (self.n_in_flight or self._configs)
 
+    @property
+    def has_direct_reads(self) -> bool:
+        """Whether a read that bypasses the log awaits its outcome."""
+        return len(self._direct) > 0
+
     def quorum_error(self, *, if_unreachable: bool) -> NoQuorumError | None:
         """Return the error for a lost quorum; with no router connected, only if `if_unreachable`."""
         return self._quorum.quorum_error if if_unreachable or self._quorum.is_connected else None
@@ -64,6 +69,14 @@ class FencedClient(Client):
                 self.multicast.on_disconnected(peer, now_s)
                 return
         super().on_message(peer, message, now_s)
+
+    def withdraw_reads(self) -> None:
+        """Before `close`, count the unanswered reads as unsent, unless a later write could change them."""
+        for operation in list(self._operations.values()):
+            token, number, request = operation.token, operation.number, operation.request
+            if operation.is_read and not self.writes.may_change(token, number, request):
+                self._unsent.append((token, request))
+                del self._operations[number]
 
     def close(self, reason: str) -> None:
         """Complete everything with what is known now."""

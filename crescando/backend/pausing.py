@@ -1,0 +1,162 @@
+"""A session of a shared directory, which pauses while one process takes the rows over from another.
+
+A restart ends loads, locks and snapshots, on which a statement with several requests may depend. A paused
+session that has any of those therefore advances in steps: it sends the work that it holds, waits for the
+outcomes, and checks again. So it stops between two such statements, however quickly they follow each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable
+from math import inf
+from threading import Event
+from typing import Any
+
+from crescando._threads import Future
+from crescando.backend.reconnecting import ReconnectingBackend
+from crescando.client.futures.promise import Promise, then
+from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
+from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.tracking.records import TokenBatch
+from crescando.routing.store import StoreConfig
+from crescando.runtime.loop import LoopThread
+from crescando.transport.base import Transport
+from crescando.types import ProcessId
+
+IDLE_S = 3.0
+"""A snapshot that has not been read for this long belongs to an idle transaction, which delays nothing."""
+
+
+class PausingBackend(ReconnectingBackend):
+    """Holds new work while `paused` is set. `wind_down`, `disconnect` and `wake` belong to the loop."""
+
+    def __init__(
+        self,
+        make_core: Callable[[], FencedClient],
+        discover: Callable[[], asyncio.Future[StoreConfig | None]],
+        loop: LoopThread,
+        transport: Transport,
+        ended: Callable[[], None],
+        paused: Event,
+    ) -> None:
+        self._paused = paused
+        self._config: StoreConfig | None = None
+        """The configuration after the last step."""
+        self._earlier_changes: set[Hashable] | None = None
+        """The unfinished changes, of any session, that began before the pause."""
+        self._snapshots: list[PinReplicas] = []
+        self._pins: set[PinId] = set()  # Those that are read in parts, as by an export.
+        self._snapshot_read_s = -inf
+        self._held_lease_s = 0.0  # That of the snapshot that the pause holds back.
+        super().__init__(make_core, discover, loop, transport, ended)
+
+    def wind_down(self, *, takes_steps: bool) -> bool:
+        """Advance a paused session; return whether the store can now stop without interrupting it."""
+        if not self._pump.is_running:
+            return True
+        if self.core.has_direct_reads:
+            self._snapshot_read_s = self._loop.scheduler.now_s()
+        if not self.core.is_idle or self._draining or self._callbacks.keys() - {self._join_token}:
+            return False
+        if not (takes_steps and super()._is_connected and super()._reaches_replicas):
+            return True
+        if self._config is None:
+            self._fetch_config(Future(), self._on_config)
+            return False
+        if self._awaits_changes(self._config):
+            super()._begin(self._held_lease_s)
+        elif not self._is_reading_snapshot():
+            return True
+        self._config = None
+        for work in self._take_held():
+            self._send(work)
+        self._pump.schedule_turn()
+        return False
+
+    def disconnect(self) -> None:
+        """End the client process, whose store has stopped or is about to. A successor repeats its reads."""
+        self._config = self._earlier_changes = None
+        self._snapshots, self._pins = [], set()
+        for core in (self.core, *self._draining) if self._pump.is_running else ():
+            core.withdraw_reads()
+            core.close("the process that held the shared directory has ended")
+            self._after_turn(core)
+
+    def wake(self) -> None:
+        """Continue after the pause."""
+        self._begin(self._held_lease_s)
+
+    def _on_config(self, _position: int, config: StoreConfig) -> None:
+        self._config = config
+
+    def _awaits_changes(self, config: StoreConfig) -> bool:
+        """Return whether it has an unfinished change, or would only stand still during another's."""
+        owners = {each.locked_by for each in config.tables if each.locked_by}
+        owners.update(each.process for each in config.catalog.drafts)
+        changes: set[Hashable] = {*owners, *(each.id for each in config.loads.open)}
+        self._earlier_changes = changes if self._earlier_changes is None else self._earlier_changes & changes
+        has_own = self.core.me in owners or any(each.id in self._loads for each in config.loads.open)
+        return has_own or bool(self._named_locks or self._earlier_changes)
+
+    def _is_reading_snapshot(self) -> bool:
+        since_s = self._loop.scheduler.now_s() - IDLE_S
+        is_in_use = bool(self._snapshots or self._pins) and self._snapshot_read_s > since_s
+        return is_in_use or self._is_pinning
+
+    # Holding work.
+
+    def outage(self) -> None:
+        """Return None, since statements wait for the next holder."""
+
+    @property
+    def _is_connected(self) -> bool:
+        return self._reaches_replicas and super()._is_connected
+
+    @property
+    def _reaches_replicas(self) -> bool:
+        return not self._paused.is_set() and super()._reaches_replicas
+
+    def _schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
+        super()._schedule(start, done)  # The replicas come and go with the leader.
+
+    # Tracking snapshots.
+
+    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
+        """See `Backend.pin`."""
+
+        def record(pin: PinId) -> PinId:
+            self._pins.add(pin)
+            self._snapshot_read_s = self._loop.scheduler.now_s()
+            return pin
+
+        return then(super().pin(tables, lease_s), record)
+
+    def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
+        """See `Backend.ask_pinned`."""
+        self._snapshot_read_s = self._loop.scheduler.now_s()
+        if isinstance(request, ReleasePin):
+            self._pins.discard(request.pin)
+        return super().ask_pinned(process, request)
+
+    def _request(self, batch: TokenBatch) -> None:
+        if (self._snapshots or self._pins) and any(each.pin for each in batch.requests):
+            self._snapshot_read_s = self._loop.scheduler.now_s()
+        super()._request(batch)
+
+    def _begin(self, lease_s: float) -> None:
+        self._held_lease_s = lease_s
+        if self._closed or not self._paused.is_set():
+            super()._begin(lease_s)
+
+    def _finish(
+        self, waiters: list[Promise[PinReplicas | None]], lease_s: float, done: Future[PinReplicas | None]
+    ) -> None:
+        if not done.exception() and (pin := done.result()) is not None:
+            self._snapshots.append(pin)
+            self._snapshot_read_s = self._loop.scheduler.now_s()
+        super()._finish(waiters, lease_s, done)
+
+    def _dereference(self, pin: PinReplicas) -> None:
+        super()._dereference(pin)
+        self._snapshots = [each for each in self._snapshots if each.n_references > 0]
