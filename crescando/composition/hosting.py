@@ -84,7 +84,7 @@ class HostedProcess:
 class Processes:
     """All processes that have been started here, in start order, including stopped ones.
 
-    `meter`, if given, measures the CPU time of each layer. `has_clients` is as for `Readers`.
+    `meter`, if given, measures the CPU time of each layer.
     """
 
     def __init__(
@@ -94,13 +94,11 @@ class Processes:
         scanner: ScanThreads,
         workers: Workers,
         meter: Meter | None = None,
-        *,
-        has_clients: bool = True,
     ) -> None:
         self._loop = loop
         self._transport = transport
         self._scanner, self._workers = scanner, workers
-        self.readers = Readers(workers.width, workers, self.on_direct_fault, has_clients=has_clients)
+        self.readers = Readers(workers.width, workers, self.on_direct_fault)
         """Its owner must close them."""
         self._meter = meter
         self.sole_replica: SoleReplica | None = None
@@ -271,6 +269,8 @@ class Processes:
                     self._finish(hosted, pump, result)
                 return
             self._n_scanning += 1
+            if self.sole_replica is not None:
+                self.readers.foreground[self._scanner] = None
             self._scanner.submit(
                 scan if meter is None else meter.timed_scan(scan), partial(self._on_executed, hosted, pump, 1)
             )
@@ -391,6 +391,8 @@ class Processes:
 
         def deliver() -> None:
             self._n_scanning -= n_cycles
+            if not self._n_scanning:
+                self.readers.foreground.pop(self._scanner, None)
             if n_cycles and self.sole_replica is not None and self.sole_replica.has_waiting_scans:
                 cast(Storage, hosted.core).on_waiting_scan()
             if error is None:

@@ -37,7 +37,7 @@ from crescando.protocol.requests import (
     SinglePageRead,
 )
 from crescando.roles.storage.scheduler.deferred import Slice
-from crescando.runtime.scan_threads import lower_priority, run_within
+from crescando.runtime.scan_threads import run_within
 from crescando.types import FULL_RING, Position
 
 INLINE_WORK = 1_000_000
@@ -203,20 +203,14 @@ class Readers:
     While some are idle, `workers` divides the direct scans of the others. `on_fault` receives an unexpected
     exception of their slice, and they then take the log.
 
-    The threads yield to the clients in their own process, if it `has_clients`. In a node, a lower priority
-    would only put reads behind repairs and behind the host's other processes.
+    Brief work of the store goes first: for each entry of `foreground`, the long scans use one thread fewer,
+    but at least one. A lower priority in the operating system would also put them behind other processes.
     """
 
-    def __init__(
-        self,
-        n_threads: int,
-        workers: Workers,
-        on_fault: Callable[[Exception], None],
-        *,
-        has_clients: bool = True,
-    ) -> None:
+    def __init__(self, n_threads: int, workers: Workers, on_fault: Callable[[Exception], None]) -> None:
         self.n_threads, self._workers, self._on_fault = n_threads, workers, on_fault
-        self._has_clients = has_clients
+        self.foreground: dict[object, None] = {}
+        """The first slices and the cycles that are running in other threads."""
         self._threads: list[threading.Thread] = []
         self._lock = new_mutex()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
@@ -262,12 +256,15 @@ class Readers:
         if not scan.is_prepared():
             return False
         try:
+            self.foreground[scan] = None
             advance(scan.executions, INLINE_WORK, SERIAL if self._waiting or self._running else self._workers)
             return scan.settle()
         except Exception as error:  # noqa: BLE001  # The log's path can still answer.
             scan.decline()
             self._on_fault(error)
             return True
+        finally:
+            del self.foreground[scan]
 
     def submit(self, scans: Sequence[ReplicaScan]) -> None:
         """Pass scans to the threads."""
@@ -321,8 +318,6 @@ class Readers:
 
     def _work(self) -> None:
         unfinished: list[ReplicaScan] = []
-        if self._has_clients:
-            lower_priority()
         while (run_slice := self._next_slice(unfinished)) is not None:
             unfinished = run_slice()
             del run_slice  # An idle thread must not keep results alive.
@@ -336,7 +331,7 @@ class Readers:
                 self._waiting += unfinished
                 unfinished.clear()
             while not self._is_stopped:
-                is_spare = len(self._running) >= self.n_threads
+                is_spare = bool(self._running) and self._n_occupied() >= self.n_threads
                 queued: list[ReplicaScan | LoggedScan] = [*self._waiting, *self._logged]
                 ready = [each for each in queued if each.can_proceed()]
                 if eligible := [each for each in ready if each.is_young()] if is_spare else ready:
@@ -348,6 +343,9 @@ class Readers:
                 self._idle(timeout_s)
         decline_all(unfinished)
         return None
+
+    def _n_occupied(self) -> int:
+        return len(self._running) + len(self.foreground)
 
     def _idle(self, timeout_s: float | None) -> None:
         """Wait for a wake-up, with the lock released."""
@@ -364,7 +362,7 @@ class Readers:
     def _take(self, eligible: list[ReplicaScan | LoggedScan]) -> Callable[[], list[ReplicaScan]]:
         """Take the scans of the next slice. Return the function that runs it, and returns those to queue."""
         self._turn += 1
-        n_free = self.n_threads - len(self._running)
+        n_free = max(0, self.n_threads - self._n_occupied())
         first, *others = sorted(eligible, key=_RANK if self._turn % FAIR_TURN else _TURN)
         if isinstance(first, LoggedScan):
             self._logged.remove(first)
@@ -384,7 +382,7 @@ class Readers:
 
     def _run_logged(self, scan: LoggedScan, n_threads: int) -> list[ReplicaScan]:
         def others_wait() -> bool:
-            lacks_threads = len(self._running) + n_threads - 1 > self.n_threads
+            lacks_threads = n_threads > 1 and self._n_occupied() + n_threads - 1 > self.n_threads
             return bool(self._waiting or self._logged) or lacks_threads or scan.slice.others_wait()
 
         run_within(n_threads, partial(scan.run, replace(scan.slice, others_wait=others_wait)))

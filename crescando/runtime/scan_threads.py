@@ -8,13 +8,10 @@ never closed still has to execute its pending operations.
 from __future__ import annotations
 
 import itertools
-import os
-import sys
 import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
@@ -39,20 +36,6 @@ def run_within(n_threads: int, work: Callable[[], T]) -> T:
         return work()
     finally:
         del _local.n_threads
-
-
-NICENESS = 10
-"""That of the threads for long scans, relative to their process."""
-
-
-def lower_priority() -> None:
-    """Let the process's other threads preempt this one, so that they do not wait behind a long scan.
-
-    Only Linux has a priority for each thread.
-    """
-    if sys.platform == "linux":
-        with suppress(OSError):
-            os.nice(NICENESS)
 
 
 Done = Callable[[Any, Exception | None], None]

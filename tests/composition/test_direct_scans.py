@@ -385,10 +385,11 @@ def test_a_crowd_of_one_shape_takes_the_log(monkeypatch):
     assert not threads.is_crowded(shape)
 
 
-@pytest.mark.parametrize("has_clients", [True, False])
-def test_readers_yield_only_to_clients_of_their_own_process(monkeypatch, has_clients):
-    threads, lowered = readers.Readers(1, SERIAL, pytest.fail, has_clients=has_clients), []
-    monkeypatch.setattr(readers, "lower_priority", lambda: lowered.append(True))
-    threads.close(0)
-    threads._work()
-    assert bool(lowered) is has_clients
+@pytest.mark.parametrize(("n_brief", "n_threads"), [(0, 3), (1, 2), (2, 1), (5, 1)])
+def test_long_scans_leave_threads_to_brief_work_but_keep_one(monkeypatch, n_brief, n_threads):
+    threads = readers.Readers(3, SERIAL, pytest.fail)
+    threads.foreground.update(dict.fromkeys(range(n_brief)))
+    threads._waiting.append(scan := readers.ReplicaScan(work=readers.LONG_WORK))
+    monkeypatch.setattr(readers.ReplicaScan, "can_proceed", lambda _: True)
+    monkeypatch.setattr(threads, "_advance", lambda batch, _, n_threads: (batch, n_threads))
+    assert threads._next_slice([])() == ([scan], n_threads)

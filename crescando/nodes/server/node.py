@@ -320,9 +320,7 @@ class Node:
         core.usage = self._gauges.usage
         self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
-        processes = Processes(
-            self._loop, self._transport, self._scanner, self._team or SERIAL, meter, has_clients=False
-        )
+        processes = Processes(self._loop, self._transport, self._scanner, self._team or SERIAL, meter)
         processes.run(core, engine, ended=self.ended.set, n_local=self._n_local_storages())
         # Assigned last, because other threads look the process up.
         self._processes = processes
