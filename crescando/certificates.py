@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from crescando._clock import time
 from crescando.errors import CredentialsError
 from crescando.protocol.authorization import ROLES
 from crescando.transport.causes import error_message
@@ -200,7 +201,7 @@ class Authority:
         if target.name in _OWN_FILES:
             raise CredentialsError(str(target), "this file name is reserved for the CA; choose another")
         key = ec.generate_private_key(ec.SECP256R1())
-        start = begins or datetime.datetime.now(datetime.UTC)
+        start = begins or _now()
         end = min(start + lifetime, self._certificate.not_valid_after_utc)
         subject = x509.Name(
             [
@@ -392,7 +393,7 @@ def check(path: Path) -> Finding:
     except CredentialsError as error:
         fault = error.fault
     begins, expires = certificate.not_valid_before_utc, certificate.not_valid_after_utc
-    left = expires - datetime.datetime.now(datetime.UTC)
+    left = expires - _now()
     return Finding(
         path=path,
         names=tuple(f"{identity.role}/{identity.node}" for identity in names),
@@ -431,7 +432,7 @@ def write_private(path: Path, data: bytes) -> None:
 
 def _write_authority(path: Path, key_path: Path, cluster: str, lifetime: datetime.timedelta) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
-    now = datetime.datetime.now(datetime.UTC)
+    now = _now()
     # A random name distinguishes the CA from its predecessors.
     common = f"authority {os.urandom(8).hex()} of {cluster}"[:64]
     name = x509.Name(
@@ -519,3 +520,8 @@ def _cluster_of(certificate: x509.Certificate, path: Path) -> str:
     if len(named) != 1 or not is_name(named[0]):
         raise CredentialsError(str(path), "not the CA certificate of a cluster; run: crescando certs init")
     return named[0]
+
+
+def _now() -> datetime.datetime:
+    """Return the time by which OpenSSL checks certificates, even if a test has frozen Python's clock."""
+    return datetime.datetime.fromtimestamp(time.time(), datetime.UTC)

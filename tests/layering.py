@@ -169,7 +169,7 @@ def _check_code_carrying(path: str, tree: ast.Module, found: list[Import]) -> It
 
 def _check_purity(path: str, tree: ast.Module, found: list[Import]) -> Iterator[Fault]:
     for item in found:
-        package = item.module.partition(".")[0]
+        package = "time" if item.module.startswith("crescando._clock") else item.module.partition(".")[0]
         if package in IMPURE_MODULES and (path, package) != ADDRESSING:
             yield Fault(path, item.line, "purity", f"a core imports {item.module}")
         if package == "random" and item.module not in ("random", "random.Random"):

@@ -8,11 +8,11 @@ Config.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from crescando._arguments import former_arguments
+from crescando._clock import time
 from crescando._threads import Future
 from crescando.administration.events import EventLog
 from crescando.administration.plans import MovePlan, describe, plan_of

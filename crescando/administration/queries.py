@@ -6,12 +6,12 @@ and `verify` change anything.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from crescando._clock import time
 from crescando._threads import Future
 from crescando.administration.plans import MovePlan, plan_for, within_room
 from crescando.administration.progress import TransferReports

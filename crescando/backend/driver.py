@@ -17,9 +17,9 @@ from functools import partial
 from itertools import repeat
 from operator import attrgetter
 from threading import Lock
-from time import perf_counter
 from typing import Any, cast
 
+from crescando._clock import perf_counter
 from crescando._signals import refuse_reentry
 from crescando._threads import Future, cannot_wait
 from crescando.backend.queue import SubmissionQueue

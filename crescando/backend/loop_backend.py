@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import threading
-import time
 from contextlib import suppress
 from functools import partial
 
+from crescando._clock import time
 from crescando._threads import Future
 from crescando.backend.drafts import DraftRequests
 from crescando.backend.loads import LoadRequests

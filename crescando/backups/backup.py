@@ -11,7 +11,6 @@ constraints, which validates them. Foreign keys may therefore form cycles.
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,6 +23,7 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando._threads import Future
 from crescando.backend.loop_backend import LoopBackend
 from crescando.backups.parquet import BackupWriter, portable_column

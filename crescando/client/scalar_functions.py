@@ -11,6 +11,7 @@ from functools import partial
 from importlib.util import find_spec
 from typing import Any, Literal
 
+from crescando.client.data.declared_types import declared_type
 from crescando.client.data.function_calls import Body
 from crescando.client.execution.dispatcher import evict_outdated_plans
 from crescando.client.futures.promise import fork_safe_lock
@@ -18,7 +19,6 @@ from crescando.engine.functions import Signature, plugins
 from crescando.engine.statement.functions import Types, type_error
 from crescando.errors import PluginError, StatementError, TypeMismatchError
 from crescando.expressions import functions
-from crescando.expressions.expression import data_type
 from crescando.expressions.translate import is_built_in
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import CRESCANDO, POSTGRES
@@ -40,9 +40,10 @@ class ScalarFunction:
         The name in queries and of the entry point: lower-case letters, digits and underscores.
     function : callable
         Takes one array per argument, and returns an array or a list of the same length.
-    arguments : sequence of DataType or str
-        The types of the arguments; at least one.
-    returns : DataType or str
+    arguments : sequence of types
+        At least one. A type is a `DataType`, its name here or in SQL, a Python class such as ``int`` or
+        ``list[str]``, or a type of NumPy or Arrow.
+    returns : type
         The type of the result.
     arrays : {"numpy", "arrow"}
         The kind of array that `function` receives. It may return either.
@@ -61,8 +62,8 @@ class ScalarFunction:
         self,
         name: str,
         function: Callable[..., Any],
-        arguments: Sequence[DataType | str],
-        returns: DataType | str,
+        arguments: Sequence[object],
+        returns: object,
         *,
         arrays: Literal["numpy", "arrow"] = "numpy",
         accepts_null: bool = False,
@@ -105,8 +106,8 @@ class ScalarFunction:
 def create_function(
     name: str,
     function: Callable[..., Any],
-    arguments: Sequence[DataType | str],
-    returns: DataType | str,
+    arguments: Sequence[object],
+    returns: object,
     *,
     arrays: Literal["numpy", "arrow"] = "numpy",
     accepts_null: bool = False,
@@ -165,11 +166,11 @@ def check_entry_point(name: str) -> None:
     plugins.imported(name)
 
 
-def _signature(name: str, arguments: Sequence[DataType | str], returns: DataType | str) -> Signature:
+def _signature(name: str, arguments: Sequence[object], returns: object) -> Signature:
     if isinstance(arguments, str) or not isinstance(arguments, Sequence) or not arguments:
         raise _invalid(name, "its arguments must be a list of at least one type, such as ['float64']")
     try:
-        return Signature(tuple(map(data_type, arguments)), data_type(returns))
+        return Signature(tuple(map(declared_type, arguments)), declared_type(returns))
     except TypeMismatchError as error:
         raise _invalid(name, str(error)) from None
 

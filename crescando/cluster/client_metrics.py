@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from time import monotonic
 
+from crescando._clock import monotonic
 from crescando.client.execution import timings
 from crescando.dashboard.view import Figure, Service
 from crescando.nodes.monitor.metrics import Family

@@ -7,7 +7,6 @@ and the storage processes share the scan threads.
 from __future__ import annotations
 
 import os
-import time
 import warnings
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -17,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from crescando._clock import time
 from crescando._logs import get_logger
 from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration

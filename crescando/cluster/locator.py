@@ -7,9 +7,9 @@ again when a session meets an unknown incarnation, and when it has lost the rout
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterable
 
+from crescando._clock import time
 from crescando.errors import DeadlineError, SessionRefusedError
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.discovery import NodeClient

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import itertools
 import random
-import time
 from collections.abc import Callable
 
+from crescando._clock import time
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
 from crescando.consensus.base import Reconfiguration

@@ -6,9 +6,9 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
-from time import monotonic
 from typing import Any
 
+from crescando._clock import monotonic
 from crescando._logs import get_logger
 from crescando.cluster.client_metrics import ClientFigures, client_families
 from crescando.cluster.embedded import Cluster

@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import sys
 import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.backend.pausing import PausingBackend
+from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.remote import RemoteCluster, parse_url
 from crescando.cluster.served import CERTIFICATE
 from crescando.cluster.sharing_locks import POLL_S, Attachment, SharingLocks
@@ -27,9 +28,6 @@ from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import require_native_threads
 from crescando.spec import ClusterSpec
 from crescando.transport.credentials import FileCredentials
-
-if TYPE_CHECKING:
-    from crescando.cluster.embedded import Cluster
 
 logger = get_logger(__name__)
 
@@ -47,15 +45,25 @@ EXIT_S, DRAIN_S = 25.0, 5.0
 loads or locks remain. Web servers typically allow a worker 30 s to exit."""
 
 
+class Held(Protocol):
+    """The members of `embedded.Cluster` that a holder uses."""
+
+    _sessions: LocalSessions
+
+    def serve(self, address: str, tls: Path | str | None) -> str: ...
+
+    def shutdown(self, timeout_s: float) -> None: ...
+
+
 class Participant:
     """One store's part in a shared directory. After `join`, only its thread changes it, until `leave`."""
 
-    def __init__(self, root: Path, spec: ClusterSpec, start: Callable[[], Cluster], timeout_s: float) -> None:
+    def __init__(self, root: Path, spec: ClusterSpec, start: Callable[[], Held], timeout_s: float) -> None:
         if sys.platform == "win32":
             raise SpecError("shared=True is not supported on Windows; use serve(tls=...) and connect()")
         require_native_threads()
         self.root, self.spec, self.timeout_s = root, spec, timeout_s
-        self.held: Cluster | None = None
+        self.held: Held | None = None
         """The embedded cluster, while this process is the holder."""
         self._start = start
         self._locks = SharingLocks(root, spec)

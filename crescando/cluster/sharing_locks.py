@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import json
 import os
-import time
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, fields, is_dataclass
 from importlib import import_module
 from pathlib import Path
 
+from crescando._clock import time
 from crescando.cluster.served import ACCESS, URL, served_url
 from crescando.composition.components import Components
 from crescando.durability.directory import checked_root

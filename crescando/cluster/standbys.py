@@ -7,9 +7,9 @@ log position. A storage process is then a standby until a move assigns it key ra
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Callable
 
+from crescando._clock import time
 from crescando.cluster.router_group import RouterGroup
 from crescando.composition.assembly import Assembly
 from crescando.composition.durable import LocalStore, ReadOnlyStore

@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from time import perf_counter, sleep
+from time import sleep
 from typing import Any, cast
 
+from crescando._clock import perf_counter
 from crescando._logs import get_logger
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify

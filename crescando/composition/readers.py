@@ -10,7 +10,6 @@ Benchmark for the thresholds: ``bench-dashboards``.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,6 +17,7 @@ from operator import attrgetter
 from queue import Empty, SimpleQueue
 from typing import Any
 
+from crescando._clock import time
 from crescando._threads import StoreThread, in_one_step, new_mutex
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending

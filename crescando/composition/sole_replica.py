@@ -14,9 +14,9 @@ Benchmarks for the thresholds: ``bench-oltp``, ``bench-dashboards`` and ``bench-
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from time import perf_counter
 from typing import Any, cast
 
+from crescando._clock import perf_counter
 from crescando._threads import new_mutex
 from crescando.client.execution.direct import Reads
 from crescando.client.execution.local_rows import outcome_of

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, time, timedelta
 from functools import partial
 
+from crescando._dates import dt
 from crescando.datatypes.registry import BY_CLASS, DataType, Descriptor, PostgresType, register
 from crescando.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND, clock_string
 
 DATE_MIN, DATE_MAX = -719_162, 2_932_896
 TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
 
-EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+EPOCH = dt.datetime(1970, 1, 1, tzinfo=UTC)
 EPOCH_NTZ = EPOCH.replace(tzinfo=None)
 _EPOCH_DAY = EPOCH.toordinal()
 _MICROSECOND = timedelta(microseconds=1)
@@ -25,24 +26,24 @@ _TIMESTAMP = re.compile(
 )
 
 
-def days(value: date) -> int:
+def days(value: dt.date) -> int:
     """Return the stored form of a date."""
     return value.toordinal() - _EPOCH_DAY
 
 
-def microseconds(value: datetime) -> int:
+def microseconds(value: dt.datetime) -> int:
     """Return the stored form of a timestamp."""
     return (value - (EPOCH_NTZ if value.tzinfo is None else EPOCH)) // _MICROSECOND
 
 
-def _date(stored: int) -> date:
-    return date.fromordinal(_EPOCH_DAY + stored)
+def _date(stored: int) -> dt.date:
+    return dt.date.fromordinal(_EPOCH_DAY + stored)
 
 
 def _parse_date(string: str) -> int:
     if _DATE.fullmatch(string) is None:
         raise ValueError
-    return days(date.fromisoformat(string))
+    return days(dt.date.fromisoformat(string))
 
 
 def _parse_timestamp(has_zone: bool, string: str) -> int:
@@ -50,7 +51,7 @@ def _parse_timestamp(has_zone: bool, string: str) -> int:
     # Python accepts the hour 24 since 3.14.
     if found is None or (found[5] and not has_zone) or (found[2] or "").startswith("24"):
         raise ValueError
-    return microseconds(datetime.fromisoformat(string))
+    return microseconds(dt.datetime.fromisoformat(string))
 
 
 def _format_timestamp(zone: str, stored: int) -> str:
@@ -85,7 +86,7 @@ def _parse_time(string: str) -> int:
 
 
 # fmt: off
-def _timestamp(name: str, epoch: datetime, postgres: PostgresType, spark: str, spellings: str) -> Descriptor:
+def _timestamp(name: str, epoch: dt.datetime, postgres: PostgresType, spark: str, spellings: str) -> Descriptor:
     has_zone = epoch.tzinfo is not None
     return Descriptor(
         name, int, "int64", epoch.replace(year=2000), [postgres],
@@ -103,7 +104,7 @@ _TIME = PostgresType("time", 1083, 1183, 8, "clock", "time without time zone")
 
 register(
     Descriptor(
-        "date", int, "int32", date(2000, 1, 1), [PostgresType("date", 1082, 1182, 4, "time", "date")],
+        "date", int, "int32", dt.date(2000, 1, 1), [PostgresType("date", 1082, 1182, 4, "time", "date")],
         arrow=lambda pa: pa.date32(), duckdb="DATE", spark="DateType", bounds=(DATE_MIN, DATE_MAX),
         to_python=_date, from_python=days, parse=_parse_date, format=lambda stored: _date(stored).isoformat(),
     ),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando._dates import dt
 from crescando.datatypes.json import DEPTH_MAX, quoted
 from crescando.datatypes.registry import DataError
 

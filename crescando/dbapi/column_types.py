@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import re
 from collections.abc import Callable
 from decimal import Decimal
@@ -14,6 +13,7 @@ from sqlalchemy import exc, types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.sql.compiler import GenericTypeCompiler
 
+from crescando._dates import dt
 from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import normalise, to_stored

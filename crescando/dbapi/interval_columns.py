@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -28,6 +27,7 @@ from sqlalchemy import (
 from sqlalchemy.sql.functions import Function
 from sqlalchemy.types import TypeDecorator
 
+from crescando._dates import dt
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.dbapi.intervals import IntervalCompiler, _from_micros, _kind
 
@@ -141,7 +141,7 @@ def _native_parameter(process: Callable[[Any], Any] | None, value: Any) -> Any:
     value = process(value) if process else value
     if isinstance(value, list):
         return [_native_parameter(None, each) for each in value]
-    return value - Interval.epoch if isinstance(value, datetime) else value
+    return value - Interval.epoch if isinstance(value, dt.datetime) else value
 
 
 def _with_values_converted(statement: Any, targets: dict[str, Any]) -> Any:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import datetime as dt
-
+from crescando._dates import dt
 from crescando.datatypes import BY_CLASS, TYPES
 from crescando.schema import DataType
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import shutil
 from collections import deque
 from collections.abc import Iterator
-from time import monotonic
 from typing import NamedTuple
 
+from crescando._clock import monotonic
 from crescando._threads import Future
 from crescando.durability.disk import UnwritableError
 from crescando.durability.local_disk import LocalDisk

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
+from crescando._clock import time
 from crescando._logs import get_logger
 
 INTERVAL_S = 2.0

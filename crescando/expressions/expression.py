@@ -6,11 +6,11 @@ nothing, so constructs that need a truth value raise an error.
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from typing import Any, ClassVar, NoReturn
 
+from crescando._dates import dt
 from crescando.datatypes import TYPES
 from crescando.datatypes.intervals import Interval
 from crescando.engine.expressions import case

@@ -11,7 +11,6 @@ Invariants:
 
 from __future__ import annotations
 
-import datetime as dt
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from crescando._dates import dt
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.expressions.exact import compared

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from crescando._dates import dt
 from crescando.files.base import Indices, Mask, as_numpy, matches
 
 KINDS = ("date", "naive", "zoned")
@@ -56,7 +57,7 @@ _SPELLINGS = [
 ]
 _NAMES = "january february march april may june july august september october november december"
 _MONTHS = {name[:n]: month for month, name in enumerate(_NAMES.split(), 1) for n in (3, 9)} | {"sept": 9}
-_EPOCH, _MICROSECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
+_EPOCH, _MICROSECOND = dt.datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
 _FAILURES_MAX = 100  # After this many unrecognized values, the rest of a batch is not examined.
 
 
@@ -124,27 +125,27 @@ def localize(micros: Indices, zone: str | None) -> Indices:
     return micros - np.array(offsets, np.int64)
 
 
-def _micros(moment: datetime) -> int:
+def _micros(moment: dt.datetime) -> int:
     return (
         (moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)) - _EPOCH
     ) // _MICROSECOND
 
 
-def _parse_as(string: str, pattern: str) -> tuple[list[str], list[datetime]]:
+def _parse_as(string: str, pattern: str) -> tuple[list[str], list[dt.datetime]]:
     if "Z" in (codes := re.findall("%(.)", pattern)):
         # strptime discards the name. Names other than UTC's are ambiguous without an offset.
         names = re.findall("[A-Z]+", string) if "z" in codes else ["UTC", "GMT", "Z"]
         for name in names:
             with suppress(ValueError):
                 named = "".join(name if x == "%Z" else x for x in re.split("(%.)", pattern))
-                moment = datetime.strptime(string, named)
+                moment = dt.datetime.strptime(string, named)
                 return ["zoned"], [moment if moment.tzinfo else moment.replace(tzinfo=UTC)]
         raise ValueError
-    moment = datetime.strptime(string, pattern)
+    moment = dt.datetime.strptime(string, pattern)
     return ["zoned" if moment.tzinfo else "naive" if re.search("%[HIMSfXc]", pattern) else "date"], [moment]
 
 
-def _parse(string: str) -> tuple[list[str], list[datetime]]:
+def _parse(string: str) -> tuple[list[str], list[dt.datetime]]:
     found = next(filter(None, (spelling.fullmatch(string) for spelling in _SPELLINGS)), None)
     if found is None:
         raise ValueError
@@ -163,4 +164,4 @@ def _parse(string: str) -> tuple[list[str], list[datetime]]:
         names.append("dmy" if day > 12 else "mdy" if month > 12 else undecided)
     time = f"{hour:02}:{found['minute'] or '00'}:{found['second'] or '00'}.{found['fraction'] or 0}"
     time += "Z" if zone.isalpha() else zone
-    return names, [datetime.fromisoformat(f"{found['year']}-{m:02}-{d:02}T{time}") for m, d in orders]
+    return names, [dt.datetime.fromisoformat(f"{found['year']}-{m:02}-{d:02}T{time}") for m, d in orders]

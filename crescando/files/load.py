@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import wait
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -24,6 +24,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
+from crescando._dates import dt
 from crescando._logs import get_logger
 from crescando._threads import Future
 from crescando.catalog.names import PUBLIC, namespace_of, resolve_name
@@ -324,13 +325,15 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
     for option, value in (("skip", options.skip), ("skip-footer", options.skip_footer)):
         if value is not None and not (isinstance(value, int) and 0 <= value <= 10_000):
             raise FileError(f"--{option} must be a number of lines from 0 to 10,000, not {value!r}")
-    moment = datetime(2000, 1, 1, tzinfo=UTC)
+    moment = dt.datetime(2000, 1, 1, tzinfo=UTC)
     checks: list[tuple[str, Any, Callable[[str], object], str]] = [
         ("encoding", encoding, "a".encode, "cp1252"),
         ("timezone", options.timezone, lambda zone: zone == "UTC" or ZoneInfo(zone), "Europe/Paris"),
     ]
     for value in options.date_formats.values():
-        checks.append(("date-format", value, lambda x: datetime.strptime(moment.strftime(x), x), "%d/%m/%y"))
+        checks.append(
+            ("date-format", value, lambda x: dt.datetime.strptime(moment.strftime(x), x), "%d/%m/%y")
+        )
     for option, value, check, example in checks:
         try:
             if value is not None:

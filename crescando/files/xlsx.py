@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from functools import lru_cache
 from typing import IO, Literal, NamedTuple
 from xml.etree.ElementTree import Element, iterparse
 
+from crescando._dates import dt
 from crescando.errors import FileError
 
 _MAIN = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"
@@ -201,10 +202,10 @@ def _format_kind(code: str) -> str | None:
     return "date" if has_day or "m" in codes else None
 
 
-def _temporal(value: date | time | timedelta, kind: str | None) -> str:
+def _temporal(value: dt.date | time | timedelta, kind: str | None) -> str:
     if isinstance(value, timedelta):
         hours, rest = divmod(abs(value), timedelta(hours=1))
         return f"{'-' * (value.days < 0)}{hours}:{str(rest).partition(':')[2]}"
-    if isinstance(value, datetime) and value.time() == time() and kind in ("date", None):
+    if isinstance(value, dt.datetime) and value.time() == time() and kind in ("date", None):
         value = value.date()
     return value.isoformat()

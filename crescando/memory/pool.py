@@ -22,13 +22,13 @@ from __future__ import annotations
 import gc
 import itertools
 import os
-import time
 import weakref
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager
 from math import inf
 from typing import NamedTuple
 
+from crescando._clock import time
 from crescando._threads import new_mutex
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError

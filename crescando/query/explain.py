@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from html import escape
 from typing import cast
 
+from crescando._clock import time
 from crescando.client.data.answer import Answer
 from crescando.client.execution.reuse import OBSERVED_READS, row_counts
 from crescando.client.futures.pending import Pending

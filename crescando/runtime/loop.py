@@ -10,12 +10,13 @@ import asyncio
 import os
 import queue
 import sys
-import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context
 from typing import TypeVar
 
+from crescando._clock import time
 from crescando._logs import get_logger
 from crescando._signals import refuse_blocking, refuse_reentry
 from crescando._threads import Future, StoreThread, new_mutex
@@ -36,7 +37,10 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
         for descriptor in range(3):
             os.fstat(descriptor)
     except (ImportError, OSError):
-        return asyncio.new_event_loop()
+        standard = asyncio.new_event_loop()
+        with suppress(AttributeError):  # The application's policy may have chosen another implementation.
+            standard.time = time.monotonic  # type: ignore[method-assign]  # See `_clock`.
+        return standard
     loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
     return loop
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import itertools
 import threading
-import time
 import weakref
 from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
+from crescando._clock import time
 from crescando._threads import StoreThread
 from crescando.runtime.affinity import ThreadAffinity
 

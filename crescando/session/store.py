@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import inspect
 import threading
-import time
 from asyncio import _get_running_loop, run_coroutine_threadsafe
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
@@ -21,6 +20,7 @@ from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
+from crescando._clock import time
 from crescando._logs import flush_logs
 from crescando._signals import ends_work, refuse_blocking, refuse_reentry, start_apart
 from crescando._threads import Future, cannot_wait, new_mutex

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from time import time
 from typing import Any, NamedTuple, TypeVar
 
+from crescando._dates import dt
 from crescando.sql.constant import AssumedUtc
 from crescando.sql.search_path import SearchPath
 
@@ -57,5 +57,4 @@ def statement_start() -> dt.datetime:
 
 def current_time() -> dt.datetime:
     """Return the value of ``now()``."""
-    start_s = CLOCK.get().start_s
-    return AssumedUtc.fromtimestamp(start_s, dt.UTC) if start_s else AssumedUtc.now(dt.UTC)
+    return AssumedUtc.fromtimestamp(CLOCK.get().start_s or time(), dt.UTC)

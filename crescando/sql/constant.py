@@ -10,7 +10,6 @@ Invariants:
 
 from __future__ import annotations
 
-import datetime as dt
 import decimal
 import ipaddress
 import math
@@ -24,6 +23,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando._dates import dt
 from crescando.datatypes import BY_CLASS, datetimes, elements, vardecimal
 from crescando.datatypes.array_literals import (
     ELEMENTS_MAX,

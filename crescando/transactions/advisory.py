@@ -11,8 +11,8 @@ import struct
 from collections import Counter
 from contextlib import suppress
 from itertools import count
-from time import monotonic
 
+from crescando._clock import monotonic
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.locks import PAUSE_S_MAX, PAUSE_S_MIN

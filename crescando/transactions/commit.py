@@ -7,12 +7,12 @@ normally validated by the client.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando.client.execution.locks import pauses
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending

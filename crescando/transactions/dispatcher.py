@@ -7,7 +7,6 @@ never evaluates a row for a transaction.
 
 from __future__ import annotations
 
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -15,6 +14,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from crescando._clock import time
 from crescando._threads import Future
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture

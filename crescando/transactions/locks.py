@@ -23,7 +23,6 @@ Invariants:
 from __future__ import annotations
 
 import threading
-import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -34,6 +33,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando._signals import has_interrupted
 from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher, LockSettings, Party

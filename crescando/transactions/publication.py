@@ -6,12 +6,12 @@ The draft therefore locks the remaining tables of the transaction first, and the
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando.client.execution.locks import pauses
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind, Parameter, Shape

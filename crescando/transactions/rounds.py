@@ -11,12 +11,12 @@ sent.
 
 from __future__ import annotations
 
-import time
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from crescando._clock import time
 from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import physical_rows

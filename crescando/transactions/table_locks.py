@@ -6,10 +6,10 @@ writes and of locking queries end with the row locks. Other queries take none, a
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import closing
 
+from crescando._clock import time
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import pauses, result_steps
 from crescando.client.futures.waiting import Steps

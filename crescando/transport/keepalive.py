@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import datetime
 import random
-import time
 from collections.abc import Callable, Collection
 
+from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.transport.connection import StreamConnection
 from crescando.transport.credentials import Credentials

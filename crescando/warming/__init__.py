@@ -16,11 +16,11 @@ import os
 import subprocess
 import sys
 import threading
-import time
 from pathlib import Path
 
 from filelock import Timeout
 
+from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.engine import kernels
 from crescando.runtime.children import python_command

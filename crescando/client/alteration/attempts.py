@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
@@ -10,6 +9,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando._threads import Future
 from crescando.client.alteration.turns import QUIET_S, LockTurns
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned

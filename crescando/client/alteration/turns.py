@@ -7,10 +7,10 @@ session locks it meanwhile, its version changes and the wait begins again; that 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from crescando._clock import time
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import PAUSE_S_MAX
 from crescando.schema import TableSchema

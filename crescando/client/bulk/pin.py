@@ -7,7 +7,6 @@ until it is complete, so that another replica can take over without missing or r
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType
@@ -18,6 +17,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from crescando._arguments import former_arguments
+from crescando._clock import time
 from crescando._signals import ends_work
 from crescando._threads import Future
 from crescando.catalog.names import resolve_name

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import re
 from collections.abc import Mapping
 from functools import lru_cache
@@ -10,6 +9,7 @@ from functools import lru_cache
 import numpy as np
 from msgspec.structs import replace
 
+from crescando._dates import dt
 from crescando.catalog.sequences import (
     check_options,
     check_within,

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
@@ -27,6 +26,7 @@ from itertools import repeat
 from typing import Any, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+from crescando._clock import time
 from crescando._forks import MARK, process_mark
 from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices

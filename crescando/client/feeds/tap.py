@@ -7,12 +7,12 @@ their buffers can be merged exactly, whereas storage keeps only enough history t
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Sequence
 from functools import partial
 
 import numpy as np
 
+from crescando._clock import time
 from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import rows_answer

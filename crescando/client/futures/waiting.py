@@ -6,11 +6,11 @@ blocking and `wait_async` by awaiting. A timeout does not cancel the operation.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Generator, Iterable
 from threading import TIMEOUT_MAX, Lock
 from typing import Any, Generic, TypeVar
 
+from crescando._clock import time
 from crescando._signals import refuse_reentry
 from crescando._threads import refuse_wait
 from crescando.client.futures import procedures

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 
@@ -19,6 +18,7 @@ from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
+from crescando._clock import time
 from crescando._threads import Future, in_one_step, new_mutex
 
 T = TypeVar("T")

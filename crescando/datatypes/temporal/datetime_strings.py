@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import datetime
 from typing import NamedTuple
 
+from crescando._dates import dt
 from crescando.datatypes import datetimes
 from crescando.datatypes.registry import POSTGRES, STORED_AS, DataError
 from crescando.datatypes.temporal.units import (
@@ -100,7 +100,7 @@ def _quoted(string: str) -> str:
 
 def _from_iso(string: str, name: str, zone: Zone) -> int:
     try:
-        value = datetime.fromisoformat(string)
+        value = dt.datetime.fromisoformat(string)
     except ValueError:
         raise OverflowError from None
     if name == "date":

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from datetime import datetime
 from itertools import zip_longest
 from string import punctuation, whitespace
 
+from crescando._dates import dt
 from crescando.datatypes.datetimes import microseconds
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal.patterns import DIGITS, FRACTIONS, WORDS, Part, parts_of
@@ -55,7 +55,7 @@ def from_char(string: str, pattern: str) -> tuple[int, int | None]:
     """Return a local time, and its offset if the string has one."""
     if (form := _STANDARD_FORMS.get(pattern)) and form.fullmatch(string):
         with suppress(ValueError):  # The general reader decides on a field that is out of range.
-            return microseconds(datetime.fromisoformat(string)), None
+            return microseconds(dt.datetime.fromisoformat(string)), None
     reader = _Reader(string)
     reader.read(parts_of(pattern))
     return rounded_timestamp(reader.day() * DAY + reader.clock(), reader.digits), reader.offset()

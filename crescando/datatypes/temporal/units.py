@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import date
-
+from crescando._dates import dt
 from crescando.datatypes.registry import DataError
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
@@ -17,7 +16,7 @@ JULIAN_EPOCH = 2_440_588
 POSTGRES_EPOCH = 10_957 * DAY
 """The start of the year 2000."""
 
-_EPOCH_DAY = date(1970, 1, 1).toordinal()
+_EPOCH_DAY = dt.date(1970, 1, 1).toordinal()
 
 Span = tuple[int, int, int]
 """An interval as months, days and microseconds."""
@@ -71,9 +70,9 @@ def rounded_timestamp(stored: int, digits: int) -> int:
     return rounded(stored - POSTGRES_EPOCH, digits) + POSTGRES_EPOCH
 
 
-def _in_cycle(day: int) -> tuple[int, date]:
+def _in_cycle(day: int) -> tuple[int, dt.date]:
     cycles, rest = divmod(day, CYCLE_DAYS)
-    return cycles * CYCLE_YEARS, date.fromordinal(_EPOCH_DAY + rest)
+    return cycles * CYCLE_YEARS, dt.date.fromordinal(_EPOCH_DAY + rest)
 
 
 def civil(day: int) -> tuple[int, int, int]:
@@ -92,7 +91,9 @@ def iso_week(day: int) -> tuple[int, int, int]:
 def day_number(year: int, month: int = 1, day: int = 1) -> int:
     """Return the days since 1970. A month or day beyond its range carries over."""
     cycles, months = divmod((year - 1) * 12 + month - 1, CYCLE_YEARS * 12)
-    return cycles * CYCLE_DAYS + date(months // 12 + 1, months % 12 + 1, 1).toordinal() - _EPOCH_DAY + day - 1
+    return (
+        cycles * CYCLE_DAYS + dt.date(months // 12 + 1, months % 12 + 1, 1).toordinal() - _EPOCH_DAY + day - 1
+    )
 
 
 def month_length(year: int, month: int) -> int:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import operator
 from calendar import monthrange
 from collections.abc import Callable
-from datetime import date, timedelta
+from datetime import timedelta
 from typing import Any
 
+from crescando._dates import dt
 from crescando.engine.expressions import datetimes
 from crescando.engine.expressions.arithmetic import subtract
 from crescando.engine.expressions.datetimes import DAY_US
@@ -18,24 +19,24 @@ from crescando.schema import DIGITS_MAX, DataType
 
 DATE, INT64 = DataType.DATE, DataType.INT64
 
-_EPOCH_DAY = date(1970, 1, 1).toordinal()
+_EPOCH_DAY = dt.date(1970, 1, 1).toordinal()
 _UNIT_US = {"day": DAY_US, "hour": 3_600_000_000, "minute": 60_000_000, "second": 1_000_000}
 _CLOCK_FIELDS = {"hour": 24, "minute": 60, "second": 60}
 _ALIASES = {"day": ("dayofmonth",), "doy": ("dayofyear",)}
 
-_DATE_FIELDS: dict[str, tuple[str, Callable[[date], int]]] = {
+_DATE_FIELDS: dict[str, tuple[str, Callable[[dt.date], int]]] = {
     "year": ("1 to 9999.", lambda day: day.year),
     "quarter": ("1 to 4.", lambda day: (day.month + 2) // 3),
     "month": ("1 to 12.", lambda day: day.month),
     "day": ("Day of the month, 1 to 31.", lambda day: day.day),
     "doy": ("Day of the year, 1 to 366.", lambda day: day.timetuple().tm_yday),
     "dow": ("Sunday (0) to Saturday (6).", lambda day: day.isoweekday() % 7),
-    "isodow": ("Monday (1) to Sunday (7).", date.isoweekday),
+    "isodow": ("Monday (1) to Sunday (7).", dt.date.isoweekday),
     "week": ("The ISO 8601 week.", lambda day: day.isocalendar().week),
     "isoyear": ("The year that the ISO 8601 week belongs to.", lambda day: day.isocalendar().year),
 }
 
-_FIRST_DAY: dict[str, Callable[[date], date]] = {
+_FIRST_DAY: dict[str, Callable[[dt.date], dt.date]] = {
     "year": lambda day: day.replace(month=1, day=1),
     "quarter": lambda day: day.replace(month=day.month - (day.month - 1) % 3, day=1),
     "month": lambda day: day.replace(day=1),
@@ -43,11 +44,11 @@ _FIRST_DAY: dict[str, Callable[[date], date]] = {
 }
 
 
-def _date(value: int, kind: DataType) -> date:
-    return date.fromordinal(day_of(value, kind) + _EPOCH_DAY)
+def _date(value: int, kind: DataType) -> dt.date:
+    return dt.date.fromordinal(day_of(value, kind) + _EPOCH_DAY)
 
 
-def _stored(day: date, kind: DataType, time_us: int = 0) -> int:
+def _stored(day: dt.date, kind: DataType, time_us: int = 0) -> int:
     days = day.toordinal() - _EPOCH_DAY
     return days if kind is DATE else days * DAY_US + time_us
 
@@ -59,10 +60,10 @@ def _in_range(value: int, kind: DataType) -> Any:
 def _add_months(types: Types, value: int, months: int) -> Any:
     day = _date(value, types[0])
     year, month = divmod(day.year * 12 + day.month - 1 + months, 12)
-    if not date.min.year <= year <= date.max.year:
+    if not dt.date.min.year <= year <= dt.date.max.year:
         return Cause.OUT_OF_RANGE
     return _stored(
-        date(year, month + 1, min(day.day, monthrange(year, month + 1)[1])), types[0], value % DAY_US
+        dt.date(year, month + 1, min(day.day, monthrange(year, month + 1)[1])), types[0], value % DAY_US
     )
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from decimal import Decimal
 from functools import partial
 from typing import Any
 
+from crescando._dates import dt
 from crescando.datatypes import bytea, vardecimal
 from crescando.datatypes.registry import DataError
 from crescando.engine.functions import record_vectors
@@ -22,7 +23,7 @@ _define = partial(define, "arrays")
 _NEEDS_QUOTES = re.compile(r'[",\\() \t\n\r\v\f]|\A\Z')
 _FIELD = re.compile(r'[(,](?:"((?:[^"]|"")*)"|([^,)]*))')
 _ESCAPED = re.compile(r'(["\\])\1')
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def _quoted(field: str | None) -> str:
@@ -56,7 +57,7 @@ def _number_key(field: str) -> bytes:
 def _instant_key(field: str) -> bytes:
     if field.endswith("infinity"):
         return _number_key(field)
-    return _number_key(str((datetime.fromisoformat(field) - _EPOCH) // timedelta(microseconds=1)))
+    return _number_key(str((dt.datetime.fromisoformat(field) - _EPOCH) // timedelta(microseconds=1)))
 
 
 _KEYS: dict[str, Callable[[str], bytes]] = {

@@ -12,7 +12,6 @@ Invariants:
 
 from __future__ import annotations
 
-import datetime as dt
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -24,6 +23,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando._dates import dt
 from crescando.catalog.sources import require_current
 from crescando.datatypes.precisions import ROUNDING
 from crescando.datatypes.vardecimal import VARDECIMAL

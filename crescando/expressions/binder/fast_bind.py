@@ -8,7 +8,6 @@ Binding two integers and a string takes 1 µs this way and 12 µs on the general
 
 from __future__ import annotations
 
-import datetime as dt
 import re
 import sys
 from collections.abc import Callable, Sequence
@@ -19,6 +18,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando._dates import dt
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import days, microseconds
 from crescando.expressions.binder.spelled import only_spelling

@@ -6,13 +6,13 @@ rounded to the column's scale.
 
 from __future__ import annotations
 
-import datetime as dt
 import decimal
 import math
 import re
 from decimal import Decimal
 from typing import Any
 
+from crescando._dates import dt
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.functions import TEMPORAL

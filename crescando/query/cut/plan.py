@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Hashable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from decimal import Decimal
 
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher

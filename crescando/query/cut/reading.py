@@ -8,10 +8,10 @@ cost more, is the last resort. Joins need one if they copy tables between storag
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from crescando._clock import time
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.data.answer import Answer

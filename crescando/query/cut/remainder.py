@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
 from functools import partial
-from time import perf_counter
 
+from crescando._clock import perf_counter
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
 from crescando.datatypes.vardecimal import VARDECIMAL

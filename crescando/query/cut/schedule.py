@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Mapping, Sequence
 
+from crescando._clock import time
 from crescando.client.data.answer import Answer
 from crescando.query.cut.batches import read_batch
 from crescando.query.cut.estimates import Estimate, Estimator

@@ -5,10 +5,10 @@ Dumps use defaults that have a standard equivalent, such as ``datetime('now')`` 
 
 from __future__ import annotations
 
-import datetime as dt
 import re
 from decimal import Decimal
 
+from crescando._dates import dt
 from crescando.catalog.constraints import Identity
 from crescando.catalog.sequences import SERIALS, find_sequence, nextval_sql
 from crescando.client.execution.dispatcher import Catalog

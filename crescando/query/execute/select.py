@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from time import perf_counter
 from typing import Any, Self
 
 import numpy as np
 
+from crescando._clock import perf_counter
 from crescando._threads import Future
 from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer

@@ -6,7 +6,6 @@ constants, and run compiled expressions. What fails there is repeated in the gen
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
@@ -15,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from crescando._dates import dt
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.inserts import RowPlan, row_plan
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN, microseconds

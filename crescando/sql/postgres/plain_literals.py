@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from decimal import Decimal
 from functools import partial
 
+from crescando._dates import dt
 from crescando.datatypes import uuids
 from crescando.datatypes.datetimes import EPOCH, microseconds
 from crescando.datatypes.temporal.datetime_strings import ISO
@@ -77,7 +78,7 @@ def _temporal(kind: Type, text: str) -> str | None:
     if not ISO.fullmatch(text):
         return None
     try:
-        value = datetime.fromisoformat(text)
+        value = dt.datetime.fromisoformat(text)
         if kind.name == "date":
             return text[:10]
         if kind.name == "timestamp":

@@ -9,7 +9,6 @@ if its `growth` must be measured first. So does one that is plain except for a g
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -19,6 +18,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando.catalog.constraints import Check, Unique
 from crescando.client.execution.batches import (
     BatchSource,

@@ -10,11 +10,11 @@ import inspect
 import os
 import re
 import threading
-import time
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from crescando._clock import time
 from crescando.cgroups import usable_cores
 from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import fork_safe_lock

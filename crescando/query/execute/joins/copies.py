@@ -8,12 +8,12 @@ copies only the rows that it can use; see `selections`.
 from __future__ import annotations
 
 import threading
-import time
 from collections import OrderedDict, defaultdict
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.client.execution.merge import rows_answer
 from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of

@@ -6,7 +6,6 @@ process refuses them because it lacks rows, they are sent again with `copies`.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,6 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando._clock import time
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import Finish, count_answer

@@ -12,7 +12,6 @@ Benchmark for the thresholds: ``bench-joins``.
 from __future__ import annotations
 
 import threading
-import time
 import weakref
 from asyncio import _get_running_loop
 from collections.abc import Callable, Hashable
@@ -21,6 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from crescando._clock import time
 from crescando._signals import ends_work, refuse_reentry
 from crescando._threads import Future
 from crescando.client.bulk.queries import PinnedDispatcher
