@@ -17,6 +17,8 @@ from typing import Any
 
 _PREFIX = "crescando."
 
+_ANALYTIC = tuple(f"query.execute.analytic{each}" for each in ("", ".cancellation", ".query", ".scalars"))
+
 MOVED: dict[str, tuple[str, ...]] = {
     "access": ("catalog.access",),
     "administration.questions": ("administration.queries",),
@@ -60,12 +62,12 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.serializable.read_point": ("transactions.read_point",),
     "client.serializable.retry": ("transactions.retry",),
     "client.sql": ("query",),
-    "client.sql.analytic": ("query.execute.analytic",),
+    "client.sql.analytic": _ANALYTIC,
     "client.sql.analytic.cancellation": ("query.execute.analytic.cancellation",),
     "client.sql.analytic.database": ("query.execute.analytic.database",),
     "client.sql.analytic.query": ("query.execute.analytic.query",),
     "client.sql.analytic.scope": ("query.execute.analytic.fields", "query.bind.scope"),
-    "client.sql.ddl": ("query.ddl",),
+    "client.sql.ddl": ("query.ddl", "query.ddl.rendering", "query.ddl.statements"),
     "client.sql.ddl.changes": ("query.ddl.changes",),
     "client.sql.describe": ("query.describe",),
     "client.sql.executor": ("query.executor",),
@@ -155,7 +157,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "originals": ("catalog.originals",),
     "permits": ("protocol.authorization",),
     "pump": ("runtime.pump",),
-    "query.analytic": ("query.execute.analytic",),
+    "query.analytic": _ANALYTIC,
     "query.analytic.aggregates": ("query.execute.analytic.aggregates",),
     "query.analytic.cancellation": ("query.execute.analytic.cancellation",),
     "query.analytic.database": ("query.execute.analytic.database",),
@@ -350,10 +352,9 @@ def old_names(module: str) -> Callable[[str], Any]:
     """Return a module ``__getattr__`` that resolves the module's former names and submodules."""
 
     def resolve(name: str) -> Any:
-        if f"{module}.{name}".removeprefix(_PREFIX) in MOVED:
-            return import_module(f"{module}.{name}")
-        # `from package import submodule` asks for the attribute first; that must import nothing else.
-        if not name.startswith("__") and not _is_submodule(module, name):
+        if not name.startswith("__"):
+            if f"{module}.{name}".removeprefix(_PREFIX) in MOVED or _is_submodule(module, name):
+                return import_module(f"{module}.{name}")
             for target in MOVED.get(module.removeprefix(_PREFIX), ()):
                 names = vars(import_module(_PREFIX + target))
                 if name in names:

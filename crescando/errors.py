@@ -451,7 +451,8 @@ class Refused(Enum):
     @classmethod
     def of(cls, reason: str) -> Refused | None:
         """Return the template from which a message was made, if any."""
-        return next((each for each in cls if each._pattern.match(reason)), None)
+        candidates = (each for each in cls if reason.startswith(each.template.partition("{")[0]))
+        return next((each for each in candidates if each._pattern.match(reason)), None)
 
 
 class MemoryFullError(RefusedError):

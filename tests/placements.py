@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
-from crescando.client.alteration import prepared_schema
+from crescando.client.alteration.definitions import prepared_schema
 from crescando.schema import DataType, HashPartition, ReferencePartition
 
 COUNTS = Counter()
@@ -66,8 +66,8 @@ def pytest_configure(config):
 
     patches = pytest.MonkeyPatch()
     config.add_cleanup(patches.undo)
-    patches.setattr("crescando.session.store.prepared_schema", placed_schema)
     patches.setattr("crescando.query.ddl.create.prepared_schema", placed_schema)
+    patches.setattr("crescando.client.alteration.definitions.prepared_schema", placed_schema)
     patches.setattr(crescando, "open", open_partitioned)
 
 

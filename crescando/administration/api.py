@@ -9,17 +9,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando._signals import refuse_reentry
 from crescando.administration.events import EventLog, EventStream
 from crescando.administration.moves import Move, MoveTracker
-from crescando.administration.plans import MovePlan, describe
-from crescando.administration.progress import Progress, progress_of
 from crescando.administration.queries import AdminQueries
 from crescando.administration.requests import REPLICATION_MAX, Action, ChangeRequest
-from crescando.administration.status import ClusterStatus, ProcessStatus, by_role, changes_of, status_of
-from crescando.administration.verification import Verification
 from crescando.administration.worker import Worker
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
@@ -32,6 +28,12 @@ from crescando.routing.rubberband.changes import RingChange, RingChanges
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.administration.plans import MovePlan
+    from crescando.administration.progress import Progress
+    from crescando.administration.status import ClusterStatus, ProcessStatus
+    from crescando.administration.verification import Verification
 
 VERIFY_S = 3600.0
 """The default wait for a comparison, which yields to the clients' operations."""
@@ -148,6 +150,8 @@ class Administration:
         return ""
 
     def _adopted_move(self, change: RingChange) -> Move:
+        from crescando.administration.plans import describe
+
         return Move(self._ensure_connected(), None, self._cancel, describe(change.transformation))
 
     def _cancel(self, move: Move) -> None:
@@ -286,6 +290,8 @@ class Administration:
         return self._in_worker(self._status, "the status request")
 
     def _status(self) -> ClusterStatus:
+        from crescando.administration.status import ClusterStatus, by_role, changes_of, status_of
+
         stale = ""
         position = -1
         try:
@@ -311,6 +317,8 @@ class Administration:
         )
 
     def _progress(self, changes: RingChanges) -> dict[MessageId, Progress]:
+        from crescando.administration.progress import progress_of
+
         reports = self._queries.transfer_reports(changes)
         return {
             change.id: progress_of(change, n_ahead, reports, self._moves.planned_sizes(change.id))
@@ -322,6 +330,8 @@ class Administration:
 
     def _known_routers(self) -> tuple[ProcessStatus, ...]:
         """Return the routers that the administration client knows."""
+        from crescando.administration.status import ProcessStatus
+
         return tuple(
             ProcessStatus(router, True) for router in sorted(self._connected_client().core.multicast.routers)
         )

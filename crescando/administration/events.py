@@ -17,7 +17,6 @@ from functools import partial
 from crescando._arguments import former_arguments
 from crescando._signals import refuse_reentry
 from crescando._threads import Future
-from crescando.administration.plans import describe, ring_share
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
@@ -68,6 +67,8 @@ class Occurrence:
 
 
 def describe_event(what: EventBody | Missed) -> str:
+    from crescando.administration.plans import describe, ring_share
+
     match what:
         case Joined(process):
             return f"{process} joined"

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from crescando._arguments import former_arguments
 from crescando._clock import time
 from crescando._threads import Future
 from crescando.administration.events import EventLog
-from crescando.administration.plans import MovePlan, describe, plan_of
-from crescando.administration.progress import MoveState, Progress, progress_of
 from crescando.administration.queries import AdminQueries, SizeEstimate
 from crescando.administration.requests import ChangeRequest
 from crescando.backend.loop_backend import LoopBackend
@@ -39,6 +38,10 @@ from crescando.routing.rubberband.keyspace import (
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.placement import RangeSize
 from crescando.routing.rubberband.ring import Ring
+
+if TYPE_CHECKING:
+    from crescando.administration.plans import MovePlan
+    from crescando.administration.progress import MoveState
 
 ATTEMPTS = 5
 """Limit on planning attempts; a layout change causes a retry, and the last refusal is raised."""
@@ -75,6 +78,8 @@ class Moved:
     took_s: float
 
     def __str__(self) -> str:
+        from crescando.administration.plans import describe
+
         return f"{describe(self.transformation)}; done in {self.took_s:.1f} s"
 
 
@@ -102,6 +107,8 @@ class Move(ControlHandle[Moved]):
     def __init__(
         self, dispatcher: Dispatcher, wish: ChangeRequest | None, cancel: Callable[[Move], None], what: str
     ) -> None:
+        from crescando.administration.progress import Progress
+
         self.outcome: Future[Moved] = Future()
         super().__init__(dispatcher, self.outcome, lambda moved: moved, what)
         self.wish = wish
@@ -126,6 +133,8 @@ class Move(ControlHandle[Moved]):
         self._cancel(self)
 
     def _name(self) -> str:
+        from crescando.administration.plans import describe
+
         known = None if self.plan is None else self.plan.transformation
         return super()._name() if known is None else describe(known)
 
@@ -229,6 +238,8 @@ class MoveTracker:
 
     def poll(self) -> float | None:
         """Update the tracked moves; return the delay until the next poll, or None if none remain."""
+        from crescando.administration.progress import progress_of
+
         if not self._tracked:
             return None
         try:
@@ -306,6 +317,8 @@ class MoveTracker:
 
     def adopt(self, make: Callable[[RingChange], Move]) -> tuple[Move, ...]:
         """Track every change in progress, including other clients', and return them in completion order."""
+        from crescando.administration.plans import plan_of
+
         _, config = self._queries.layout()
         if any(change.id not in self._tracked for change in config.changes):
             weights, _ = self._queries.estimate_sizes(config)

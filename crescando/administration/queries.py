@@ -9,14 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando._clock import time
 from crescando._threads import Future
-from crescando.administration.plans import MovePlan, plan_for, within_room
-from crescando.administration.progress import TransferReports
 from crescando.administration.requests import ChangeRequest
-from crescando.administration.verification import Verification, verification_of
 from crescando.backend.loop_backend import LoopBackend
 from crescando.composition.naming import ProcessName, identify
 from crescando.errors import CrescandoError, DeadlineError, refusal_error
@@ -28,6 +25,11 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.placement import RangeSize, RangeSizes, cut, cut_at, measured_borders
 from crescando.routing.store import StoreConfig, unsupported
 from crescando.types import KeyRange, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.administration.plans import MovePlan
+    from crescando.administration.progress import TransferReports
+    from crescando.administration.verification import Verification
 
 REPLY_S = 5.0
 """Long enough for a leader election."""
@@ -76,6 +78,8 @@ class AdminQueries:
         self, request: ChangeRequest, config: Rubberband, estimate: SizeEstimate | None = None
     ) -> tuple[MovePlan, SizeEstimate | None]:
         """Return a plan and its size estimate, which a retry can pass back as `estimate`."""
+        from crescando.administration.plans import plan_for, within_room
+
         if estimate is None:
             # Skip estimation for a request that is refused regardless of sizes.
             plan = plan_for(request, config, RangeSizes())
@@ -149,6 +153,8 @@ class AdminQueries:
 
     def verify(self, timeout_s: float) -> Verification:
         """Start a comparison of the replicas, and wait for its verdict or that of a later one."""
+        from crescando.administration.verification import verification_of
+
         deadline_s = time.monotonic() + timeout_s
         wait_reply(self._backend().order(Compare(), lambda _: None), timeout_s, "the lead router")
         _, config = self.config()
@@ -166,6 +172,8 @@ class AdminQueries:
 
     def transfer_reports(self, changes: RingChanges) -> TransferReports:
         """Fetch the progress of range transfers from their receivers."""
+        from crescando.administration.progress import TransferReports
+
         receivers = {copy.receiver for change in changes for copy in change.copies}
         futures = {receiver: self._backend().ask(receiver, ProgressRequest) for receiver in sorted(receivers)}
         deadline_s = time.monotonic() + PROGRESS_S

@@ -16,6 +16,7 @@ from typing import Any
 from crescando._threads import Future
 from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.futures.promise import Promise, then
+from crescando.errors import DeadlineError, OperationError
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.client.tracking.records import TokenBatch
@@ -105,6 +106,14 @@ class PausingBackend(ReconnectingBackend):
         return is_in_use or self._is_pinning
 
     # Holding work.
+
+    def _timeout_error(self) -> OperationError:
+        error = DeadlineError(
+            "no process has served the shared directory within the timeout, so the operation had no effect; "
+            "see the log for the cause, resume or end a paused holder, or raise timeout_s"
+        )
+        error.applied = "no"
+        return error
 
     def outage(self) -> None:
         """Return None, since statements wait for the next holder."""

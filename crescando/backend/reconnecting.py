@@ -28,6 +28,7 @@ from crescando.errors import (
     DeadlineError,
     LoadGoneError,
     NoQuorumError,
+    OperationError,
     ReadCancelledError,
     RefusedError,
 )
@@ -285,12 +286,14 @@ class ReconnectingBackend(LoopBackend):
         if self._is_connected or not self._pump.is_running:
             return
         while self._held and self._held[0][0] <= self._loop.scheduler.now_s():
-            error = NoQuorumError("the session could not reach the cluster within its timeout", "no")
-            self._reject(self._held.popleft()[1], error)
+            self._reject(self._held.popleft()[1], self._timeout_error())
         if not self._is_searching and (self.core.is_closed or self.core.multicast.lead is None):
             self._is_searching = True
             self._discover().add_done_callback(self._on_discovered)
         self._pump.schedule_turn()
+
+    def _timeout_error(self) -> OperationError:
+        return NoQuorumError("the session could not reach the cluster within its timeout", "no")
 
     def _on_discovered(self, found: asyncio.Future[StoreConfig | None]) -> None:
         """Replace the client process if it has closed, or if the cluster keeps omitting it (`ABSENCES`)."""

@@ -31,7 +31,7 @@ from crescando.backups.routing_state import RoutingRestore, with_routing
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import ENTRY_KINDS, RESTORED, marker_of
 from crescando.catalog.sequences import counter_key, sequences_of
-from crescando.client.alteration import alter_table
+from crescando.client.alteration.changes import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import procedure

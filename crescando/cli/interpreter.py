@@ -21,7 +21,7 @@ from crescando.cli.sequences import ScriptSequences
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
 from crescando.expressions.values.columns import string_column
-from crescando.query.ddl import create_table_statement
+from crescando.query.ddl.rendering import create_table_statement
 from crescando.query.dialects import NATIVE, POSTGRES
 from crescando.query.views import create_view_statement
 from crescando.types import Position

@@ -19,7 +19,6 @@ from crescando._signals import refuse_reentry
 from crescando._slices import yielding_slices
 from crescando.catalog.sources import gap_warnings
 from crescando.client.data.answer import with_warnings
-from crescando.client.data.parameter_sets import parameter_sets
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
@@ -45,7 +44,6 @@ from crescando.expressions.binder.normalize import (
 )
 from crescando.expressions.binder.template import Params, Prepared, Template, bind_returning
 from crescando.expressions.parameters import Value
-from crescando.expressions.plugin_calls import with_resolved_plugins
 from crescando.protocol.requests import Explanation, Explanations, Request
 from crescando.schema import TableSchema
 
@@ -104,6 +102,8 @@ class _Origin(msgspec.Struct, frozen=True):
 
 
 def _origin(dispatcher: Dispatcher, build: Build, schema: TableSchema) -> _Origin:
+    from crescando.expressions.plugin_calls import with_resolved_plugins
+
     functions = plugins.definitions()
     statement = functions.run(build, schema)
     if plugins.EVER_DEFINED:
@@ -205,6 +205,8 @@ class PreparedStatement(Generic[H]):
             If the session is closed. If it closes during the call, the handles of the unsent operations
             raise this error instead.
         """
+        from crescando.client.data.parameter_sets import parameter_sets
+
         refuse_reentry()
         params_list = [] if params_list is None else parameter_sets(params_list, self._is_named)
         if not params_list:

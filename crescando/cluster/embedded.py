@@ -21,19 +21,18 @@ from crescando._logs import get_logger
 from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
-from crescando.administration.status import ClusterStatus, ProcessStatus
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.cluster.closing import Claim, close_when_unused, release_if_unused
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.router_group import RouterGroup
-from crescando.cluster.served import LIFETIME, published
 from crescando.cluster.standbys import Standbys
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore, ReadOnlyStore
 from crescando.composition.hosting import Processes
+from crescando.composition.kernel_demand import load_kernels_on_demand
 from crescando.composition.sole_replica import SoleReplica
 from crescando.dashboard import PORT
 from crescando.durability.directory import checked_root, locked
@@ -51,9 +50,9 @@ from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.base import NetworkTransport
 from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
-from crescando.warming import warm_kernels
 
 if TYPE_CHECKING:
+    from crescando.administration.status import ClusterStatus, ProcessStatus
     from crescando.dashboard.server import Dashboard
     from crescando.nodes.monitor.endpoints import MonitoringServer
     from crescando.nodes.monitor.health import Health
@@ -99,8 +98,6 @@ class Cluster(Administration):
         self._leader: ProcessId | None = None
         self._store: object = None  # It stays open while the program refers to its cluster.
         require_native_threads()
-        if components.uses_kernels:
-            warm_kernels(may_wait=True)
         # Any plug-in may raise; that must leave no thread, socket or lock behind.
         with ExitStack() as undo:
             self._directory_lock = undo.enter_context(ExitStack())
@@ -154,6 +151,8 @@ class Cluster(Administration):
             self._routers.start(me)
         for me in (*names.storages, *names.supers):
             self._standbys.start(me)
+        if self.components.uses_kernels:
+            load_kernels_on_demand(self._processes, self._loop.scheduler)
 
     def _stop(self) -> None:
         self._stop_serving()
@@ -174,6 +173,8 @@ class Cluster(Administration):
 
     def serve(self, address: str, tls: Path | str | None) -> str:
         """Accept connections from remote clients; see `Store.serve`."""
+        from crescando.cluster.served import LIFETIME, published
+
         if self._server is not None:
             raise SpecError("the store is already serving; it can listen on only one address")
         if tls is not None:
@@ -281,6 +282,8 @@ class Cluster(Administration):
         return *self._statuses["storage"], *self._statuses["super"]
 
     def _statuses_of(self, role: str) -> tuple[ProcessStatus, ...]:
+        from crescando.administration.status import ProcessStatus
+
         known = ((process, self._processes[process]) for process in self._processes.of_role(role))
         return tuple(ProcessStatus(process, state.is_running, state.reason) for process, state in known)
 

@@ -8,6 +8,7 @@ as after the restart of any cluster. If the holder dies, the outcomes of the wri
 
 from __future__ import annotations
 
+import math
 import sys
 import threading
 from collections.abc import Callable
@@ -65,7 +66,7 @@ class Participant:
         self.root, self.spec, self.timeout_s = root, spec, timeout_s
         self.held: Held | None = None
         """The embedded cluster, while this process is the holder."""
-        self._start = start
+        self._start, self._joined_s = start, time.monotonic()
         self._locks = SharingLocks(root, spec)
         self._attachment: Attachment | None = None
         self._leaving = threading.Event()
@@ -159,10 +160,18 @@ class Participant:
             self._drain(cluster, self._attachment)
             cluster._disconnect()
             self._detach()
+            self._let_younger_processes_go_first()
         if self.held is not None and (self._attachment is None or self.held._sessions.failure()):
             self._resign(RETRY_S)  # Its disk has failed, or its URL was removed.
         elif self._attachment is None and not self._leaving.is_set() and self._attach() is not None:
             cluster._resume()
+
+    def _let_younger_processes_go_first(self) -> None:
+        """Delay a takeover by up to half a second. In a reload, the older workers are the next to exit."""
+        while self.held is None and not self._locks.is_vacant():
+            if self._leaving.wait(POLL_S) or self._locks.is_served():
+                return
+        self._leaving.wait(min(0.5, 0.05 * math.log2(1 + time.monotonic() - self._joined_s)))
 
     def _drain(self, cluster: SharedCluster, attachment: Attachment) -> None:
         """Pause the sessions where a restart interrupts no statement, unless the holder ends first."""

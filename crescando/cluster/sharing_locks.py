@@ -104,6 +104,16 @@ class SharingLocks:
         """Become the holder, unless there is one."""
         return self._directory.try_lock()
 
+    def is_vacant(self) -> bool:
+        """Return whether there is no holder. The holder itself must not call this."""
+        is_free = self._directory.try_lock(is_shared=True)
+        self._directory.unlock()
+        return is_free
+
+    def is_served(self) -> bool:
+        """Return whether a holder accepts clients."""
+        return served_url(self._root) is not None
+
     def announce_exit(self, timeout_s: float) -> bool:
         """As the holder, have the others detach; return whether all have done so in time."""
         directory, deadline_s = self._directory.descriptor, time.monotonic() + timeout_s
@@ -121,7 +131,7 @@ class SharingLocks:
 
     def attach(self) -> Attachment | None:
         """Attach to the holder, if it is serving."""
-        if served_url(self._root) is None:
+        if not self.is_served():
             return None
         with suppress(FileNotFoundError), ExitStack() as stack:
             # In this order, a URL that is still valid afterwards proves that the folder is its holder's.

@@ -21,7 +21,6 @@ from crescando.roles.membership import submit_config
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.persistence import Journal
 from crescando.roles.supervisor.core import Supervisor
-from crescando.roles.supervisor.oversight import Oversight
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import InstanceBatch
@@ -158,6 +157,8 @@ class Assembly:
         self, me: ProcessId, routers: tuple[ProcessId, ...], *, is_durable: bool
     ) -> Supervisor[Any]:
         """Return the core of a supervisor whose peers are nodes, which can be slow and can return."""
+        from crescando.roles.supervisor.oversight import Oversight
+
         core, healing = self.supervisor(me, routers), self.spec.healing
         core.healing.awaits_returns = is_durable
         core.oversight = Oversight(

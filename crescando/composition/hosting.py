@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from time import sleep
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from crescando._clock import perf_counter
 from crescando._logs import get_logger
@@ -38,11 +38,13 @@ from crescando.roles.storage.scheduler.deferred import Slice, SliceResult
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
-from crescando.runtime.metering import Meter
 from crescando.runtime.pump import Pump
 from crescando.runtime.scan_threads import ScanThreads, worked_s
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.runtime.metering import Meter
 
 logger = get_logger(__name__)
 

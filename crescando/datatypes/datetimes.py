@@ -86,7 +86,9 @@ def _parse_time(string: str) -> int:
 
 
 # fmt: off
-def _timestamp(name: str, epoch: dt.datetime, postgres: PostgresType, spark: str, spellings: str) -> Descriptor:
+def _timestamp(
+    name: str, epoch: dt.datetime, postgres: PostgresType, spark: str, spellings: str
+) -> Descriptor:
     has_zone = epoch.tzinfo is not None
     return Descriptor(
         name, int, "int64", epoch.replace(year=2000), [postgres],

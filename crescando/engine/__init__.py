@@ -91,6 +91,6 @@ _old_name = old_names(__name__)
 
 def __getattr__(name: str) -> Any:
     # Imported lazily, because clients use this package but need no engine implementation.
-    if name in ("KvEngine", "RowStore"):
-        return getattr(import_module("crescando.engine.kv.engine"), name)
+    if module := {"KvEngine": "engine", "RowStore": "rows"}.get(name):
+        return getattr(import_module(f"crescando.engine.kv.{module}"), name)
     return _old_name(name)

@@ -92,8 +92,8 @@ class WireCodec:
             union = reduce(or_, [forms[kind] for kind in kinds])
             return msgspec.msgpack.Decoder(union, ext_hook=_decode_array).decode, unpack
 
-        self._decoder = decoder_of(forms)
         # Built at first use: a process needs few of them, and an embedded store none.
+        self._decoder = cache(lambda: decoder_of(forms))
         self._decoder_between = cache(lambda roles: decoder_of(self._permits[roles]))
 
     def encode(self, message: Any) -> bytes:
@@ -105,7 +105,7 @@ class WireCodec:
         """Decode a message from any sender, or raise `RemoteProtocolError`. The result does not refer to
         `data`.
         """
-        return _decode(self._decoder, data)
+        return _decode(self._decoder(), data)
 
     def decoder_for(self, sender: ProcessId, receiver: ProcessId, denial: str = "") -> Decode | None:
         """Return the decoder for messages from one process to another, or None if their roles exchange none.
@@ -140,6 +140,8 @@ class WireCodec:
 
 def codec_for(consensus: Plugin) -> WireCodec:
     """Return the codec of a cluster; raises `PluginError` if the plug-in's declarations are unusable."""
+    if consensus.name == "multipaxos":
+        return _DEFAULT
     factory = consensus.factory
     try:
         return _codec_with(factory.messages)
@@ -153,7 +155,9 @@ def _codec_with(declare: Callable[[Payloads], Iterable[Declaration]]) -> WireCod
     for each in declared:
         if set(each.roles) != {(ROUTER, ROUTER)}:
             raise TypeError(f"{each.kind.__name__} may travel only between routers")
-    return WireCodec((*declared, *COMMON))
+    codec = WireCodec((*declared, *COMMON))
+    codec._decoder()  # This verifies the types of the fields.
+    return codec
 
 
 _DEFAULT = WireCodec(DEFAULT)

@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import count
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, TypeGuard
 
 import msgspec
 
@@ -51,11 +51,7 @@ from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
-from crescando.query.cut import CutPlan, SharedJoin, plan_select
-from crescando.query.ddl.statements import Definition, plan_ddl
-from crescando.query.ddl.waiting import running_ddl
-from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
-from crescando.query.description import Description
+from crescando.query.cut import plan_select
 from crescando.query.execute.direct import DECLINED, DirectHandle, begin_directly, wait_for
 from crescando.query.execute.joins import JoinScheduler
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
@@ -67,13 +63,10 @@ from crescando.query.execute.running import (
     StatementRun,
     verified,
 )
-from crescando.query.execute.warned import WarnedQuery
 from crescando.query.explain import Explain
-from crescando.query.inference import infer
 from crescando.query.literals import lift
 from crescando.query.locks.query import LockingQuery
 from crescando.query.set_constraints import set_constraints
-from crescando.query.writes import JoinedWrite, RandomChange, WritePlan, plan_write
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import CLOCK, carried
@@ -81,9 +74,16 @@ from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.recent import Probation
 from crescando.sql.routines import is_urgent
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
-from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import finish, retrying
+
+if TYPE_CHECKING:
+    from crescando.query.cut.plan import CutPlan
+    from crescando.query.cut.shared_join import SharedJoin
+    from crescando.query.describe import ParameterTypes
+    from crescando.query.description import Description
+    from crescando.query.writes.base import WritePlan
+    from crescando.transactions.dispatcher import TransactionDispatcher
 
 CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
@@ -111,8 +111,12 @@ def plan_statement(context: PlanContext) -> SqlPlan:
 def _plan_by_kind(context: PlanContext) -> SqlPlan:
     tree = context.parsed.tree
     if tree.key in DEFINITIONS:
+        from crescando.query.ddl.statements import plan_ddl
+
         return plan_ddl(context)
     if tree.key in WRITES:
+        from crescando.query.writes.planner import plan_write
+
         return plan_write(context)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
@@ -126,7 +130,21 @@ def _plan_by_kind(context: PlanContext) -> SqlPlan:
     if not binder.may_have_gaps or context.is_postgres or context.parsed.is_explain:
         return plan
     warnings = gap_warnings(context.catalog, binder.may_have_gaps)
+    from crescando.query.execute.warned import WarnedQuery
+
     return WarnedQuery(context, plan, warnings) if warnings else plan
+
+
+def _is_cut(plan: SqlPlan) -> TypeGuard[CutPlan]:
+    return plan.is_cut
+
+
+def _is_shared_join(plan: SqlPlan) -> TypeGuard[SharedJoin]:
+    return plan.is_shared_join
+
+
+def _is_transaction(dispatcher: Dispatcher) -> TypeGuard[TransactionDispatcher]:
+    return dispatcher.is_transaction
 
 
 def _validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager[None]:
@@ -134,7 +152,9 @@ def _validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager
 
     With row locks, READ COMMITTED does so only for a join, which computes values before it locks rows.
     """
-    if not (plan.is_write and isinstance(dispatcher, TransactionDispatcher)):
+    from crescando.query.writes.joined import JoinedWrite
+
+    if not (plan.is_write and _is_transaction(dispatcher)):
         return nullcontext()
     is_exempt = (
         dispatcher.mode.locks and dispatcher.mode.is_read_committed and not dispatcher.mode.is_read_only
@@ -237,7 +257,7 @@ def _keep_plan(
         text.planned = _KeptPlan(plan, catalog, planned_for, dispatcher.statements)
 
 
-_Pending = dict[Waitable, StatementRun | TransactionDispatcher]
+_Pending = dict[Waitable, "StatementRun | TransactionDispatcher"]
 """Unfinished statements, each with the object that cancels it."""
 
 
@@ -374,7 +394,7 @@ class Executor:
     def _check_control(self, verb: str) -> TransactionDispatcher | None:
         """Validate a control statement, and return the open transaction."""
         dispatcher = self._dispatcher
-        if isinstance(dispatcher, TransactionDispatcher):
+        if _is_transaction(dispatcher):
             if verb in ("begin", "commit", "rollback"):
                 raise StatementError(
                     f"{verb.upper()} cannot run inside this transaction; end it through its object",
@@ -391,6 +411,8 @@ class Executor:
 
     def begin(self, level: str | None, is_read_only: bool = False) -> None:
         """See `SqlRunner.begin`."""
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         self._check_control("begin")
         home = self._home
         mode = _mode_of(level, is_read_only, home.locking.is_default)
@@ -464,7 +486,7 @@ class Executor:
     def _submit_control(self, control: Control, params: Params) -> StatementHandle | CommitHandle:
         if control.verb == "commit" and not params:
             return self.commit()
-        may_block = isinstance(self.dispatcher, TransactionDispatcher) and self.dispatcher.has_schema_changes
+        may_block = _is_transaction(self.dispatcher) and self.dispatcher.has_schema_changes
         if control.verb == "set constraints" and not params:
             current = self._transaction_for(control.verb)
             return self._defer(current, self._queue, self._queued, set_constraints(current, control))
@@ -626,7 +648,7 @@ class Executor:
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and dispatcher.home is dispatcher:
                     return self._query(dispatcher, text, detached(params), plan, planned_for)
-                if isinstance(_shared(plan), SharedJoin) and dispatcher.may_bypass():
+                if _is_shared_join(_shared(plan)) and dispatcher.may_bypass():
                     handle = self._query(dispatcher.home, text, detached(params), plan, planned_for)
                     return dispatcher.track(handle)
             except StatementError as error:
@@ -649,6 +671,10 @@ class Executor:
 
     def describe(self, text: Source, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""
+        from crescando.query.describe import describe, given_types, parameter_keys
+        from crescando.query.description import Description
+        from crescando.query.inference import infer
+
         self._dispatcher.check_usable()
         if not isinstance(text, Bound) and parse_control(text) is not None:
             return Description((), ())
@@ -730,7 +756,7 @@ class Executor:
                     PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact),
                 ).guard_names()
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
-                if isinstance(shared, CutPlan) or (isinstance(inner, RequestPlan) and inner.is_immediate):
+                if _is_cut(shared) or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:
@@ -752,7 +778,7 @@ class Executor:
             )
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
-        is_report = isinstance(plan, CutPlan)
+        is_report = _is_cut(plan)
         # Any other long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or is_report else KEY_LENGTH_MAX):
             self._cache(_key(parsed.source or parsed.text, is_exact), plan)
@@ -820,11 +846,16 @@ class Executor:
             if plan.has_run and (answer := self._run_directly(run, params, plan)) is not None:
                 return answer
             plan.has_run = True
-        if plan.is_immediate or isinstance(_shared(plan), SharedJoin):
+        if plan.is_immediate or _is_shared_join(_shared(plan)):
             return plan.run(run, params)
+        from crescando.query.writes.base import WritePlan
+
         run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
         if run.is_ddl and run.planned_for:
             verified(run.catalog(), run.planned_for)
+        from crescando.query.ddl.statements import Definition
+        from crescando.query.ddl.waiting import running_ddl
+
         if isinstance(plan, Definition):
             if plan.parsed.tree.key == "create table":  # Other DDL would release the snapshot at once.
                 _take_snapshot(run)
@@ -847,7 +878,7 @@ class Executor:
         read = carried(partial(self._read, dispatcher, text, params, plan, planned_for))
         if isinstance(plan, _LiftedPlan) and not params:
             params, plan = plan.literals, plan.shared
-        statement = plan.statement(params) if isinstance(plan, SharedJoin) else None
+        statement = plan.statement(params) if _is_shared_join(plan) else None
         return self._joins.submit(dispatcher, statement, read) if statement else read()
 
     def _read(
@@ -861,13 +892,13 @@ class Executor:
         workers, cut = self._workers, _shared(plan)
         if is_urgent(params, planned_for):
             pool = WorkerPool(1, "crescando-sql-urgent", is_daemon=True)
-        elif isinstance(cut, CutPlan) and cut.has_only_fragments:
+        elif _is_cut(cut) and cut.has_only_fragments:
             pool = workers.waiters
         else:
             pool = workers.readers
 
         def read(run: StatementRun) -> Any:
-            run.may_join = not isinstance(cut, SharedJoin)
+            run.may_join = not _is_shared_join(cut)
             if pool is workers.waiters:
                 run.duckdb_workers = workers.readers
             guard = ClientGuard(run.check_query)
@@ -910,6 +941,9 @@ class UnbatchableError(StatementError):
 
 
 def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
+    from crescando.query.writes.base import WritePlan
+    from crescando.query.writes.equal_rows import RandomChange
+
     if isinstance(plan, _LiftedPlan):
         plan = plan.as_written(run.dispatcher)
     if isinstance(plan, RandomChange) and not (plan.subqueries or plan.returning):

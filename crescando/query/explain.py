@@ -15,14 +15,12 @@ from crescando.engine.guard import call_with
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
-from crescando.query.cut import CutPlan, SharedJoin
 from crescando.query.execute.direct import begin_directly, wait_for
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.plans import EXPLAINING, PlanContext, SqlPlan, indented, measured
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, TableQuery
 from crescando.query.logical.plan import Query
-from crescando.query.logical.printing import printed
 from crescando.query.rewrite.rules import OBSERVER, Rule
 from crescando.query.typer import Typing
 from crescando.schema import DataType
@@ -50,6 +48,8 @@ class Rewrites:
 
     def observe(self, rule: Rule, root: Query, typing: Typing | None, apply: Callable[[], None]) -> None:
         """See `rules.Observer`."""
+        from crescando.query.logical.printing import printed
+
         before = self._plan if root is self._root else printed(root)
         apply()
         self._root, self._plan = root, printed(root)
@@ -111,6 +111,9 @@ def _rows_line(reads: list[Pending]) -> list[str]:
 
 
 def _analyzed(plan: SqlPlan, run: StatementRun, params: Params) -> list[str]:
+    from crescando.query.cut.plan import CutPlan
+    from crescando.query.cut.shared_join import SharedJoin
+
     if isinstance(plan, CutPlan) and (not isinstance(plan, SharedJoin) or plan.prefers_cut(params)):
         return plan.analyze(run, params)
     lines, began = plan.explain(run, params), time.perf_counter()
@@ -120,6 +123,8 @@ def _analyzed(plan: SqlPlan, run: StatementRun, params: Params) -> list[str]:
 
 def _executed(plan: SqlPlan, run: StatementRun, params: Params) -> tuple[Answer, str]:
     """Run a query as a blocking call does; return its result and a description of its executor."""
+    from crescando.query.cut.shared_join import SharedJoin
+
     scan, session = None, run.dispatcher
     with suppress(*FALLBACK_ERRORS):
         direct, scan = begin_directly(plan, session, params) or (None, None)

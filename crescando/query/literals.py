@@ -24,13 +24,14 @@ _END = r"(?=\s*+(?:[,);]|\Z|(?:and|or|where|group|order|limit|returning|join|inn
 _NAME = r'(?:[^\W\d]\w*+|"[^"]*+")'
 _WORDS = r"[a-z](?:[a-z_\s]|\((?:[a-z_\s]|\(\))*+\))*+"
 """A value without literals, such as DEFAULT or ``now()``."""
-_CELL = re.compile(rf"(?:(?P<literal>{_ONE})|{_WORDS})(?=\s*+[,)])", re.IGNORECASE)
-_INSERT = re.compile(
-    rf"\s*+insert\s++into\s++{_NAME}\s*+(?:\((?:\s*+{_NAME}\s*+,?)++\)\s*+)?values\s*+"
+_CELL = rf"(?i)(?:(?P<literal>{_ONE})|{_WORDS})(?=\s*+[,)])"
+_INSERT = (
+    rf"(?i)\s*+insert\s++into\s++{_NAME}\s*+(?:\((?:\s*+{_NAME}\s*+,?)++\)\s*+)?values\s*+"
     rf"\((?P<row>(?:\s*+(?:{_ONE}|{_WORDS})\s*+(?:,(?!\s*+\))|(?=\))))++\))"
-    rf"\s*+(?:returning\b(?:\s*+(?:{_NAME}|[,.*]))++)?[\s;]*+",
-    re.IGNORECASE,
+    rf"\s*+(?:returning\b(?:\s*+(?:{_NAME}|[,.*]))++)?[\s;]*+"
 )
+_INSERT_START = re.compile(r"\s*+insert", re.IGNORECASE)
+"""Other statements need not compile the last two patterns."""
 _PART = re.compile(
     rf"(?P<operands>(?:[=<>]|like\s)\s*+{_ONE}{_END}|between\s++{_ONE}\s++and\s++{_ONE}{_END}"
     rf"|in\s*+\(\s*+{_ONE}(?:\s*+,\s*+{_ONE})*+\s*+\))"
@@ -102,11 +103,11 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
 
 
 def _lift_row(text: str) -> tuple[str, tuple[object, ...]] | None:
-    if not (insert := _INSERT.fullmatch(text)):
+    if not (_INSERT_START.match(text) and (insert := re.fullmatch(_INSERT, text))):
         return None
     (start, stop), cells, values = insert.span("row"), list[str](), list[object]()
     try:
-        for cell in _CELL.finditer(text, start, stop):
+        for cell in re.compile(_CELL).finditer(text, start, stop):
             cells.append("?" if cell["literal"] else cell[0].strip())
             values += [_value(cell["literal"])] if cell["literal"] else []
     except (StatementError, UnicodeError):

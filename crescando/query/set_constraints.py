@@ -13,9 +13,9 @@ from crescando.query.execute.running import StatementRun
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser.control import ConstraintRef, Control
 from crescando.sql.search_path import SearchPath
-from crescando.transactions.deferral import ConstraintName
 
 if TYPE_CHECKING:
+    from crescando.transactions.deferral import ConstraintName
     from crescando.transactions.dispatcher import TransactionDispatcher
 
 

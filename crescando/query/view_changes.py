@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import Refused, RefusedError, StatementError
-from crescando.query.view_renaming import typed_columns, with_source_renamed
 from crescando.schema import DataType, TableSchema
 
 
@@ -16,6 +14,8 @@ def following_views(catalog: Catalog, old: TableSchema, new: TableSchema) -> lis
 
     Raises `RefusedError` if a view cannot follow.
     """
+    from crescando.client.alteration.views import renamed_columns, views_on
+
     views = views_on(catalog.values(), old.name)
     if not views:
         return []
@@ -31,6 +31,9 @@ def following_views(catalog: Catalog, old: TableSchema, new: TableSchema) -> lis
 
 
 def _renamed(view: TableSchema, catalog: Catalog, old: TableSchema, new: TableSchema) -> TableSchema:
+    from crescando.client.alteration.views import renamed_columns
+    from crescando.query.view_renaming import with_source_renamed
+
     # The catalog compares by name, so it cannot detect these under a new name.
     used = next(each.columns for each in view.view_sources if each.table == old.name)
     for column in (each for each in old.columns if each.name in used):
@@ -51,6 +54,8 @@ def _renamed(view: TableSchema, catalog: Catalog, old: TableSchema, new: TableSc
 
 def _redeclared(view: TableSchema, before: Catalog, after: Catalog) -> TableSchema:
     """Update the declared types that a view has taken from its sources."""
+    from crescando.query.view_renaming import typed_columns
+
     try:
         fields = typed_columns(view, before), typed_columns(after[view.name], after)
     except StatementError:  # The catalog refuses a change that breaks the view.

@@ -23,7 +23,6 @@ from crescando.catalog.names import (
 from crescando.catalog.namespaces import located
 from crescando.catalog.originals import Original
 from crescando.catalog.user_types import EnumType
-from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
 from crescando.datatypes import STORED_AS
@@ -33,9 +32,6 @@ from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened
 from crescando.query.bind.view_functions import with_signatures
 from crescando.query.cut import plan_select
-from crescando.query.describe import describe
-from crescando.query.execute.analytic.compiler import QueryCompiler
-from crescando.query.execute.analytic.database import check_program
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import StatementRun, verified
 from crescando.query.view_changes import following_views
@@ -70,6 +66,8 @@ def create_view(
     originals: tuple[Original, ...] = (),
 ) -> None:
     """Create or replace a view of `parsed`, whose string is `query`; `columns` rename its first outputs."""
+    from crescando.client.alteration.attempts import SchemaChange
+
     run.dispatcher.before_ddl(None)
     change = SchemaChange(run.dispatcher, run.left_s, f"the creation of view {name.name!r}")
 
@@ -149,6 +147,9 @@ def _before_change(run: StatementRun, catalog: Catalog, views: Sequence[TableSch
 
 def view_of_query(query: str, catalog: Catalog) -> TableSchema:
     """Return the columns and sources of a query, as a view that is not stored."""
+    from crescando.query.describe import describe
+    from crescando.query.execute.analytic.compiler import QueryCompiler
+
     parsed = parse(query)
     if parsed.is_explain or parsed.keys or parsed.locks or parsed.tree.key not in QUERIES:
         raise StatementError("the query must be one SELECT, without parameters or row locks")
@@ -165,6 +166,10 @@ def view_of_query(query: str, catalog: Catalog) -> TableSchema:
 
 def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], query: str) -> TableSchema:
     """Validate a query and return its view."""
+    from crescando.query.describe import describe
+    from crescando.query.execute.analytic.compiler import QueryCompiler
+    from crescando.query.execute.analytic.database import check_program
+
     parsed, catalog = context.parsed, context.catalog
     outputs, columns = describe(parsed, catalog), dict[str, ColumnDef]()
     if len(renamed) > len(outputs):
@@ -203,6 +208,9 @@ def _needs_duckdb(context: PlanContext) -> bool:
 
 def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> bool:
     """Return whether a view's query is valid on these tables."""
+    from crescando.query.execute.analytic.compiler import QueryCompiler
+    from crescando.query.execute.analytic.database import check_program
+
     parsed = parse(f"SELECT * FROM {quote_name(view.name)}")
     try:
         if _needs_duckdb(PlanContext(dispatcher.home, parsed, catalog)):
@@ -266,6 +274,8 @@ def drop_views(
     run: StatementRun, names: Sequence[ColumnName], *, may_be_missing: bool = False, cascade: bool = False
 ) -> None:
     """Drop views in one step; with `cascade`, also the views that use them."""
+    from crescando.client.alteration.attempts import SchemaChange
+
     run.dispatcher.before_ddl(None)
     change = SchemaChange(run.dispatcher, run.left_s, f"the removal of view {names[0].name!r}")
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import msgspec
 
@@ -26,57 +26,52 @@ from crescando._signals import ends_work, refuse_blocking, refuse_reentry, start
 from crescando._threads import Future, cannot_wait, new_mutex
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
-from crescando.client.alteration import alter_table, prepared_schema
-from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin, read_pinned
-from crescando.client.bulk.tickets import (
-    LoadRuleName,
-    LoadTicket,
-    LoadWriteName,
-    check_ticket,
-    make_begin,
-    with_job,
-)
 from crescando.client.data.answer import Answer
-from crescando.client.data.inference import schema_from
-from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party, ViewPlanner
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.placement_advice import Advice
-from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
 from crescando.client.execution.subsessions import (
     ReadOnlyDispatcher,
     ReadOnlyRootDispatcher,
     SubsessionDispatcher,
     refuse_change,
 )
-from crescando.client.execution.temporary import drop_temporary
 from crescando.client.futures.procedures import cleanups, run_procedure
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, block_all, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
-from crescando.client.table import Table
-from crescando.client.write_batch import WriteBatch
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
-from crescando.expressions.binder.arguments import Columns, Where
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinnedPart, PinTicket
-from crescando.query.description import Description
 from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect
 from crescando.query.view_changes import following_views
 from crescando.query.views import is_readable
 from crescando.registry import Choice
 from crescando.schema import DataType, Partition, TableSchema
 from crescando.session.executors import Executors
-from crescando.session.interactive import SerializableTransaction
-from crescando.session.pinned_snapshot import Pinned
-from crescando.transactions.advisory import AdvisoryLocks
 from crescando.transactions.atomic.order import SessionOrder
-from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import retrying, retrying_async
 from crescando.types import LoadId
+
+if TYPE_CHECKING:
+    from crescando.client.bulk.load import Load, StagedPart
+    from crescando.client.bulk.tickets import (
+        LoadRuleName,
+        LoadTicket,
+        LoadWriteName,
+    )
+    from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
+    from crescando.client.table import Table
+    from crescando.client.write_batch import WriteBatch
+    from crescando.expressions.binder.arguments import Columns, Where
+    from crescando.query.description import Description
+    from crescando.session.interactive import SerializableTransaction
+    from crescando.session.pinned_snapshot import Pinned
+    from crescando.transactions.advisory import AdvisoryLocks
+    from crescando.transactions.dispatcher import TransactionDispatcher
 
 C = TypeVar("C")
 T = TypeVar("T")
@@ -251,6 +246,8 @@ class Session:
         ...     asyncio.run(compete(store.advisory_locks(), store.advisory_locks()))
         False
         """
+        from crescando.transactions.advisory import AdvisoryLocks
+
         self._dispatcher.check_entry()
         return AdvisoryLocks(self._dispatcher)
 
@@ -326,6 +323,8 @@ class Session:
         `params_list` can also be a frame or an array with one set per row. Its columns supply ``?`` and
         ``$1`` by position, and ``:name`` by name.
         """
+        from crescando.client.data.parameter_sets import statement_sets
+
         sets = statement_sets(text, params_list)
         return self._executors.of(self._dialect).run_many(text, sets, timeout_s)
 
@@ -373,6 +372,8 @@ class Session:
 
         Wait for the session's earlier statements before using it, and end it with SQL.
         """
+        from crescando.session.interactive import SerializableTransaction
+
         opened = None if self._executors.native is None else self._executors.native.transaction
         return None if opened is None else SerializableTransaction(opened, self.table, self._dialect)
 
@@ -406,6 +407,8 @@ class Session:
         StatementError
             If it is a view, which only SQL can read.
         """
+        from crescando.client.table import Table
+
         self._dispatcher.check_entry()
         catalog = self._dispatcher.backend.catalog()
         cached = catalog.get(name) or catalog.get(resolve_name(name, catalog))
@@ -415,6 +418,8 @@ class Session:
 
     def table_nowait(self, name: str) -> ControlHandle[Table]:
         """Look up a table in the cluster's catalog and return a handle; see `table`."""
+
+        from crescando.client.table import Table
 
         def found(catalog: Catalog) -> Table:
             schema = catalog.get(resolve_name(name, catalog))
@@ -531,6 +536,10 @@ class Session:
         constraints: Iterable[Constraint] = (),
     ) -> ControlHandle[Table]:
         """Like `create_table`, but return a handle."""
+        from crescando.client.alteration.definitions import prepared_schema
+        from crescando.client.data.inference import schema_from
+        from crescando.client.table import Table
+
         self._dispatcher.check_entry()
         if isinstance(schema, str):
             if like is None:
@@ -584,6 +593,9 @@ class Session:
         RefusedError
             If `new` is in use.
         """
+        from crescando.client.alteration.changes import alter_table
+        from crescando.client.table import Table
+
         self._refresh_if_qualified(new, timeout_s)
         old = self.table(old, timeout_s=timeout_s).name
         new = resolve_name(new, self._dispatcher.backend.catalog())
@@ -657,6 +669,8 @@ class Session:
         (1, False)
         """
 
+        from crescando.session.interactive import SerializableTransaction
+
         def call(dispatcher: TransactionDispatcher) -> T:
             value = function(SerializableTransaction(dispatcher, self.table, self._dialect))
             if inspect.iscoroutine(value):
@@ -681,6 +695,8 @@ class Session:
         locks: bool = False,
     ) -> T:
         """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
+        from crescando.session.interactive import SerializableTransaction
+
         self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
 
@@ -715,6 +731,9 @@ class Session:
             Whether writes and ``FOR UPDATE`` take row locks, and so wait for the other such transactions
             of this session and its subsessions. The default level is then read committed.
         """
+        from crescando.session.interactive import SerializableTransaction
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         dispatcher = TransactionDispatcher(
@@ -749,6 +768,8 @@ class Session:
         [1, 1]
         (1, 0)
         """
+        from crescando.client.write_batch import WriteBatch
+
         return WriteBatch(self._dispatcher, self.table)
 
     def submit_write_batch(self, operations: Sequence[BoundOperation[WriteHandle]]) -> WriteBatchHandle:
@@ -845,6 +866,9 @@ class Session:
         lease_s: float = 3600.0,
     ) -> ControlHandle[Load]:
         """Like `begin_load`, but return a handle."""
+        from crescando.client.bulk.load import Load
+        from crescando.client.bulk.tickets import LoadTicket, make_begin
+
         schema = self.table(table).schema
         if ignore_nulls and write != "upsert":
             raise StatementError(f"ignore_nulls applies only to write='upsert'; omit it for write={write!r}")
@@ -883,6 +907,9 @@ class Session:
         StatementError
             If the ticket is invalid, or a job or epoch is passed for a load that already has them.
         """
+        from crescando.client.bulk.load import Load
+        from crescando.client.bulk.tickets import with_job
+
         self._dispatcher.check_entry()
         completed = with_job(ticket, job, epoch)
         return Load(self._dispatcher, completed, self._schema_of(completed))
@@ -909,6 +936,9 @@ class Session:
         StatementError
             If an argument is invalid, the job has already committed, or the table was recreated.
         """
+        from crescando.client.bulk.load import StagedPart
+        from crescando.client.bulk.tickets import LoadTicket, check_ticket
+
         self._dispatcher.check_entry()
         if not isinstance(ticket, LoadTicket):
             raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
@@ -966,6 +996,8 @@ class Session:
         ...                 print(page.rows())
         [(8, '9F')]
         """
+        from crescando.session.pinned_snapshot import Pinned
+
         return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s), self._dialect)
 
     def read_pinned(
@@ -1127,6 +1159,8 @@ class _Subsession(Session):
             self._close(time.monotonic())
 
     def _close(self, end_s: float) -> None:
+        from crescando.client.execution.temporary import drop_temporary
+
         if self._dispatcher.is_forked:
             return
         self._drain_sql(end_s)

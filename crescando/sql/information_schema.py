@@ -12,7 +12,6 @@ from crescando.catalog.constraints import Check, ForeignKey, Unique
 from crescando.catalog.names import PUBLIC, Namespace, local_name_of, namespace_of
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sql.postgres.types import WITH_PRECISION, type_of
 
 NAME = "information_schema"
 
@@ -41,6 +40,8 @@ def _stored(prefix: str, name: str, catalog: Catalog) -> Row:
 
 
 def _type_of(column: ColumnDef, table: TableSchema, catalog: Catalog) -> Row:
+    from crescando.sql.postgres.types import WITH_PRECISION, type_of
+
     kind, own = column.type, type_of(column)
     system = Namespace(table.namespace.database, "pg_catalog")
     row = _stored("udt", own.enum.name, catalog) if own.enum else named("udt", own.name, system)

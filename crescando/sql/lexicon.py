@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from functools import cached_property
 
 STRING = r"'[^']*+(?:''[^']*+)*+'"
 ESCAPED = r"[Ee]'[^'\\]*+(?:(?:''|\\[\s\S])[^'\\]*+)*+'"
@@ -12,9 +12,8 @@ NUMERAL = r"(?>(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)"
 _LINE_COMMENT = r"--[^\r\n]*+"
 
 
-@dataclass(frozen=True, slots=True)
 class Lexicon:
-    """The lexical rules of a dialect.
+    """The lexical rules of a dialect. Each pattern is compiled at its first use, which takes milliseconds.
 
     Attributes
     ----------
@@ -31,11 +30,32 @@ class Lexicon:
         The SQLSTATE and message for each kind of malformed token; ``{}`` stands for the token.
     """
 
-    token: re.Pattern[str]
-    part: re.Pattern[str]
-    rows: re.Pattern[str]
-    escape: re.Pattern[bytes]
-    errors: Mapping[str, tuple[str, str]] = field(default_factory=dict)
+    def __init__(
+        self,
+        token: str,
+        part: str,
+        rows: str,
+        escape: bytes,
+        errors: Mapping[str, tuple[str, str]] | None = None,
+    ) -> None:
+        self._token, self._part, self._rows, self._escape = token, part, rows, escape
+        self.errors = errors or {}
+
+    @cached_property
+    def token(self) -> re.Pattern[str]:
+        return re.compile(self._token)
+
+    @cached_property
+    def part(self) -> re.Pattern[str]:
+        return re.compile(self._part)
+
+    @cached_property
+    def rows(self) -> re.Pattern[str]:
+        return re.compile(self._rows)
+
+    @cached_property
+    def escape(self) -> re.Pattern[bytes]:
+        return re.compile(self._escape)
 
 
 def _opaque(in_word: str, tag: str) -> str:
@@ -45,12 +65,10 @@ def _opaque(in_word: str, tag: str) -> str:
     )
 
 
-def _part(space: str, opaque: str) -> re.Pattern[str]:
+def _part(space: str, opaque: str) -> str:
     # The plain part includes simple strings, so that most statements take one match.
     plain = r"""(?:[^;'"`[$/Ee-]++|[Ee](?!')|'[^']*+'|"[^"]*+"|-(?!-))++"""
-    return re.compile(
-        rf"{space}*+(?:(?P<end>;|\Z)|(?P<comment>/\*)|(?P<plain>{plain})|(?P<opaque>{opaque}|[\s\S]))"
-    )
+    return rf"{space}*+(?:(?P<end>;|\Z)|(?P<comment>/\*)|(?P<plain>{plain})|(?P<opaque>{opaque}|[\s\S]))"
 
 
 def _row(cell: str) -> str:
@@ -100,7 +118,7 @@ OPAQUE = _opaque(r"\w", DOLLAR_TAG) + rf"|`[^`]*+`?|{BRACKETED}"
 CELL = rf"[-+]?{NUMBER}|[Nn]?{STRING}|{ESCAPED}|{PARAMETER}|(?i:null|true|false)|{TYPED}"
 
 STORE_LEXICON = Lexicon(
-    re.compile(
+    (
         rf"{SPACE}*+(?:(?P<string>[Nn]?{STRING}|{ESCAPED}|(?P<tag>{DOLLAR_TAG})[\s\S]*?(?P=tag))"
         rf"|(?P<quoted>{QUOTED})|(?P<number>{NUMBER})|(?P<typed>{TYPED})"
         rf"|(?P<parameter>{PARAMETER})|(?P<word>[^\W\d]\w*)|(?P<end>(?:;{SPACE}*+)*+\Z)"
@@ -109,8 +127,8 @@ STORE_LEXICON = Lexicon(
     ),
     _part(SPACE, OPAQUE),
     # One row at a time, since each is converted.
-    re.compile(rf"\s*+(,?)\s*+{_row(CELL)}"),
-    re.compile(_STRING_ESCAPE + rb"(?P<control>[bfnrtv])|(?P<other>.))"),
+    rf"\s*+(,?)\s*+{_row(CELL)}",
+    _STRING_ESCAPE + rb"(?P<control>[bfnrtv])|(?P<other>.))",
 )
 
 # PostgreSQL's dialect
@@ -130,7 +148,7 @@ _OPERATOR = (
 POSTGRES_ROW = _row(rf"-?{NUMERAL}|[nN]?{STRING}|(?i:null|true|false)")
 
 POSTGRES_LEXICON = Lexicon(
-    re.compile(
+    (
         rf"""{_SPACE}*+(?:(?P<prefixed>[bBxX]')"""
         rf"""|(?P<unicode>[uU]&(?P<body>{STRING}|"(?:[^"]++|"")++")"""
         rf"(?:{_SPACE}*+(?i:uescape){_SPACE}*+(?P<mark>{STRING}))?)"
@@ -141,9 +159,9 @@ POSTGRES_LEXICON = Lexicon(
         rf"""|(?P<empty>""(?!"))|(?P<open_name>")|(?P<open_string>')|(?P<open_dollar>{_TAG})|(?P<junk>.))"""
     ),
     _part(_SPACE, _opaque(_IN_WORD, _TAG)),
-    re.compile(rf"(?:\s*+,\s*+{POSTGRES_ROW})++", re.ASCII),
+    rf"(?a)(?:\s*+,\s*+{POSTGRES_ROW})++",
     # A \u without its digits is no control character, and so an error.
-    re.compile(_STRING_ESCAPE + rb"(?P<control>[bfnrtuU])|(?P<other>.))"),
+    _STRING_ESCAPE + rb"(?P<control>[bfnrtuU])|(?P<other>.))",
     {
         "prefixed": ("0A000", "literals that start with {} are not supported"),
         "junk": ("42601", "trailing junk after numeric literal"),

@@ -7,21 +7,13 @@ ordinary writes, by reads that the commit validates.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Key
-from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.defaults import (
-    default_column,
-    generated_after,
-    needs_sequence,
-    placeholders,
-    sequence_defaults,
-)
-from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind, Row, column_of
 from crescando.engine.write_results import Count
@@ -31,9 +23,10 @@ from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef
 from crescando.sql.clock import current_time
 from crescando.sql.tree import LockStrength
-from crescando.transactions.layout import TableLayout, Values, excluding, projector
-from crescando.transactions.overlay import KeyedOverlay, Overlay, has_update
-from crescando.transactions.probes import probe_of
+
+if TYPE_CHECKING:
+    from crescando.transactions.layout import TableLayout, Values
+    from crescando.transactions.overlay import Overlay
 
 _Keys = Sequence[Key]
 
@@ -46,6 +39,8 @@ def depends_on_rows(write: Request) -> bool:
 def _unfilled(write: Request) -> list[ColumnDef]:
     if write.shape.kind is not Kind.UPSERT or write.schema is None:
         return []
+    from crescando.client.data.sources import is_generated
+
     return [
         each for each in write.schema.columns if is_generated(each) and each.id not in write.shape.columns
     ]
@@ -78,6 +73,8 @@ def write_resolving(
 
 def _proposed(layout: TableLayout, insert: Request, keys: _Keys) -> list[list[tuple[int, Values]]]:
     """Return, for each row, the number and the values of each key that has no NULL."""
+    from crescando.transactions.layout import projector
+
     projectors = [projector(layout, layout.parts_of(names)) for names in keys]
     rows = ([project(row) for project in projectors] for row in layout.inserted_rows(insert))
     return [[(at, values) for at, values in enumerate(row) if None not in values] for row in rows]
@@ -95,6 +92,9 @@ def _only(insert: Request, rows: Sequence[int]) -> Request:
 
 def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys) -> Steps[list[Request]]:
     """Remove the proposed rows that share a key with an existing row or an earlier accepted one."""
+    from crescando.transactions.overlay import has_update
+    from crescando.transactions.probes import probe_of
+
     layout = overlay.layout
     proposed = [_proposed(layout, each, keys) if each.shape.columns else [] for each in writes]
     wanted = _by_key([row for rows in proposed for row in rows], keys)
@@ -127,6 +127,8 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
 
 def _existing(overlay: Overlay, keys: Sequence[Values]) -> Steps[dict[Values, Values]]:
     """Return the rows of claimed keys."""
+    from crescando.transactions.overlay import KeyedOverlay
+
     rows = {}
     if isinstance(overlay, KeyedOverlay):
         for key in keys:
@@ -137,6 +139,8 @@ def _existing(overlay: Overlay, keys: Sequence[Values]) -> Steps[dict[Values, Va
 
 def _make_room(overlay: Overlay, insert: Request, keys: _Keys) -> Steps[Request]:
     """Delete the rows that an insert replaces, and return it without those that it replaces itself."""
+    from crescando.transactions.layout import Values, excluding
+
     layout, primary = overlay.layout, overlay.layout.schema.declared_key
     rows, later, kept = _proposed(layout, insert, keys), set[tuple[int, Values]](), []
     for number in reversed(range(len(rows))):
@@ -159,6 +163,15 @@ def _make_room(overlay: Overlay, insert: Request, keys: _Keys) -> Steps[Request]
 
 def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[Request]:
     """Extend an upsert by the columns that are filled in; an existing row supplies its own values."""
+    from crescando.client.execution.defaults import (
+        default_column,
+        generated_after,
+        needs_sequence,
+        placeholders,
+        sequence_defaults,
+    )
+    from crescando.client.execution.generated import formulas_of
+
     layout, omitted = overlay.layout, _unfilled(write)
     if not omitted:
         return write

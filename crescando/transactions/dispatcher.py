@@ -82,6 +82,8 @@ class TransactionDispatcher(Dispatcher):
     a transaction that would read one continues as if it had named no level.
     """
 
+    is_transaction = True
+
     _locker: Locker | None = None
     _savepoints: Savepoints | None = None
     draft: Draft | None = None

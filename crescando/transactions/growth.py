@@ -28,7 +28,6 @@ from crescando.protocol.requests import Request
 from crescando.schema import DataType, ReferencePartition
 from crescando.transactions.guarded import Guard
 from crescando.transactions.infallible import conjuncts, is_by_key, is_total
-from crescando.transactions.layout import condition, conjunction, layout_of
 from crescando.types import KeyRange
 
 UNCHECKED_BYTES = 1 << 20
@@ -170,6 +169,8 @@ class _Measurement:
 
     def new_bytes(self) -> Steps[int]:
         """Return the bound."""
+        from crescando.transactions.layout import condition, conjunction
+
         self._dispatcher.backend.flush()
         yield self.sent
         if isinstance(error := self.sent.exception(), ReadFailedError) and error.sqlstate != "53200":
@@ -200,6 +201,8 @@ class _Measurement:
         return self._send((), Aggregate("count_distinct", hashed, "n"))
 
     def _send(self, keys: tuple[Term, ...], aggregate: Aggregate) -> Pending:
+        from crescando.transactions.layout import layout_of
+
         update = self._update
         assert update.schema is not None
         layout = layout_of(self._dispatcher, update.schema)

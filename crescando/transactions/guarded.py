@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Aggregate, Kind, Parameter, Term
@@ -18,8 +18,10 @@ from crescando.protocol.commits import CommitCertificate, encode_certificate
 from crescando.protocol.requests import BatchStep, Request
 from crescando.schema import DataType
 from crescando.scopes import merged
-from crescando.transactions.layout import TableLayout, Values
 from crescando.types import Scope
+
+if TYPE_CHECKING:
+    from crescando.transactions.layout import TableLayout, Values
 
 
 @dataclass(frozen=True, slots=True)

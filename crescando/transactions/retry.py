@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import PAUSE_S_MAX
@@ -25,9 +25,10 @@ from crescando.errors import (
     SnapshotExpiredError,
     TableChangedError,
 )
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks import LastingDeadlockError
 from crescando.transactions.mode import DEFAULT_MODE, Mode
+
+if TYPE_CHECKING:
+    from crescando.transactions.dispatcher import TransactionDispatcher
 
 T = TypeVar("T")
 
@@ -55,6 +56,8 @@ class RetryPolicy:
 
     def begin(self) -> TransactionDispatcher:
         """Begin the next attempt."""
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s, self._next_mode)
         if self._timeout_s < self._home.timeout_s:
             # A handle waits for the session's longer timeout, so a timer must enforce the deadline.
@@ -98,6 +101,8 @@ class RetryPolicy:
         named no isolation level, the next one reads a snapshot, which cannot conflict unless that attempt
         writes.
         """
+        from crescando.transactions.locks import LastingDeadlockError
+
         try:
             self.left_s()
             yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from typing import TYPE_CHECKING
 
 from crescando._clock import time
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -18,7 +19,9 @@ from crescando.errors import DeadlockError, LockNotAvailableError
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.lock_modes import LockMode as LockMode
-from crescando.transactions.locks import Locker, LockTable, lock_timeout
+
+if TYPE_CHECKING:
+    from crescando.transactions.locks import Locker
 
 REMOTE_WAIT_S = 30.0
 """How long a holder of table locks waits for another client's. No client can see a deadlock between them."""
@@ -34,6 +37,8 @@ class TableLocks:
     """
 
     def __init__(self, session: Dispatcher, rows: Locker | None, *, is_lasting: bool = False) -> None:
+        from crescando.transactions.locks import Locker, LockTable
+
         self._session = session
         self._locker = Locker(LockTable.of(session), session.locking, rows.party if rows else session.party)
         self._locker.is_lasting = is_lasting
@@ -52,6 +57,8 @@ class TableLocks:
         self, catalog: Callable[[], Catalog], name: str, mode: LockMode
     ) -> Steps[TableSchema | None]:
         """Lock the table that has a name, also if DDL replaces it meanwhile, and return it."""
+        from crescando.transactions.locks import LockTable
+
         locked, locks = None, LockTable.of(self._session)
         while (table := catalog().get(name)) is not None and table != locked:
             yield from self.acquire(table, mode)
@@ -77,6 +84,8 @@ class TableLocks:
 
     def await_writable(self, table: TableSchema) -> Steps[None]:
         """Wait until neither a table lock nor the catalog's lock on this version of a table stops writes."""
+        from crescando.transactions.locks import lock_timeout
+
         yield from self.await_free(table, LockMode.ROW_EXCLUSIVE)
         backend, timeout_s = self._session.unordered.backend, self._session.locking.timeout_s
         waits, start_s = pauses(self._session), time.monotonic()

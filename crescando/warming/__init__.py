@@ -18,8 +18,6 @@ import sys
 import threading
 from pathlib import Path
 
-from filelock import Timeout
-
 from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.engine import kernels
@@ -66,7 +64,7 @@ def warm_kernels(*, compiles: bool = True, may_wait: bool = False) -> threading.
         The background thread, or None if ``CRESCANDO_KERNELS=numpy``.
     """
     global _thread
-    if not may_wait:
+    if not may_wait and _urgent is None:
         hasten()
     with _lock:
         if _thread is None and os.environ.get(VARIABLE, "") != "numpy":
@@ -127,6 +125,8 @@ def _load_ready(directory: Path) -> None:
 
 def main(directory: Path, *, waits: bool = True) -> None:
     """Compile the kernels into `directory`. If another process is doing so, wait for it or return."""
+    from filelock import Timeout
+
     if hasattr(os, "nice"):
         os.nice(10)
     if cache.is_ready(directory):
@@ -201,6 +201,8 @@ def _warm(compiles: bool) -> None:
 
 
 def _is_being_compiled(directory: Path) -> bool:
+    from filelock import Timeout
+
     directory.mkdir(parents=True, exist_ok=True)
     try:
         with cache.compiler_lock(directory).acquire(blocking=False):

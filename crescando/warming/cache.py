@@ -17,10 +17,12 @@ import sys
 import zlib
 from contextlib import suppress
 from pathlib import Path
-
-from filelock import BaseFileLock, FileLock
+from typing import TYPE_CHECKING
 
 from crescando.engine import kernels
+
+if TYPE_CHECKING:
+    from filelock import BaseFileLock
 
 SOURCES = Path(kernels.__file__).resolve().parent
 
@@ -101,6 +103,8 @@ def _place_of(module: str) -> int:
 
 def compiler_lock(directory: Path) -> BaseFileLock:
     """Return the lock that the compiler holds. The operating system releases it if the compiler dies."""
+    from filelock import FileLock
+
     return FileLock(directory / "lock")
 
 

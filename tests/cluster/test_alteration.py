@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 import crescando
 from crescando import Check, ColumnDef, DataType, ForeignKey, Identity, TableSchema, Unique
-from crescando.client.alteration import alter_table, drop_tables, validation
+from crescando.client.alteration import validation
 from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.changes import alter_table, drop_tables
 from crescando.client.execution.locks import locked
 from crescando.errors import (
     ConstraintError,

@@ -6,7 +6,7 @@ import pytest
 
 import crescando
 from crescando.client.execution.placement_advice import WINDOW_READS
-from crescando.query.cut import SharedJoin
+from crescando.query.cut.shared_join import SharedJoin
 from crescando.query.execute import groups
 from crescando.query.execute.joins.copies import Copies
 from tests.placement import shop

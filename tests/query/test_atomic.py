@@ -181,7 +181,7 @@ def store(cluster):
 def commits(monkeypatch):
     sent, send = [], SessionOrder._send
     monkeypatch.setattr(SessionOrder, "_send", lambda *args: sent.append(args[2]) or send(*args))
-    monkeypatch.setattr(write.TransactionDispatcher, "commit_steps", None)
+    monkeypatch.setattr("crescando.transactions.dispatcher.TransactionDispatcher.commit_steps", None)
     return sent
 
 

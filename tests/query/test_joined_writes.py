@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.query.writes import JoinedWrite
+from crescando.query.writes.joined import JoinedWrite
 from tests.scale import quick_cases, quick_cover, scaled
 
 KEYS = {"simple": ", PRIMARY KEY (id)", "composite": ", PRIMARY KEY (g, id)", "keyless": ""}

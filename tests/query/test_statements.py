@@ -15,7 +15,7 @@ import crescando
 from crescando import errors
 from crescando.client.execution.handles import ReadHandle
 from crescando.query import executor
-from crescando.query.ddl import create_table_statement
+from crescando.query.ddl.rendering import create_table_statement
 from crescando.query.writes import insert
 from crescando.query.writes.subqueries import Subqueries
 from crescando.sql.lexer import TOKENS_MAX

@@ -10,7 +10,7 @@ import pytest
 import crescando
 from crescando.errors import NotSupportedError, RefusedError, SqlError, StatementError, UnknownTableError
 from crescando.query.bind.expansion import NESTING_MAX
-from crescando.query.cut import CutPlan
+from crescando.query.cut.plan import CutPlan
 from crescando.query.describe import describe
 from crescando.query.execute.analytic import database
 from crescando.query.execute.joins.query import UnshareableError

@@ -3,9 +3,9 @@
 from contextlib import contextmanager
 from unittest.mock import Mock, patch
 
-from crescando.query.cut import SharedJoin
 from crescando.query.cut import plan as cut
-from crescando.query.execute.analytic import AnalyticQuery
+from crescando.query.cut.shared_join import SharedJoin
+from crescando.query.execute.analytic.query import AnalyticQuery
 
 
 @contextmanager

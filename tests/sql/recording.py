@@ -31,7 +31,7 @@ import msgspec
 
 import crescando
 from crescando.backend.driver import ClientDriver
-from crescando.query.execute.interpreter import Interpreter
+from crescando.query.execute.interpreter.operators import Interpreter
 from tests.sql import generator, joins, sqllogic
 from tests.sql.sqllogic_format import Query, read_file
 

@@ -4,8 +4,3 @@
 race. Before it, under a lock, `validation` checks existing rows and `copies` fills the hidden table that
 replaces a rewritten one. `definitions` and `dependents` work on schemas alone.
 """
-
-from crescando.client.alteration.changes import alter_table, apply_alteration, drop_tables
-from crescando.client.alteration.definitions import prepared_schema
-
-__all__ = ["alter_table", "apply_alteration", "drop_tables", "prepared_schema"]

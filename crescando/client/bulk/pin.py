@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import numpy as np
 from msgspec import msgpack
@@ -42,7 +42,6 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.expressions.binder.arguments import Columns, Where, read_template
 from crescando.expressions.binder.template import Params, Prepared
 from crescando.protocol.narrowing import widened
 from crescando.protocol.pins import (
@@ -67,6 +66,9 @@ from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.expressions.binder.arguments import Columns, Where
 
 T = TypeVar("T")
 
@@ -394,6 +396,8 @@ def bind_read(
     dispatcher: Dispatcher, schema: TableSchema, columns: Columns, where: Where, params: Params = ()
 ) -> Request:
     """Bind a read of a pinned table, which fixes the current time and the seeds of random values."""
+    from crescando.expressions.binder.arguments import read_template
+
     template = read_template(columns, where, schema.column_names)
     return Prepared(template, schema, dispatcher.backend.request_bytes_max).request(params)
 

@@ -41,7 +41,6 @@ from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
-from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.procedures import run_procedure
@@ -211,6 +210,9 @@ class Dispatcher:
 
     `timeout_s` is the default timeout of the session's calls.
     """
+
+    is_transaction = False
+    """Whether it is a `TransactionDispatcher`, whose module a simple statement does not import."""
 
     atomic_statements = False
     """Whether SQL writes that could fail half way need guards. Those of a transaction never do."""
@@ -501,6 +503,8 @@ class Dispatcher:
 
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""
+        from crescando.client.execution.together import ConsistentReads
+
         self.check_usable()
         if not self.reuse.is_on:
             requests = without_reuse(requests)

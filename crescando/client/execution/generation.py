@@ -18,8 +18,6 @@ from crescando.client.execution.claims import (
     values_of,
 )
 from crescando.client.execution.current_values import CurrentValues
-from crescando.client.execution.defaults import filled
-from crescando.client.execution.generated import with_generated
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.partition import position_of, ring_positions, with_positions
@@ -89,6 +87,9 @@ class Generation:
 
     def writes(self) -> list[Request]:
         """Return the complete writes, once the promises are done. Raises `SchemaChanged` if one is stale."""
+        from crescando.client.execution.defaults import filled
+        from crescando.client.execution.generated import with_generated
+
         writes = list(self._writes)
         for (step, schema, column, _, _), promise in zip(self._wanted, self.start(), strict=True):
             write = writes[step]

@@ -17,7 +17,6 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.client.execution.local_rows import sorted_rows
 from crescando.engine.expressions.aggregate import States, finish
-from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.expressions.values.columns import concatenate
@@ -113,6 +112,8 @@ def merged_groups(outcome: ReadOutcome) -> list[Column]:
     pages: list[Any] = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
     # The pages of one scope have no group in common.
     scopes = {each.scope for each in outcome.groups}
+    from crescando.engine.expressions.grouping import merge_groups
+
     if len(pages) > 1 and (len(scopes) > 1 or () in scopes or not pages[0][1]):
         pages = [merge_groups(pages)]
     parts = [_finished(*each) for each in pages]

@@ -13,7 +13,6 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_value
-from crescando.engine.returning import RETURNED_MAX
 from crescando.engine.statement.shape import Column, Returned
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ReturnedLostError
@@ -97,6 +96,8 @@ def summarise(
 
 
 def _returned(position: int, counts: Sequence[Count], returning: Sequence[Returned]) -> Answer:
+    from crescando.engine.returning import RETURNED_MAX
+
     parts = [count.returned for count in counts if count.affected]
     if not all(parts):
         raise ReturnedLostError(sum(count.affected for count in counts), RETURNED_MAX)

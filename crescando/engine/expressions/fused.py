@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import numexpr
 import numpy as np
 from numpy.typing import NDArray
 
@@ -77,6 +76,8 @@ class Evaluator:
         try:
             program = idle.pop()
         except IndexError:
+            import numexpr
+
             program = numexpr.NumExpr(source, [(f"x{index}", kind) for index, kind in enumerate(key[1:])])
         result = np.empty(n_rows, dtype)
         for start in range(0, n_rows, _CHUNK_ROWS):

@@ -16,7 +16,6 @@ from crescando.engine.functions.registry import FUNCTIONS
 from crescando.engine.functions.vectors import on_columns
 from crescando.engine.kernels.base import I64
 from crescando.engine.regex.columns import RegexAutomata
-from crescando.engine.regex.program import compiled
 from crescando.schema import DataType
 
 OPERATORS = ("like", "ilike", "regexp_like", "collated_regexp_like")
@@ -57,6 +56,8 @@ def match_counts(op: str, strings: Value, patterns: Sequence[str], options: Sequ
 
 def _automata(op: str, patterns: Sequence[str], options: Sequence[str]) -> tuple[Automata | None, list[str]]:
     """Return automata for the patterns that fit them, and those patterns. Raises `DataError`."""
+    from crescando.engine.regex.program import compiled
+
     if op in ("like", "ilike"):
         escape, ignore_case = "".join(options), op == "ilike"
         fitting = [each for each in patterns if LikeAutomata.fit(each, escape, ignore_case=ignore_case)]

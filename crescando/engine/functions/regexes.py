@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -18,10 +18,12 @@ from crescando.datatypes.registry import DataError
 from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS, Function, Signature, define, register
 from crescando.engine.functions.vectors import Computed, constant_of, from_results
-from crescando.engine.regex import columns, similar
-from crescando.engine.regex.program import CompiledPattern, Span, compiled
+from crescando.engine.regex import columns
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.engine.regex.program import CompiledPattern, Span
 
 _define = partial(define, "regexes")
 
@@ -42,6 +44,8 @@ class _Search:
     def __init__(
         self, string: str, pattern: str, flags: str, collation: str, start: int = 1, n: int = 0
     ) -> None:
+        from crescando.engine.regex.program import compiled
+
         _check("start", start, 1)
         self.program: CompiledPattern = compiled(pattern, flags, collation)
         self.program.check(string)
@@ -77,6 +81,8 @@ class _Search:
 def _like_columns(
     string: Value, pattern: Value, flags: Value | None = None, *, collation: str = ""
 ) -> Computed | None:
+    from crescando.engine.regex.program import compiled
+
     strings, n_rows = string.get_dictionary(), len(string.data)
     if n_rows < columns.ROWS_MIN or (flags and (flags.data != flags.data[0]).any()):
         return None
@@ -147,6 +153,8 @@ def _part(
 @_define("regexp_substring", "substring: text text text? -> text")
 def _substring(string: str, pattern: str, escape: str | None = None, *, collation: str = "") -> str | None:
     """The first group, or else the match. With an escape character, the pattern is that of `SIMILAR TO`."""
+    from crescando.engine.regex import similar
+
     pattern = pattern if escape is None else similar.rewritten(pattern, escape)
     return _part(string, pattern, group=1, collation=collation)
 
@@ -154,10 +162,14 @@ def _substring(string: str, pattern: str, escape: str | None = None, *, collatio
 @_define("similar_to_escape", "similar_to_escape: text text? -> text")
 def _similar(pattern: str, escape: str = "\\") -> str:
     """The regular expression for a pattern of `SIMILAR TO`."""
+    from crescando.engine.regex import similar
+
     return similar.rewritten(pattern, escape)
 
 
 def _replace_columns(string: Value, *others: Value, collation: str = "") -> Computed | None:
+    from crescando.engine.regex.program import compiled
+
     are_constant = all(each.type == string.type and len(each.data) == 1 for each in others)
     if len(string.data) < columns.ROWS_MIN or not are_constant:
         return None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from itertools import groupby
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -29,11 +29,7 @@ from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
-from crescando.engine.kv.loads import KvLoads
-from crescando.engine.kv.pinned import KvPin, KvVersion
 from crescando.engine.kv.range_snapshot import VALUE_BYTES, KvRangeSnapshot, import_chunk
-from crescando.engine.kv.rows import ExternalHeap, Heap, RowStore
-from crescando.engine.kv.table import KvTable, ReadError
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scalar.operators import canonical
 from crescando.engine.statement.load_steps import LoadStep
@@ -47,6 +43,11 @@ from crescando.engine.write_results import Count, Written, join_written
 from crescando.errors import InvariantError, StatementError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.kv.pinned import KvPin, KvVersion
+    from crescando.engine.kv.rows import RowStore
+    from crescando.engine.kv.table import KvTable, ReadError
 
 _PLANS_MAX = 4_096
 
@@ -73,6 +74,10 @@ class KvEngine(OldEngineMethods):
     """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
 
     def __init__(self, store: RowStore | None = None) -> None:
+        from crescando.engine.kv.loads import KvLoads
+        from crescando.engine.kv.pinned import KvVersion
+        from crescando.engine.kv.rows import ExternalHeap, Heap
+
         self._heap = Heap() if store is None else ExternalHeap(store)
         self._ranges: tuple[KeyRange, ...] = ()
         self._tables: dict[int, KvTable] = {}
@@ -142,6 +147,8 @@ class KvEngine(OldEngineMethods):
     def pin(self, tables: Sequence[int]) -> KvPin:
         """Pin the current state of whole tables; see `Engine.pin`."""
 
+        from crescando.engine.kv.pinned import KvPin, KvVersion
+
         def create(table: int) -> KvVersion:
             return KvVersion(self._tables[table])
 
@@ -161,6 +168,8 @@ class KvEngine(OldEngineMethods):
 
     def create_table(self, schema: TableSchema) -> None:
         """Create an empty table; see `Engine.create_table`."""
+        from crescando.engine.kv.table import KvTable
+
         if schema.id in self._tables:
             raise InvariantError(f"table {schema.id} already exists")
         self._tables[schema.id] = KvTable(schema, self._ranges, self._heap)
@@ -260,6 +269,8 @@ class KvEngine(OldEngineMethods):
 
     def statistics(self) -> dict[str, int]:
         """Return counters: rows, estimated bytes, cycles, operations, rows written and rows scanned."""
+        from crescando.engine.kv.rows import ExternalHeap
+
         tables = list(self._tables.values())
         pinned = sum(version.n_bytes for version in self._versions.pinned())
         if isinstance(self._heap, ExternalHeap):
@@ -373,6 +384,8 @@ class _ResultBuilder:
         self.fail(operation, "schema" if isinstance(error, StaleShape) else "invalid", str(error))
 
     def add_read(self, plan: ShapePlan, operation: Operation, found: list[list[Any]] | ReadError) -> None:
+        from crescando.engine.kv.table import ReadError
+
         if isinstance(found, ReadError):
             self.fail(operation, "read", found.cause.message, found.key)
         elif plan.shape.is_grouped:

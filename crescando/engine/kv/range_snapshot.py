@@ -6,20 +6,21 @@ A snapshot references the immutable rows of its key ranges, and converts a chunk
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from crescando.engine.base import TransferChunk
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
-from crescando.engine.kv.loads import KvLoads
-from crescando.engine.kv.rows import KvRow
-from crescando.engine.kv.table import KvTable
 from crescando.engine.validate import validate_chunk
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.kv.loads import KvLoads
+    from crescando.engine.kv.table import KvTable
 
 CHUNK_BYTES = 1 << 20
 """Target size of a chunk of table rows. The staged rows of a load form one chunk of any size."""
@@ -87,6 +88,8 @@ class KvRangeSnapshot:
 
 def import_chunk(table: KvTable, chunk: TransferChunk) -> None:
     """Add a chunk's rows to a table; raise `InvariantError` if they do not fit its schema or key ranges."""
+    from crescando.engine.kv.rows import KvRow
+
     schema = table.schema
     validate_chunk(chunk, schema)
     lists = [column.to_list() for column in chunk.columns]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -19,7 +19,9 @@ from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.work import WORK
 from crescando.engine.kernels.base import U32
-from crescando.engine.regex.program import CompiledPattern
+
+if TYPE_CHECKING:
+    from crescando.engine.regex.program import CompiledPattern
 
 ROWS_MIN = 16
 """Arrow compiles the pattern in every call, which fewer strings do not repay."""

@@ -16,7 +16,7 @@ from functools import lru_cache, partial
 from itertools import chain
 from math import inf
 from operator import attrgetter, itemgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -36,10 +36,7 @@ from crescando.engine.memory import UNRESERVED_BYTES, Pool
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import executors
-from crescando.engine.scan.bulk.intake import load_chunk
-from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot
 from crescando.engine.scan.bulk.staging import ScanLoads
-from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.cycle_guard import ReadsCancelled
 from crescando.engine.scan.executors import LONG_ROWS, Chooser
 from crescando.engine.scan.fast_paths.by_key import KeyExecutor
@@ -62,12 +59,10 @@ from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.states import TableStates
-from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.capture import ChangeRecorder
-from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
 from crescando.engine.statement.operations import (
     DataEntry,
@@ -85,7 +80,6 @@ from crescando.engine.statement.owned_ranges import WHOLE, check_owned, checked_
 from crescando.engine.statement.relations import JoinRefusedError
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import Column, JoinShape, Kind, Operation, Row, Shape
-from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
 from crescando.engine.storage.table import ScanTable
@@ -96,6 +90,10 @@ from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.segment_format import Layout
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot
+    from crescando.engine.scan.cycle import Cycle
 
 READ_BYTES_MAX = 4 << 30
 """The memory that one program can hold in rows and groups, however much the pool has."""
@@ -248,6 +246,8 @@ class ScanEngine(OldEngineMethods):
         if table is None:
             raise InvariantError(f"received a chunk of table {chunk.table}, which does not exist")
         self._before_change()
+        from crescando.engine.scan.bulk.intake import load_chunk
+
         load_chunk(table, chunk)
 
     def adopt(self, other: Engine) -> None:
@@ -275,6 +275,8 @@ class ScanEngine(OldEngineMethods):
 
     def image(self, scope: Scope) -> ScanRangeSnapshot:
         """Take a snapshot of key ranges; see `Engine.image`."""
+        from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot
+
         check_owned(scope, self._ranges)
         snapshot = ScanRangeSnapshot(self._tables.values(), scope, self._loads.records())
         self._account_for(snapshot)
@@ -854,6 +856,8 @@ class ScanEngine(OldEngineMethods):
         KeyError
             If the table does not exist.
         """
+        from crescando.engine.storage.export import export_columns
+
         return export_columns(self._tables[table], key_range)
 
     def statistics(self) -> dict[str, int]:
@@ -917,8 +921,12 @@ class ScanEngine(OldEngineMethods):
     ) -> None:
         """Run one cycle over one table."""
         if not self._ranges:
+            from crescando.engine.scan.write.writer import WriteTally
+
             # Without key ranges there are no rows, but every operation still needs a result.
             empty_tally = WriteTally(n_operations, ())
+            from crescando.engine.scan.read.collector import Collector
+
             for group in groups:
                 if group.plan.is_read:
                     builder.add_reads(Collector(group, table.declared_ids, self._evaluator), self._workers)
@@ -951,6 +959,8 @@ class ScanEngine(OldEngineMethods):
         n_reading, sample = sum([group.plan.is_read for group in groups]), self._sample(table)
         try:
             reservation = self._generations.pool.reservation()
+            from crescando.engine.scan.cycle import Cycle
+
             cycle = Cycle(table, groups, self._ranges, n_operations, self._evaluator, sample, reservation)
             cycle.scan(self._block_rows, self._workers, cancelled)
             if n_reading and (n_bytes := cycle.held_bytes) > UNRESERVED_BYTES:

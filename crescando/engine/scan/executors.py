@@ -24,7 +24,6 @@ from collections.abc import Callable, Mapping, Sequence
 from crescando.engine import kernels
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import pacing
-from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.generations import PendingScan, reserves_keys
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.programs.launcher import Read
@@ -195,6 +194,8 @@ class Chooser:
         if known.lengthens_strings or (plan.calls and pacing.estimated_calls(plan, table)[1] > SLOW_CALLS):
             return True
         used = [table.dictionaries[each] for each in known.computed_columns & table.dictionaries.keys()]
+        from crescando.engine.scan.cycle import LONG_STRING
+
         return any(each.string_bytes >= SLOW_DICTIONARY_BYTES or each.longest >= LONG_STRING for each in used)
 
 

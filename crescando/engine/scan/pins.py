@@ -16,7 +16,6 @@ from typing import Any, Protocol, cast
 from crescando.engine.base import Cancelled, Results
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import Workers
-from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.bulk.pinned import ScanPinnedRead
 from crescando.engine.scan.generations import Generations, PendingScan
@@ -125,6 +124,8 @@ class ScanPin:
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
     ) -> ScanPinnedRead:
         """Validate and start a read of one key range."""
+        from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
+
         if shape.table not in self._versions:
             raise StatementError(f"table {shape.table} is not pinned")
         engine, table = self._engine, self._versions[shape.table].snapshot.table

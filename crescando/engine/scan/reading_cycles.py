@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.memory import NoRoomError, Reservation
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.cycle_guard import ReadsCancelled
 from crescando.engine.scan.generations import CycleRun
 from crescando.engine.scan.match.group import ShapeGroup
@@ -16,6 +15,9 @@ from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.working_memory import MemoryExceeded, MemoryGuard, halve
 from crescando.engine.statement.row_errors import MEMORY_DENIED
 from crescando.errors import QueryMemoryError
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.cycle import Cycle
 
 
 class ReadingCycles(NamedTuple):
@@ -71,6 +73,8 @@ class ReadingCycles(NamedTuple):
         builder: ResultBuilder,
         may_wait: bool,
     ) -> Iterator[bool]:
+        from crescando.engine.scan.cycle import Cycle
+
         table, sample = run.source
         cycle = Cycle(
             table,

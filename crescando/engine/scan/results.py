@@ -7,16 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.read.paging import PAGE_BYTES
-from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.row_errors import MEMORY_DENIED
@@ -25,6 +23,10 @@ from crescando.engine.write_batches import WriteBatchFailures
 from crescando.engine.write_results import Rejection, Remark, Written, join_written, split_written
 from crescando.errors import QueryMemoryError
 from crescando.types import ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.read.collector import Collector
+    from crescando.engine.scan.write.writer import WriteTally
 
 _NO_PROCESS = ProcessId("", "")
 

@@ -8,16 +8,19 @@ which covers laying out its results.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.memory import Reservation
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.read.collector import Collector
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.read.collector import Collector
 
 BYTES_MIN = 32 << 20
 """The minimum allowance of a cycle."""

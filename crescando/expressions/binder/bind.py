@@ -84,7 +84,6 @@ from crescando.expressions.parameters import (
     type_constant,
     type_list,
 )
-from crescando.expressions.values.coercion import coerced
 from crescando.expressions.values.fitting import fitted_value
 from crescando.expressions.values.spellings import canonical_constant, canonical_term
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
@@ -988,6 +987,8 @@ def _comparable(*terms: Term) -> tuple[Term, ...]:
 
 def _cast_string(target: DataType, value: Constant) -> Constant:
     """Parse a constant as INSERT does, since the engine's cast reads only numbers and ISO 8601."""
+    from crescando.expressions.values.coercion import coerced
+
     is_iso = target in TEMPORAL and isinstance(value, str) and value[4:5] == value[7:8] == "-"
     result: Constant = value if is_iso and len(str(value)) >= 10 else coerced(value, target)
     return result

@@ -8,7 +8,6 @@ from crescando.catalog.constraints import columns_in
 from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder
-from crescando.expressions.parser import parse_where
 from crescando.schema import ColumnDef, TableSchema
 
 
@@ -21,6 +20,8 @@ def with_generated_assignments(
     binder: Binder, schema: TableSchema, assignments: Sequence[Assignment], offset: int = 0
 ) -> tuple[Assignment, ...]:
     """Append or replace the assignments of generated columns. `offset` parameters precede the binder's."""
+    from crescando.expressions.parser import parse_where
+
     terms = {each.column: each.term for each in assignments}
 
     def on_new_row(term: Term) -> Term:

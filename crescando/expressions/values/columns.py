@@ -28,7 +28,6 @@ from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.kernels.grouping import factorize_codes
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
-from crescando.expressions.values.decimals import rescaled
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import input_of, is_json
 from crescando.sql.constant import INTEGER_RANGE, normalise, to_stored
@@ -202,6 +201,8 @@ def _convert_array(
     values: NDArray[Any], definition: ColumnDef, valid: Mask | None, takes_whole_floats: bool
 ) -> NDArray[Any]:
     """Convert an array to the column's physical type. NULL slots are undefined."""
+    from crescando.expressions.values.decimals import rescaled
+
     kind, target = values.dtype.kind, definition.type
     if kind == "b" and target is DataType.BOOL:
         # Every branch copies, because the caller may change the array while the write is in flight.

@@ -15,12 +15,9 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.query.bind.view_functions import require_signatures
 from crescando.query.logical.errors import NESTING_MAX, ViewError, naming_errors
 from crescando.schema import TableSchema
-from crescando.sql.bytea_output import with_session_output
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse
-from crescando.sql.postgres import zones
 from crescando.sql.printer import quoted
-from crescando.sql.reader_values import with_reader_values
 from crescando.sql.tree import Parsed
 
 EXPANSIONS_MAX = 256
@@ -75,6 +72,8 @@ def visible_names(schema: TableSchema, catalog: Catalog) -> tuple[str, ...]:
 
 
 def _in_session_zone(query: str) -> str:
+    from crescando.sql.postgres import zones
+
     if READERS_ZONE not in query:
         return query
     return query.replace(quoted(READERS_ZONE), quoted(zones.definition(CLOCK.get().zone)))
@@ -86,6 +85,9 @@ def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalo
 
     A `StatementError` in the block becomes one that names the view.
     """
+    from crescando.sql.bytea_output import with_session_output
+    from crescando.sql.reader_values import with_reader_values
+
     inner = ViewCatalog(view, catalog)
     with naming_errors(view):
         require_signatures(view)

@@ -10,7 +10,6 @@ from msgspec import Struct
 from crescando.errors import NotSupportedError, SqlError, counted
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import CLOCKS, Call, Expr, Literal, Ordering
-from crescando.query.bind.frames import classified
 from crescando.query.bind.refusals import routine_refusal, sequence_refusal
 from crescando.query.bind.scope import NameScope, find
 from crescando.query.bind.translate import StatementTranslator, is_constant_query, output_name
@@ -28,7 +27,6 @@ from crescando.query.logical.plan import (
     WindowFrame,
 )
 from crescando.query.logical.volatility import is_volatile
-from crescando.query.sequence_functions import is_sequence_call, routine_of
 from crescando.sql.aggregates import AGGREGATES, ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.tree import COMPARISONS, GROUPINGS, ONE_VALUE, QUERIES, Node, Parsed
 
@@ -238,6 +236,8 @@ class ExpressionBinder(StatementTranslator):
             raise self._error(node, f"wrong number of arguments for {name}()", "42883")
         if name == ARRAY_OF_ROWS:
             return self._subquery("ARRAY", node.expressions[0])
+        from crescando.query.sequence_functions import is_sequence_call, routine_of
+
         if is_sequence_call(node):
             routine, arguments = routine_of(self.parsed, node), self.listed(node.expressions)
             call = Invocation(name, arguments, routine, call_site=node.start, refusal=sequence_refusal(node))
@@ -300,6 +300,8 @@ class ExpressionBinder(StatementTranslator):
         return Over(keys, order, self._frame(parts["frame"]) if "frame" in parts else None)
 
     def _frame(self, node: Node) -> WindowFrame:
+        from crescando.query.bind.frames import classified
+
         ends = node.args["low"], node.args["high"]
         bounds = [(self.expression(each.this) if each.this else None, each.value.upper()) for each in ends]
         return classified(WindowFrame(node.value.upper(), bounds, node.text("exclude").upper()))

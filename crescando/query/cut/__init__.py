@@ -6,8 +6,6 @@ turns it into parameters. `schedule` orders the reads, `reading` performs them o
 all that. `planner` is the entry point.
 """
 
-from crescando.query.cut.plan import CutPlan
 from crescando.query.cut.planner import plan_part, plan_select
-from crescando.query.cut.shared_join import SharedJoin
 
-__all__ = ["CutPlan", "SharedJoin", "plan_part", "plan_select"]
+__all__ = ["plan_part", "plan_select"]

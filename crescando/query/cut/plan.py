@@ -134,6 +134,8 @@ class CutPlan(SqlPlan):
     limit. The query then runs `uncut`, which also reports its errors in the user's terms.
     """
 
+    is_cut = True
+
     needs_duckdb = may_scan = True
     has_only_fragments = False
     """Whether an execution has shown that it copies no tables."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from crescando.query.cut.plan import CutPlan
-from crescando.query.cut.shared_join import SharedJoin, as_one_join
 from crescando.query.execute.effects import plan_effects
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.select import AnalyticPlan, plan_read
@@ -44,8 +42,13 @@ def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) 
         return read
     whole = AnalyticPlan(context, query, is_statement=is_statement)
     whole.reason = None if rewritten else obstacle_to_cut(query)
+    from crescando.query.cut.shared_join import as_one_join
+
     join = whole.reason or as_one_join(query, rewritten)
     chosen: SqlPlan
+    from crescando.query.cut.plan import CutPlan
+    from crescando.query.cut.shared_join import SharedJoin
+
     if isinstance(join, str):
         chosen = whole if whole.reason else CutPlan(context, whole, rewritten)
     else:

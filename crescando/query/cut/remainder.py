@@ -13,14 +13,15 @@ from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
-from crescando.query.execute.analytic import Cancellation
 from crescando.query.execute.analytic.calendar_frames import has_calendar_frame
+from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import CompiledQuery
 from crescando.query.execute.analytic.database import installed_database
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.query import run_interruptibly
-from crescando.query.execute.interpreter import DeclinedError, Interpreter, Steps, UnimplementedError
 from crescando.query.execute.interpreter.group_joins import group_join_of
+from crescando.query.execute.interpreter.operators import Interpreter, Steps
+from crescando.query.execute.interpreter.vectors import DeclinedError, UnimplementedError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk

@@ -17,8 +17,8 @@ from crescando.expressions.expression import Expr, InList, Literal, Placeholder,
 from crescando.expressions.parameters import StoredList, type_constant
 from crescando.query.cut.key_filters import NULL_SAFE, KeyTest, has_ranges
 from crescando.query.cut.remainder import Answers, Remainder
-from crescando.query.execute.interpreter import DeclinedError
 from crescando.query.execute.interpreter.lists import elements_of
+from crescando.query.execute.interpreter.vectors import DeclinedError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk

@@ -50,6 +50,8 @@ def as_one_join(written: plan.Query, rewritten: Rewritten | None) -> JoinTemplat
 class SharedJoin(CutPlan):
     """It is cut further if storage declines the join, or if its rows are in several partitions."""
 
+    is_shared_join = True
+
     needs_duckdb = False
 
     def __init__(self, context: PlanContext, whole: AnalyticPlan, template: JoinTemplate) -> None:

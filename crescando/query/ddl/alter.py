@@ -14,7 +14,7 @@ from crescando.catalog.constraints import Identity
 from crescando.catalog.references import with_names
 from crescando.catalog.remarks import with_originals, without_dropped, without_originals_on
 from crescando.catalog.sequences import SERIALS, sequences_in, sequences_of, unlinked, with_links
-from crescando.client.alteration import apply_alteration
+from crescando.client.alteration.changes import apply_alteration
 from crescando.client.alteration.definitions import Alteration, without_constraint
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import CrescandoError, Refused, RefusedError

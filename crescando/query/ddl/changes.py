@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from crescando.catalog.constraints import Constraint, ForeignKey, Identity, Unique
 from crescando.catalog.remarks import with_comments_moved
-from crescando.client.alteration import alter_table, definitions
+from crescando.client.alteration import definitions
+from crescando.client.alteration.changes import alter_table
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import NotSupportedError, RefusedError, SpecError
 from crescando.expressions.expression import ColumnName, Identifier, resolve

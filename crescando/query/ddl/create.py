@@ -13,7 +13,7 @@ from crescando.catalog.constraints import Constraint, ForeignKey, Unique
 from crescando.catalog.names import marker_of
 from crescando.catalog.namespaces import ON_COMMIT, located
 from crescando.catalog.remarks import with_originals
-from crescando.client.alteration import prepared_schema
+from crescando.client.alteration.definitions import prepared_schema
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked

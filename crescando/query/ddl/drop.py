@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from crescando.catalog.sequences import sequences_of, used_sequences
-from crescando.client.alteration import drop_tables
+from crescando.client.alteration.changes import drop_tables
 from crescando.errors import Refused, RefusedError, UnknownTableError
 from crescando.query.ddl.changes import base_table, is_among, name_of
 from crescando.query.ddl.sequences import change_sequence

@@ -21,8 +21,8 @@ from crescando.catalog.sequences import (
     used_sequences,
 )
 from crescando.catalog.user_types import VALUE
-from crescando.client.alteration import apply_alteration
 from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.changes import apply_alteration
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.alteration.dependents import sequence_dependents
 from crescando.client.execution.dispatcher import Catalog

@@ -11,7 +11,7 @@ from contextlib import nullcontext
 from copy import copy
 from functools import cached_property, partial
 from itertools import chain, repeat
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -45,10 +45,12 @@ from crescando.query.rewrite.postponement import (
     postponed_outputs,
     with_filters_below_effects,
 )
-from crescando.query.sequence_functions import Call as SequenceCall
-from crescando.query.sequence_functions import SequenceFunctions
 from crescando.query.typer import Typing
 from crescando.schema import ColumnDef, DataType
+
+if TYPE_CHECKING:
+    from crescando.query.sequence_functions import Call as SequenceCall
+    from crescando.query.sequence_functions import SequenceFunctions
 
 Planner = Callable[[plan.Query], SqlPlan]
 
@@ -87,6 +89,8 @@ class _Execution:
 
     @cached_property
     def functions(self) -> SequenceFunctions:
+        from crescando.query.sequence_functions import SequenceFunctions
+
         return SequenceFunctions(
             self.run.dispatcher, self.run.left_s, partial(self.run.check, is_change=False)
         )

@@ -9,9 +9,7 @@ from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.futures.waiting import wait
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
-from crescando.query.statement_snapshot import StatementSnapshot
 from crescando.sql.information_schema import is_system_table
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 _WHAT = "the statement"
 
@@ -25,6 +23,9 @@ def stored_tables(query: plan.Query) -> list[str]:
 @contextmanager
 def reading_one_state(run: StatementRun, tables: Collection[str]) -> Iterator[None]:
     """Make a run read a snapshot, unless its transaction has one, validates its reads, or has own rows."""
+    from crescando.query.statement_snapshot import StatementSnapshot
+    from crescando.transactions.dispatcher import TransactionDispatcher
+
     outer = run.dispatcher
     if isinstance(outer, TransactionDispatcher):
         needs_snapshot = wait(outer.begin_join(tables), run.left_s, what=_WHAT) == (None, False)

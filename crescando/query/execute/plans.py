@@ -92,6 +92,9 @@ class SqlPlan:
         The function plug-ins that the statement calls, shared by all parts of its plan.
     """
 
+    is_cut = is_shared_join = False
+    """Whether it is a `CutPlan` or a `SharedJoin`, whose modules a simple query does not import."""
+
     is_immediate = False
     is_write = False
     needs_duckdb = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando._logs import get_logger
 from crescando._signals import ends_work
@@ -15,8 +15,10 @@ from crescando.client.futures.waiting import Deadline, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.schema import TableSchema
-from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.table_locks import TableLocks
+
+if TYPE_CHECKING:
+    from crescando.transactions.dispatcher import TransactionDispatcher
 
 PlannedFor = Mapping[str, TableSchema | None]
 """The definitions that a caller has written a statement for; None for a name that must be unused."""

@@ -25,7 +25,6 @@ from crescando.client.execution.merge import Finish, count_row_answer, rows_answ
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column, FirstGroups, Kind
 from crescando.errors import TableChangedError
-from crescando.expressions.binder.arguments import with_sort_keys
 from crescando.expressions.binder.template import AggregateCall, Params, Template
 from crescando.expressions.expression import (
     Call,
@@ -40,8 +39,6 @@ from crescando.expressions.expression import (
 from crescando.expressions.parameters import placeholders
 from crescando.protocol.requests import Request
 from crescando.query.bind.binder import bind
-from crescando.query.execute import analytic
-from crescando.query.execute.analytic.extracts import system_columns
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.late_outputs import LateOutputs
@@ -105,6 +102,8 @@ class AnalyticPlan(SqlPlan):
     """Why it cannot be cut, for the warning about a large copy."""
 
     def __init__(self, context: PlanContext, logical: Query, *, is_statement: bool) -> None:
+        from crescando.query.execute.analytic.query import AnalyticQuery
+
         super().__init__(context)
         functions = self.functions
 
@@ -118,10 +117,12 @@ class AnalyticPlan(SqlPlan):
 
         require_one_state(each.schema for each in walk.scans(logical))
         self.logical = logical
-        self._query = analytic.AnalyticQuery(logical, context.catalog, self.keys, rebind)
+        self._query = AnalyticQuery(logical, context.catalog, self.keys, rebind)
 
     def run(self, run: StatementRun, params: Params, reason: str | None = None) -> Answer:
-        cancellation, reason = run.track(analytic.Cancellation()), reason or self.reason
+        from crescando.query.execute.analytic.cancellation import Cancellation
+
+        cancellation, reason = run.track(Cancellation()), reason or self.reason
         began_s = perf_counter()
         answer = self._query.run(
             run.dispatcher, params, run.left_s, cancellation, run.planned_for, run.duckdb_workers, reason
@@ -179,6 +180,8 @@ class TableQuery(RequestPlan):
         return self
 
     def _rows_template(self, select: Select, items: Sequence[tuple[str, Expr]]) -> Template:
+        from crescando.expressions.binder.arguments import with_sort_keys
+
         self._n_outputs = len(items)
         self._order: tuple[tuple[int, bool], ...] = ()
         # Output names are hidden from the sort keys, which are already resolved.
@@ -286,6 +289,8 @@ class _SystemQuery(SqlPlan):
         self._select, self._groups = select, groups
 
     def run(self, run: StatementRun, params: Params) -> Answer:
+        from crescando.query.execute.analytic.extracts import system_columns
+
         select, values = self._select, self.values(params)
         offset, limit = row_bounds(select.bounds, values)
         names = select.schema.column_names  # All of them, so that their positions are their ids.

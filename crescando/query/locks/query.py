@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -17,8 +17,6 @@ from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import TableQuery
-from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
-from crescando.query.locks.rows import LockedRows
 from crescando.query.logical.building import count_uses, evaluated_queries, used_tables
 from crescando.query.logical.determinism import is_deterministic
 from crescando.query.logical.given_rows import materialized
@@ -26,7 +24,10 @@ from crescando.query.logical.locks import Lock, lock_of, locking_queries
 from crescando.query.logical.plan import Query
 from crescando.query.logical.volatility import is_volatile
 from crescando.sql.tree import LockStrength
-from crescando.transactions.dispatcher import TransactionDispatcher
+
+if TYPE_CHECKING:
+    from crescando.query.locks.rows import LockedRows
+    from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 def plan_row_source(context: PlanContext, query: Query) -> SqlPlan:
@@ -65,6 +66,9 @@ class LockingClauses:
 
     def run_nested(self, run: StatementRun, params: Params, execute: Callable[[Query], Answer]) -> Answer:
         """Lock the rows of the subqueries, and pass the query on those rows to `execute`."""
+        from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         context, transaction = self._context, run.dispatcher
         assert isinstance(transaction, TransactionDispatcher)
         queries = evaluated_queries(self._root)
@@ -90,6 +94,8 @@ class LockingQuery(SqlPlan):
     """The lock of a query that `try_submit` may send."""
 
     def __init__(self, context: PlanContext, query: Query) -> None:
+        from crescando.query.locks.rows import LockedRows
+
         super().__init__(context)
         self._context, self.query = context, plan_part(context, query).uncut
         # Calls with effects run once, whereas the rest is repeated until its rows are locked.
@@ -106,6 +112,8 @@ class LockingQuery(SqlPlan):
 
     def try_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
         """See `SqlPlan.try_submit`. A query of one row by key is a single statement of the transaction."""
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         if not (
             self._strength is not None
             and isinstance(dispatcher, TransactionDispatcher)
@@ -123,6 +131,9 @@ class LockingQuery(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""
+        from crescando.query.locks.rows import LockedRows
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         context, transaction = self._context, run.dispatcher
         if not isinstance(transaction, TransactionDispatcher):
             return self.query.run(run, params)

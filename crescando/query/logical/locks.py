@@ -18,7 +18,6 @@ from crescando.query.logical.volatility import is_repeatable
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.tree import RowLock
-from crescando.transactions.layout import identity_columns
 
 _FIX = "lock the rows in a query of their own"
 
@@ -147,6 +146,8 @@ class _Identities:
         self, source: plan.Operator, clause: RowLock, *, is_optional: bool
     ) -> tuple[plan.Operator, list[plan.Field]]:
         """Return a source that provides the identities, and their fields."""
+        from crescando.transactions.layout import identity_columns
+
         if isinstance(source, plan.Join):
             side = source.side
             left, first = self._source(

@@ -24,7 +24,6 @@ from crescando.query.logical.features import (
     has_only,
 )
 from crescando.query.logical.regularity import is_regular
-from crescando.query.logical.row_order import has_ordered_input
 from crescando.query.logical.substitution import Substitution, refresh, used_fields
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.rewrite.uniqueness import always_matches_once
@@ -141,6 +140,8 @@ def _can_merge(query: plan.Query) -> bool:
 
 def _flattened(query: plan.Query, first: plan.Field, typing: Typing) -> plan.Query | None:
     """Return a query without the subquery that has the column `first`."""
+    from crescando.query.logical.row_order import has_ordered_input
+
     steps = walk.join_steps(query.pipeline.source) or []
     at = next((n for n, each in enumerate(steps) if first in each.item.columns()), None)
     if at is None or not isinstance(scan := steps[at].item, plan.SubqueryScan):

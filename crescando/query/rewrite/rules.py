@@ -28,7 +28,6 @@ from crescando.query.rewrite import (
     pushdown,
     readers,
 )
-from crescando.query.rewrite.unsharing import unshared
 from crescando.query.typer import Typing
 from crescando.query.typer.operators import GenericTyping
 
@@ -102,6 +101,8 @@ def normalize_forms(root: plan.Query) -> None:
 
 def simplified(query: plan.Query, typing: Typing) -> plan.Query:
     """Return a copy after the other passes, or raise a type error. `typing` then has the copy's columns."""
+    from crescando.query.rewrite.unsharing import unshared
+
     if any(not table.is_used for each in walk.queries(query) for table in walk.common_tables(each)):
         typing.statement(query)
     root = unshared(query)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from crescando.process import Output, Usage, earliest
 from crescando.protocol.messages import Ping, Pong, Retire, SizeReply, Watch
@@ -26,7 +26,6 @@ from crescando.roles.supervisor.detector import FailureDetector
 from crescando.roles.supervisor.detector import SuperTiming as SuperTiming
 from crescando.roles.supervisor.history import EventHistory
 from crescando.roles.supervisor.load_expiry import LoadExpiry
-from crescando.roles.supervisor.oversight import Oversight
 from crescando.roles.supervisor.repair import Healer, HealingPolicy, RepairScheduler
 from crescando.roles.supervisor.voting import Voter
 from crescando.routing.base import ExpelledEvent, Multicast, StableEvent
@@ -37,6 +36,9 @@ from crescando.routing.events import Began, Dropped, EventBody
 from crescando.routing.history import events_of
 from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.roles.supervisor.oversight import Oversight
 
 C = TypeVar("C", bound=StoreConfig)
 

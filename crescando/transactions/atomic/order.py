@@ -26,7 +26,6 @@ from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
-from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps, block_all
@@ -230,6 +229,8 @@ class SessionOrder:
 
     def _step(self) -> bool:
         """Complete or start one entry; return False if all must wait."""
+        from crescando.client.execution.inserts import ROWS_MAX
+
         sent = self._sent
         if sent and (first := cast("Pending", sent[0].sent)).done():
             if first.exception() is None:

@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
@@ -49,18 +49,16 @@ from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, require_w
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions import growth
-from crescando.transactions.atomic.inserts import insert_guards, replacements
 from crescando.transactions.conflicts import depends_on_rows
-from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import is_all_or_nothing, may_reject
-from crescando.transactions.layout import layout_of
-from crescando.transactions.locks import LastingDeadlockError, LockTable
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
-from crescando.transactions.row_statements import row_statement
-from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
 from crescando.types import FULL_RING, Position
+
+if TYPE_CHECKING:
+    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.transactions.update_guards import UpdateGuard
 
 WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
 """The failures of an attempt after which the earlier writes of the session may run again."""
@@ -116,11 +114,17 @@ def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[],
             for rule in (*schema.enforced, *schema.referenced_by):
                 if not isinstance(rule, Check | Unique) and (other := session.catalog().get(rule.table)):
                     tables.append(other.id)
+    from crescando.transactions.locks import LockTable
+
     return LockTable.of(session).unless_locked(tables, send)
 
 
 def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
     """Transactions share a round, whereas guarded writes are validated one by one but need no lookup."""
+    from crescando.transactions.layout import layout_of
+    from crescando.transactions.locks import LockTable
+    from crescando.transactions.row_statements import row_statement
+
     if session.party is None or not session.locking.is_default:
         return False
     if session.has_replica and row_statement(layout_of(session, _schema(request)), request):
@@ -169,6 +173,8 @@ class AtomicWrite:
         return getattr(self.pending, "is_cancelled", False)
 
     def _plan(self, request: Request) -> None:
+        from crescando.transactions.atomic.inserts import replacements
+
         self._request, self._writes = request, writes_of(request)
         self._updates: list[UpdateGuard] = []
         self.commit: Request | None = None
@@ -238,6 +244,10 @@ class AtomicWrite:
 
     def _guards(self) -> list[Guard] | None:
         """Return guards that fail exactly if the write would, or None if only a transaction can decide."""
+        from crescando.transactions.atomic.inserts import insert_guards
+        from crescando.transactions.layout import layout_of
+        from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
+
         dispatcher, writes, schema = self._dispatcher, self._writes, _schema(self._request)
         inserts = [each for each in writes if each.shape.columns]
         skips_duplicates = self._skips_duplicates
@@ -317,6 +327,8 @@ class AtomicWrite:
         return [*self._claims.settle(is_stored=False), *self._generation.settle()]
 
     def _attempts(self, pause: Callable[[float], Steps[None]], is_overtaken: bool) -> Steps[WriteOutcome]:
+        from crescando.transactions.locks import LastingDeadlockError
+
         dispatcher, sent = self._dispatcher, self.sent
         end_s, reason = time.monotonic() + dispatcher.timeout_s, ""
         for n_failures in count():
@@ -435,6 +447,8 @@ class AtomicWrite:
             yield from self._in_transaction(commits=False)
 
     def _in_transaction(self, *, commits: bool) -> Steps[WriteOutcome]:
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, _MODE)
         self._transaction = transaction
         try:

@@ -15,10 +15,10 @@ import numpy as np
 
 import crescando
 from benchmarks.peers.databases.postgres_server import SETTINGS, PostgresServer
-from crescando.query.cut import SharedJoin
 from crescando.query.cut import plan as cut
 from crescando.query.cut.cutter import Cutter
-from crescando.query.execute.analytic import AnalyticQuery
+from crescando.query.cut.shared_join import SharedJoin
+from crescando.query.execute.analytic.query import AnalyticQuery
 from tests.query.composed.effects import SEQUENCE, SETTING
 from tests.query.composed.expressions import render
 from tests.query.composed.queries import Statement

@@ -9,7 +9,7 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.query import views
-from crescando.query.ddl import create_table_statement
+from crescando.query.ddl.rendering import create_table_statement
 from tests.query.ddl.test_ddl import run, schema
 from tests.scale import quick_cases
 

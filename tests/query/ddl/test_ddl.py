@@ -5,7 +5,7 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.catalog.constraints import Check, ForeignKey, Identity, Index, Unique
-from crescando.query.ddl import create_table_statement
+from crescando.query.ddl.rendering import create_table_statement
 from crescando.sql.scripts import split_statements
 
 

@@ -6,7 +6,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.query.cut import SharedJoin
+from crescando.query.cut.shared_join import SharedJoin
 
 JOINED = "SELECT sum(n) FROM sales JOIN shops ON shop = shops.id"
 

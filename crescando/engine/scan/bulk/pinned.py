@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -24,14 +25,16 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import Workers
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.matcher import Matched, Matcher
-from crescando.engine.scan.read.collector import Collector
 from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.owned_ranges import PART, coverage, in_scope
 from crescando.engine.statement.shape import ColumnRef, Operation, Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.match.matcher import Matched
+    from crescando.engine.scan.read.collector import Collector
 
 SCAN_ROWS = 1 << 16
 """The rows scanned per call."""
@@ -87,6 +90,8 @@ class ScanPinnedRead:
         evaluator: Evaluator,
         workers: Workers,
     ) -> None:
+        from crescando.engine.scan.match.matcher import Matcher
+
         self._table = table
         ((_, members),) = by_shape([operation])
         constants = Constants(members.parameters)
@@ -113,6 +118,8 @@ class ScanPinnedRead:
         self._row_bytes = self._estimate_row_bytes(plan.shape)
 
     def _new_collector(self) -> Collector:
+        from crescando.engine.scan.read.collector import Collector
+
         return Collector(self._group, self._table.declared_ids, self._evaluator)
 
     def _estimate_row_bytes(self, shape: Shape) -> int:

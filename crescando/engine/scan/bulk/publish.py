@@ -10,6 +10,7 @@ others are only counted. Large segments of new rows are attached to the table wi
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 from msgspec.structs import replace
@@ -22,8 +23,6 @@ from crescando.engine.columns.system_columns import (
 from crescando.engine.expressions.values import Errors, Value, concatenate
 from crescando.engine.load_executor import StepCounts
 from crescando.engine.load_state import pack_attempt
-from crescando.engine.scan.match.row_errors import RowFailures
-from crescando.engine.scan.write.inserts import KeyIndex, fingerprint, key_words
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
     REMOVALS,
@@ -40,6 +39,9 @@ from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.engine.write_results import Rejection
 from crescando.types import KeyRange
 
+if TYPE_CHECKING:
+    from crescando.engine.scan.write.inserts import KeyIndex
+
 BLOCK_ROWS = 1 << 18
 """The most visible rows that are joined with staged keys at a time."""
 
@@ -55,6 +57,8 @@ class ScanStepCounts(StepCounts):
     """The row counts of one load step, by category and key range."""
 
     def __init__(self, ranges: tuple[KeyRange, ...]) -> None:
+        from crescando.engine.scan.match.row_errors import RowFailures
+
         super().__init__(ranges)
         self._failures = RowFailures()
 
@@ -131,6 +135,8 @@ class _StagedKeys:
     """
 
     def __init__(self, table: ScanTable, view: _StagedView, *, is_first: bool) -> None:
+        from crescando.engine.scan.write.inserts import key_words
+
         self._table = table
         self.values = [view.column(key_id) for key_id in table.declared_ids]
         words = [key_words(value) for value in self.values]
@@ -168,6 +174,8 @@ class _StagedKeys:
 
     def index(self) -> KeyIndex:
         """Build an index of the distinct keys."""
+        from crescando.engine.scan.write.inserts import KeyIndex
+
         keys = self.values
         if self.has_duplicates:
             keys = [value.take(self.chosen) for value in keys]
@@ -254,6 +262,8 @@ def _apply_removals(table: ScanTable, view: _StagedView, counts: ScanStepCounts)
 
 def _may_conflict(table: ScanTable, staged: StagedRows) -> bool:
     """Whether a staged key may be a duplicate; a table's first load thus needs no key index."""
+    from crescando.engine.scan.write.inserts import fingerprint, key_words
+
     if not table.schema.declared_key or not staged.n_rows:
         return False
     if table.n_rows or any(other.is_sealed for other in table.staged.values()):

@@ -20,9 +20,7 @@ from crescando.engine.columns.system_columns import (
 from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.load_executor import LoadExecutor
 from crescando.engine.load_state import pack_attempt, pack_row
-from crescando.engine.scan.bulk.intake import with_table_codes
 from crescando.engine.scan.bulk.publish import ScanStepCounts, commit, drop_losers, publish, seal
-from crescando.engine.scan.write.inserts import row_errors
 from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.statement.load_steps import (
     Begin,
@@ -35,7 +33,6 @@ from crescando.engine.statement.load_steps import (
 )
 from crescando.engine.statement.partition import row_positions
 from crescando.engine.statement.shape import Column
-from crescando.engine.storage.export import export_staged
 from crescando.engine.storage.table import (
     ScanTable,
     StagedRows,
@@ -88,6 +85,9 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
 
     def _stage(self, begin: Begin, work: Stage, position: int, counts: ScanStepCounts) -> None:
         """Validate and stage a chunk's rows in the owned key ranges; rows staged before are only counted."""
+        from crescando.engine.scan.bulk.intake import with_table_codes
+        from crescando.engine.scan.write.inserts import row_errors
+
         table = self._tables[begin.table]
         schema = table.schema
         supplied = EncodedRows.of(work.columns)
@@ -135,6 +135,8 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         counts.add(LoadCount.STAGED, range_indexes)
 
     def _export(self, begin: Begin, key_range: KeyRange) -> Sequence[Column] | None:
+        from crescando.engine.storage.export import export_staged
+
         table = self._tables.get(begin.table)
         return None if table is None else export_staged(table.staged[begin.load], key_range)
 

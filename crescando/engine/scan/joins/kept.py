@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import ref
 
 import numpy as np
@@ -26,11 +26,13 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.kernels.program_format import ROW_BITS
-from crescando.engine.scan.joins.entries import DirectEntries, Entries, HashedEntries
 from crescando.engine.scan.joins.translations import Translations
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.joins.entries import Entries
 
 SPAN_PER_ROW, SPAN_MIN = 8, 1 << 17
 """A key addresses its entry directly if its range is at most the first per row, plus the second."""
@@ -246,6 +248,8 @@ class KeptIndexes:
 
 def _empty_index(zone_map: ZoneMap, columns: tuple[int, ...], bytes_max: int) -> KeptIndex | None:
     """Return an index with room for a table and some growth, unless it would be too large."""
+    from crescando.engine.scan.joins.entries import DirectEntries, HashedEntries
+
     n_rows, (lows, highs) = zone_map.table.n_stored, zone_map.bounds(columns[0])
     low = int(lows.min(initial=KEY_MAX))
     span = max(int(highs.max(initial=KEY_MIN)) - low + 1, 0)

@@ -7,6 +7,7 @@ In a larger batch the engine may choose differently.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -19,15 +20,16 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.predicates import is_fused
 from crescando.engine.functions import plugins
 from crescando.engine.plan import ColumnPath, ComputedPath, ShapePlan, n_nodes
-from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.keys import split_key
-from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher, Path
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.shape import Apply, ColumnRef, Operation, Parameter, Shape, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.types import FULL_RING, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.match.matcher import Path
 
 NODE_COST = 5.0
 """The estimated cost per row of one predicate node in an unindexed scan, in index probes."""
@@ -41,6 +43,9 @@ def explain(
     block_rows: int | None,
 ) -> Explained:
     """Return the plan of one operation, following the routing of `BatchMatcher`."""
+    from crescando.engine.scan.match.batch import BatchMatcher
+    from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher
+
     names = {column.id: column.name for column in table.schema.columns}
     head, kernel_set = (plan.shape.kind.value, table.schema.name, table.n_rows), kernels.active()
     if plan.is_insert:

@@ -20,10 +20,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.kernels.zones import exclude_zones
 from crescando.engine.plan import ColumnPath, ShapePlan
-from crescando.engine.scan.match import monotonic
-from crescando.engine.scan.match.comparisons import intervals
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
-from crescando.engine.scan.match.join import bounds_of
 from crescando.engine.scan.match.keys import Located
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.storage import zones
@@ -88,6 +85,8 @@ class ZoneMap:
         selected, implied = None, self._implied(plan, constants)
         for access in plan.comparisons:
             if self.is_selective(access.column):
+                from crescando.engine.scan.match.comparisons import intervals
+
                 low, high = intervals(self.table, [(access, constants)])
                 if access.column in implied:  # A zone with stray rows can overlap each, but not both.
                     starts, stops = implied[access.column]
@@ -104,6 +103,8 @@ class ZoneMap:
         """Return by column the intersection of the intervals that its growing expressions imply."""
         implied: dict[int, tuple[I64, I64]] = {}
         for path in plan.computed:
+            from crescando.engine.scan.match import monotonic
+
             found = monotonic.growing(path.term)
             if found is None or not self.is_selective(column := found.column.column):
                 continue
@@ -113,6 +114,8 @@ class ZoneMap:
         return implied
 
     def _listing(self, access: ColumnPath, constants: Constants) -> Mask | None:
+        from crescando.engine.scan.match.join import bounds_of
+
         kind, dictionary = self.table.types[access.column], self.table.dictionaries.get(access.column)
         low, high, owners = bounds_of(access.comparisons, kind, dictionary, constants)
         if (overlaps := self.overlapping(access.column, low, high)) is None:
@@ -202,6 +205,8 @@ class Extent:
 
     def bounds(self, column: int) -> tuple[int, int]:
         """Return bounds on a column's keys in the matching rows; the first is greater if there are none."""
+        from crescando.engine.scan.match.comparisons import intervals
+
         low, high = self.zone_map.range_in(column, self.selected)
         for access in self._plan.comparisons if self._plan else ():
             if access.column == column:

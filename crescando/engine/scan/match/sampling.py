@@ -21,7 +21,6 @@ from crescando.engine.expressions.frame import RowSource
 from crescando.engine.expressions.values import Value, concatenate, empty
 from crescando.engine.kernels.zones import BlockZones
 from crescando.engine.plan import ColumnPath
-from crescando.engine.scan.match.join import access_keys
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
@@ -150,6 +149,8 @@ class TableSample:
         keys = self.statistics.ordered.get(key)
         if keys is None:
             column = self.column(access.column)
+            from crescando.engine.scan.match.join import access_keys
+
             values = access_keys(access, column)
             keys = self.statistics.ordered[key] = np.sort(values[column.known()]).tolist()
         return keys

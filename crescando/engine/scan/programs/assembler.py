@@ -20,7 +20,6 @@ from crescando.engine import kernels
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
-from crescando.engine.scan.programs.instructions import DEFAULT_IMMEDIATES
 from crescando.engine.scan.programs.scans import Code, Handler, ScanOutput, Subject
 
 TILE_ROWS, CALLING_TILE_ROWS = 1 << 10, 1 << 14
@@ -123,6 +122,8 @@ class Assembler:
 
         `instructions.SIGNATURES` names its immediates. Any other name raises `ValueError`.
         """
+        from crescando.engine.scan.programs.instructions import DEFAULT_IMMEDIATES
+
         x, y, z = {**DEFAULT_IMMEDIATES[operation], **immediates}.values()
         key = operation, inputs, x, y, z
         if operation >= ops.KEEP or key not in self._known:

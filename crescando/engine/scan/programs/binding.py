@@ -13,7 +13,6 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
 from crescando.engine.memory import UNLIMITED, UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.plan import calls_in
@@ -165,6 +164,8 @@ class Binding:
 
     def evaluate(self, term: Term, columns: Mapping[int, Value], n_rows: int) -> Value:
         """Evaluate an expression. If that could take very long, prefer a cycle, which can be cancelled."""
+        from crescando.engine.expressions.string_work import chunks
+
         frame = RowFrame(_Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
         is_costly = not self.is_join and any(each.op in _COSTLY for each in calls_in([term]))
         if is_costly and chunks([term], frame) is not None:

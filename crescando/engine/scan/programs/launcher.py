@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 from crescando.engine.guard import GUARD, call_with
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
-from crescando.engine.scan.programs.description import ProgramDescription, describe
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.prepared import PreparedShape
@@ -17,6 +16,9 @@ from crescando.engine.scan.programs.states import Lease, StateCache, TableState,
 from crescando.engine.statement.shape import FirstGroups, Operation, Shape
 from crescando.engine.storage.table import ScanTable
 from crescando.errors import CrescandoError
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs.description import ProgramDescription
 
 Read = tuple[Shape, tuple[Any, ...], FirstGroups | None]
 
@@ -66,6 +68,8 @@ class Launcher:
 
     def describe(self, prepared: PreparedShape, parameters: tuple[Any, ...]) -> ProgramDescription | str:
         """Describe the program of a read on the current state, or return why it has none."""
+        from crescando.engine.scan.programs.description import describe
+
         if not prepared.is_valid(parameters):
             return "its parameters do not suit a program"
         _lease, states = self._open(prepared, {})

@@ -7,17 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.datatypes.temporal.units import DAY
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.kernels.program_format import ZONE_ROWS
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.compiler import Compiler, Outline
 from crescando.engine.scan.programs.facts import Facts
-from crescando.engine.scan.programs.filters import TableFilter
-from crescando.engine.scan.programs.program import Program
 from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.reuse.refresh import ZONES_MIN
 from crescando.engine.scan.programs.routes import Methods, Route, Router
@@ -27,6 +24,9 @@ from crescando.engine.statement.relations import Relation, Stored
 from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import scalar_checker
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs.program import Program
 
 PROGRAMS_MAX = 8
 """The most programs that are kept for one shape."""
@@ -78,6 +78,9 @@ class PreparedShape:
     def __init__(
         self, plan: ShapePlan | JoinPlan, tables: Mapping[int, ScanTable], kept: KeptResults
     ) -> None:
+        from crescando.engine.scan.programs.compiler import Outline
+        from crescando.engine.scan.programs.filters import TableFilter
+
         shape, self.plan, self.is_join = plan.shape, plan, isinstance(plan, JoinPlan)
         if isinstance(plan, JoinPlan):
             root, output, plans, used = plan.root, plan.output.shape, plan.filters, plan.stored
@@ -129,6 +132,8 @@ class PreparedShape:
                     x for x, value in program.pinned.items() if binding.parameters[x] != value
                 }
         self.facts.differing |= binding.differing
+        from crescando.engine.scan.programs.compiler import Compiler
+
         program = Compiler(outline, binding, route).compile()
         self.programs = [program, *known[: PROGRAMS_MAX - 1]]
         self.n_bytes = sum([each.n_bytes for each in self.programs])

@@ -6,13 +6,15 @@ Benchmarks for the thresholds: ``bench-joins`` and ``bench-refresh``.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.filters import TableFilter
 from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
 from crescando.engine.statement.shape import ColumnRef
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs.filters import TableFilter
 
 RESTRICTED_ROWS_MIN = 1 << 15
 """A scan that keeps fewer rows is not restricted to the keys that will be looked up."""

@@ -22,7 +22,6 @@ from crescando.engine.expressions.patterns import STRING_BYTES_MAX
 from crescando.engine.expressions.values import Value
 from crescando.engine.join_plan import JoinPlan, indexes_in
 from crescando.engine.kernels import program_format as ops
-from crescando.engine.scan.match import pattern_tests
 from crescando.engine.scan.programs.assembler import Assembler, Linear, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.intervals import Strings, interval_of, listed_keys
@@ -211,6 +210,8 @@ def _accepting(binding: Binding, term: Term, columns: dict[int, Value], n_rows: 
 
 def _matching(binding: Binding, term: Term, columns: dict[int, Value]) -> tuple[I64, I64] | None:
     """Like `_accepting`, if one pass of automata can match a column with the patterns of all members."""
+    from crescando.engine.scan.match import pattern_tests
+
     if not (
         isinstance(term, Apply) and term.op in pattern_tests.OPERATORS and type(term.args[0]) is ColumnRef
     ):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, key_floats
@@ -11,11 +13,13 @@ from crescando.engine.kernels.program_columns import Layout
 from crescando.engine.kernels.program_format import ROW_BITS
 from crescando.engine.scan.programs.assembler import FALSE, TRUE
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.scan.programs.pages import Page, group_pages
 from crescando.engine.scan.programs.parts import plain_operand
 from crescando.engine.scan.programs.states import TableState
 from crescando.engine.statement.shape import Aggregate, ColumnRef, Shape
 from crescando.engine.storage import zones
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs.pages import Page
 
 
 def needs_only_zones(shape: Shape) -> bool:
@@ -34,6 +38,8 @@ def _follows_from_zones(aggregate: Aggregate) -> bool:
 
 def zone_totals(shape: Shape, binding: Binding) -> list[Page]:
     """Return the result of a read of all key ranges."""
+    from crescando.engine.scan.programs.pages import group_pages
+
     state = binding.states[shape.table]
     return group_pages(binding.request, 1, [], [_total(each, state, binding) for each in shape.aggregates])
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import numpy as np
 
 from crescando.engine.changes import CAPTURED_MAX, HAS_AFTER, HAS_BEFORE, Captured, Events
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value, both_valid, concatenate, to_column
-from crescando.engine.scan.write.write_set import RowImages
 from crescando.engine.storage.table import ScanTable
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.write.write_set import RowImages
 
 
 class ChangeRecorder:

@@ -4,9 +4,3 @@ Start with `query`. `compiler`, `scalars` and `terms` turn a logical plan into D
 `tables` selects the columns and rows for it. `extracts` reads those and `database` runs the
 query, in `threads`. The generated SQL contains none of the user's names or strings.
 """
-
-from crescando.query.execute.analytic.cancellation import Cancellation
-from crescando.query.execute.analytic.query import AnalyticQuery
-from crescando.query.execute.analytic.scalars import FUNCTIONS
-
-__all__ = ["FUNCTIONS", "AnalyticQuery", "Cancellation"]

@@ -3,8 +3,3 @@
 DuckDB plans every execution anew, which costs more than the usual remainder itself. The interpreter reports
 no errors: at a failing row, a large result or an operator outside its subset, DuckDB runs the program.
 """
-
-from crescando.query.execute.interpreter.operators import Interpreter, Steps
-from crescando.query.execute.interpreter.vectors import DeclinedError, UnimplementedError
-
-__all__ = ["DeclinedError", "Interpreter", "Steps", "UnimplementedError"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.waiting import wait
@@ -18,12 +19,10 @@ from crescando.errors import (
 from crescando.expressions.display import as_sql
 from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
 from crescando.protocol.requests import Request, SchemaChanged
-from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.columns import JoinColumn
 from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import JoinStatistics
-from crescando.query.execute.joins.tree import Branch
 from crescando.query.execute.plans import (
     EXPLAINING,
     ParamValues,
@@ -32,6 +31,10 @@ from crescando.query.execute.plans import (
 )
 from crescando.query.execute.running import StatementRun
 from crescando.types import FULL_RING
+
+if TYPE_CHECKING:
+    from crescando.query.execute.joins.binding import JoinTemplate
+    from crescando.query.execute.joins.tree import Branch
 
 FALLBACK_ERRORS = (
     UnshareableError,

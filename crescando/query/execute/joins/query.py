@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
 from crescando.expressions.binder.template import AggregateCall
@@ -28,11 +29,13 @@ from crescando.query.execute.merging import Select, aggregate, has_aggregate, is
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import NESTING_MAX
 from crescando.query.logical.regularity import has_outer_aggregate
-from crescando.query.rewrite.first_rows import RowsWanted
 from crescando.query.rewrite.flattening import self_typed
 from crescando.query.typer import Typing
 from crescando.query.typer.operators import GenericTyping
 from crescando.schema import TableSchema
+
+if TYPE_CHECKING:
+    from crescando.query.rewrite.first_rows import RowsWanted
 
 
 class UnshareableError(Exception):  # A signal, not an error.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -27,13 +27,15 @@ from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, 
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import Request
-from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
 from crescando.query.execute.joins.copies import LARGE_BYTES, Copies
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.plans import ParamValues
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
+
+if TYPE_CHECKING:
+    from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
 
 CHOICE_S = 5.0
 """How long a session relies on the sizes of tables, and on a refusal that showed that rows are elsewhere."""

@@ -23,7 +23,6 @@ from typing import Any
 from crescando._clock import time
 from crescando._signals import ends_work, refuse_reentry
 from crescando._threads import Future
-from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import _Handle
@@ -39,9 +38,7 @@ from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import JoinRound, JoinStatement, JoinStatistics
-from crescando.query.execute.joins.transactions import run_in_transaction
 from crescando.query.execute.running import StatementHandle, StatementRun
-from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.types import FULL_RING
 
 ROUND_MAX = 256
@@ -175,6 +172,10 @@ class JoinScheduler:
 
     def answer(self, dispatcher: Dispatcher, run: StatementRun, statement: JoinStatement) -> Answer | None:
         """Execute a join in storage. If that fails, return None or raise one of `FALLBACK_ERRORS`."""
+        from crescando.client.bulk.queries import PinnedDispatcher
+        from crescando.query.execute.joins.transactions import run_in_transaction
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         run.check(is_change=False)
         if dispatcher.home is dispatcher:
             if OBSERVED_READS.get() is not None:  # A shared round has the reads of other statements too.

@@ -14,7 +14,8 @@ from tests.scale import quick_cases
 PROGRAM = """
 from contextlib import suppress
 from unittest.mock import patch
-from crescando.query.execute.analytic import Cancellation, query
+from crescando.query.execute.analytic.cancellation import Cancellation
+from crescando.query.execute.analytic import query
 with patch.object(query.WorkerPool, "submit", side_effect=KeyboardInterrupt), suppress(KeyboardInterrupt):
     query.run_interruptibly(print, 60, Cancellation())
 """

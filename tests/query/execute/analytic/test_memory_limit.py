@@ -7,8 +7,9 @@ import pytest
 
 from crescando.errors import ConfigError, ReadCancelledError, ReadFailedError
 from crescando.memory.pool import POOL
-from crescando.query.execute.analytic import Cancellation, database, memory_limit
+from crescando.query.execute.analytic import database, memory_limit
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, RunningQueries
+from crescando.query.execute.analytic.cancellation import Cancellation
 from tests.scale import quick_cases
 from tests.sql.paths import in_duckdb, with_cut
 

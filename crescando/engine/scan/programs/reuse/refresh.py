@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import attrgetter
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -19,10 +20,7 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.programs import remaining
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.division import merged
-from crescando.engine.scan.programs.reuse.awaiting import Computation, ResultWait
-from crescando.engine.scan.programs.reuse.changes import Basis, Bounds, ZoneChanges
 from crescando.engine.scan.programs.reuse.kept import Coverage, KeptResults, KeptRun, KeptTotal
-from crescando.engine.scan.programs.reuse.questions import UNBOUNDED, ReusableScan
 from crescando.engine.scan.programs.reuse.saved import SavedGroups
 from crescando.engine.scan.programs.reuse.zone_sets import (
     ALL_ZONES,
@@ -34,6 +32,10 @@ from crescando.engine.scan.programs.reuse.zone_sets import (
 )
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.storage import zones as stored_zones
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs.reuse.changes import Basis, Bounds, ZoneChanges
+    from crescando.engine.scan.programs.reuse.questions import ReusableScan
 
 WORK_MIN, ZONES_MIN = 300_000, 16
 """A shorter scan keeps nothing. A run has at least so many zones, unless they are the last."""
@@ -102,6 +104,8 @@ class Refresh:
             return None
         found, computation = self._exact_total(), question.computation
         if found is None and computation and computation.period == self._rounded and binding.may_wait:
+            from crescando.engine.scan.programs.reuse.awaiting import ResultWait
+
             binding.is_wait_over = ResultWait(computation).is_over
             while not binding.is_wait_over():
                 yield None
@@ -137,6 +141,8 @@ class Refresh:
         return computation is not None and computation.progress() is not None
 
     def _changes_since(self, basis: Basis) -> ZoneChanges:
+        from crescando.engine.scan.programs.reuse.changes import ZoneChanges
+
         if basis not in self._changes:
             self._changes[basis] = ZoneChanges(self._reusable.sources, basis, self._basis, self._binding)
         return self._changes[basis]
@@ -198,6 +204,8 @@ class Refresh:
 
     def _computed(self, *, keeps: bool, known: ZoneSet) -> Steps[tuple[KeptTotal, Coverage] | None]:
         """Merge a total with more than the `known` zones. If it `keeps` that, it adds runs as well."""
+        from crescando.engine.scan.programs.reuse.awaiting import Computation
+
         question, binding, n_bytes = self._question, self._binding, self._binding.n_bytes
         computation = Computation(self._rounded, self._progress)
         if keeps:
@@ -264,6 +272,8 @@ class Refresh:
 
     def _new_runs(self, wanted: ZoneSet, n_selected: int) -> Steps[list[KeptRun]]:
         """Scan some zones into runs, each of which has far fewer groups than rows."""
+        from crescando.engine.scan.programs.reuse.questions import UNBOUNDED
+
         found, numbers, n_bytes = list[KeptRun](), zone_numbers(wanted), self._binding.n_bytes
         while len(numbers):
             scan, n_zones, work_before = self._original.twin(), 0, self._work
@@ -289,6 +299,8 @@ class Refresh:
 
     def _merged(self, runs: list[KeptRun]) -> Steps[KeptTotal]:
         """Return the total of some disjoint runs of the present basis."""
+        from crescando.engine.scan.programs.reuse.questions import UNBOUNDED
+
         first, *others = sorted(runs, key=attrgetter("zones"))
         groups, zones, edges = first.groups, _union(runs), 0
         if others:
