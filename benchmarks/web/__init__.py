@@ -1,0 +1,1 @@
+"""A web application with four workers on one shared directory, against SQLite."""
