@@ -9,21 +9,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable
+from functools import partial
 from math import inf
-from threading import Event
-from typing import Any
+from threading import Event, get_ident
+from typing import Any, TypeVar
 
 from crescando._threads import Future
 from crescando.backend.reconnecting import ReconnectingBackend
-from crescando.client.futures.promise import Promise, then
-from crescando.errors import DeadlineError, OperationError
+from crescando.client.futures.promise import Promise, fail, resolve, then
+from crescando.errors import ClosedError, DeadlineError, OperationError
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
+from crescando.protocol.requests import LoadBegin
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.transport.base import Transport
-from crescando.types import ProcessId
+from crescando.types import LoadId, ProcessId
+
+T = TypeVar("T")
 
 IDLE_S = 3.0
 """A snapshot that has not been read for this long belongs to an idle transaction, which delays nothing."""
@@ -47,7 +51,12 @@ class PausingBackend(ReconnectingBackend):
         self._earlier_changes: set[Hashable] | None = None
         """The unfinished changes, of any session, that began before the pause."""
         self._snapshots: list[PinReplicas] = []
-        self._pins: set[PinId] = set()  # Those that are read in parts, as by an export.
+        self._pins: dict[PinId, int] = {}
+        """Those that are read in parts, as by an export, with the threads that took them."""
+        self._last_loads: dict[int, LoadId] = {}
+        """By thread."""
+        self._deferred: dict[Callable[[], None], int] = {}
+        """The starts of pins and loads that the pause holds back, with their threads."""
         self._snapshot_read_s = -inf
         self._held_lease_s = 0.0  # That of the snapshot that the pause holds back.
         super().__init__(make_core, discover, loop, transport, ended)
@@ -69,6 +78,7 @@ class PausingBackend(ReconnectingBackend):
             super()._begin(self._held_lease_s)
         elif not self._is_reading_snapshot():
             return True
+        self._start_deferred(partial(self._is_midway, self._config))
         self._config = None
         for work in self._take_held():
             self._send(work)
@@ -78,7 +88,7 @@ class PausingBackend(ReconnectingBackend):
     def disconnect(self) -> None:
         """End the client process, whose store has stopped or is about to. A successor repeats its reads."""
         self._config = self._earlier_changes = None
-        self._snapshots, self._pins = [], set()
+        self._snapshots, self._pins = [], {}
         for core in (self.core, *self._draining) if self._pump.is_running else ():
             core.withdraw_reads()
             core.close("the process that held the shared directory has ended")
@@ -87,14 +97,14 @@ class PausingBackend(ReconnectingBackend):
     def wake(self) -> None:
         """Continue after the pause."""
         self._begin(self._held_lease_s)
+        self._start_deferred(lambda _: True)
 
     def _on_config(self, _position: int, config: StoreConfig) -> None:
         self._config = config
 
     def _awaits_changes(self, config: StoreConfig) -> bool:
         """Return whether it has an unfinished change, or would only stand still during another's."""
-        owners = {each.locked_by for each in config.tables if each.locked_by}
-        owners.update(each.process for each in config.catalog.drafts)
+        owners = _lock_owners(config)
         changes: set[Hashable] = {*owners, *(each.id for each in config.loads.open)}
         self._earlier_changes = changes if self._earlier_changes is None else self._earlier_changes & changes
         has_own = self.core.me in owners or any(each.id in self._loads for each in config.loads.open)
@@ -102,8 +112,8 @@ class PausingBackend(ReconnectingBackend):
 
     def _is_reading_snapshot(self) -> bool:
         since_s = self._loop.scheduler.now_s() - IDLE_S
-        is_in_use = bool(self._snapshots or self._pins) and self._snapshot_read_s > since_s
-        return is_in_use or self._is_pinning
+        is_in_use = bool(self._snapshots) and self._snapshot_read_s > since_s
+        return is_in_use or self._is_pinning or bool(self._pins)
 
     # Holding work.
 
@@ -129,27 +139,78 @@ class PausingBackend(ReconnectingBackend):
     def _schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
         super()._schedule(start, done)  # The replicas come and go with the leader.
 
-    # Tracking snapshots.
+    # Tracking loads and snapshots.
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
         """See `Backend.pin`."""
+        thread = get_ident()
 
         def record(pin: PinId) -> PinId:
-            self._pins.add(pin)
-            self._snapshot_read_s = self._loop.scheduler.now_s()
+            self._pins[pin] = thread
             return pin
 
-        return then(super().pin(tables, lease_s), record)
+        return then(self._unless_paused(partial(super().pin, tables, lease_s)), record)
+
+    def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
+        """See `Backend.begin_load`."""
+        thread = get_ident()
+
+        def record(begun: tuple[LoadId, bool]) -> tuple[LoadId, bool]:
+            self._last_loads[thread] = begun[0]
+            return begun
+
+        return then(self._unless_paused(partial(super().begin_load, begin)), record)
+
+    def abandon(self, reason: str) -> None:
+        """See `ClientDriver.abandon`."""
+        super().abandon(reason)
+        self._start_deferred(lambda _: True)  # They fail, since the session is closed.
+
+    def _unless_paused(self, start: Callable[[], Future[T]]) -> Future[T]:
+        """Begin a pin or a load. During a pause it is deferred, or overlapping ones would never all end."""
+        done: Future[T] = Future()
+
+        def forward(started: Future[T]) -> None:
+            if isinstance(error := started.exception(), Exception):
+                fail(done, error)
+            else:
+                resolve(done, started.result())
+
+        def start_later() -> None:
+            try:
+                start().add_done_callback(forward)
+            except ClosedError as error:
+                fail(done, error)
+
+        with self._loop.lock:
+            if self._paused.is_set() and not self._closed:
+                self._deferred[start_later] = get_ident()
+                return done
+        return start()
+
+    def _start_deferred(self, is_due: Callable[[int], bool]) -> None:
+        with self._loop.lock:
+            due = [start for start, thread in self._deferred.items() if is_due(thread)]
+            for start in due:
+                del self._deferred[start]
+        for start in due:
+            start()
+
+    def _is_midway(self, config: StoreConfig, thread: int) -> bool:
+        """Return whether a thread may be in a statement that already has a lock, a load or a snapshot."""
+        has_load = any(each.id == self._last_loads.get(thread) for each in config.loads.open)
+        has_locks = self.core.me in _lock_owners(config) or bool(self._named_locks)
+        return has_load or has_locks or bool(self._snapshots) or thread in self._pins.copy().values()
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """See `Backend.ask_pinned`."""
         self._snapshot_read_s = self._loop.scheduler.now_s()
         if isinstance(request, ReleasePin):
-            self._pins.discard(request.pin)
+            self._pins.pop(request.pin, None)
         return super().ask_pinned(process, request)
 
     def _request(self, batch: TokenBatch) -> None:
-        if (self._snapshots or self._pins) and any(each.pin for each in batch.requests):
+        if self._snapshots and any(each.pin for each in batch.requests):
             self._snapshot_read_s = self._loop.scheduler.now_s()
         super()._request(batch)
 
@@ -169,3 +230,8 @@ class PausingBackend(ReconnectingBackend):
     def _dereference(self, pin: PinReplicas) -> None:
         super()._dereference(pin)
         self._snapshots = [each for each in self._snapshots if each.n_references > 0]
+
+
+def _lock_owners(config: StoreConfig) -> set[ProcessId]:
+    owners = {each.locked_by for each in config.tables if each.locked_by}
+    return owners | {each.process for each in config.catalog.drafts}

@@ -208,7 +208,13 @@ class SocketTransport(NetworkTransport):
         self, protocol: Callable[[], asyncio.Protocol], address: tuple[str, int]
     ) -> tuple[asyncio.Server, tuple[str, int]]:
         """Return a listening server and its actual address, or raise `OSError`."""
-        server = await self._loop.create_server(protocol, *address, backlog=2048)
+        if address[0] == "127.0.0.1":
+            # uvloop would look it up in libuv's threads, which crash a forked child at its exit.
+            server = await self._loop.create_server(
+                protocol, sock=socket.create_server(address), backlog=2048
+            )
+        else:
+            server = await self._loop.create_server(protocol, *address, backlog=2048)
         name = server.sockets[0].getsockname()
         return server, (str(name[0]), int(name[1]))
 

@@ -30,7 +30,7 @@ def test_replicas_are_equal_beside_writes_and_ddl(engine):
 
         def work():
             for i in range(8):
-                with store.transaction() as transaction:
+                with store.begin() as transaction:
                     transaction.sql("UPDATE t SET x = x + 0.1, s = s || 'a' WHERE id % 8 = ?", (i,))
                 store.sql(f"ALTER TABLE t ADD COLUMN c{i} TEXT")
 
@@ -38,6 +38,7 @@ def test_replicas_are_equal_beside_writes_and_ddl(engine):
         results = [store.cluster.verify()]
         while writer.is_alive():
             results.append(store.cluster.verify())
+        assert store.table("t").schema.columns[-1].name == "c7"
         assert set(results) == {Verification(300, 0, ())}
 
 

@@ -316,3 +316,31 @@ def test_the_database_interfaces_can_share(path):
         with engine.connect() as connection:
             assert connection.scalar(sqlalchemy.text("SELECT sum(n) FROM counters")) == 6
         engine.dispose()
+
+
+def test_overlapping_exports_and_loads_end_before_the_holder(path):
+    def read_slowly(_):
+        with store.pin("counters") as pinned:
+            time.sleep(0.3)
+            assert pinned.table("counters").count() >= 3
+
+    def load_slowly(n):
+        load = store.begin_load("counters", job=f"{threading.get_ident()} {n}")
+        read_slowly(n)
+        load.renew()
+        load.abort()
+
+    with (
+        crescando.open(path, shared=True) as holder,
+        crescando.open(path, shared=True) as store,
+        repeating(read_slowly, read_slowly, load_slowly, load_slowly) as (_, await_progress),
+    ):
+        await_progress()
+        holder.close()
+        await_progress()
+
+
+def test_a_forked_child_of_the_holder_exits_cleanly(path):
+    with holder_process(path) as holder:
+        command = "print(os.wait()[1], store.tables()) if os.fork() else sys.exit()\n"
+        assert holder.communicate(command, timeout=60)[0] == "0 ('counters', 'notes')\n"

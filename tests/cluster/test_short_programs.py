@@ -21,6 +21,7 @@ print(*sys.modules)
 FIRST_USES = """
 import sys, threading, crescando
 store = crescando.open(sys.argv[1])
+store.tables()  # `describe` uses the cached catalog.
 uses = [
     lambda x: x.sql("INSERT INTO t VALUES (1, 'a')"),
     lambda x: x.sql("UPDATE t SET s = (SELECT max(s) FROM t)"),

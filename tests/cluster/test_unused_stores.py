@@ -157,3 +157,13 @@ def test_a_fork_without_hooks_is_reported(tmp_path):
         os._exit(0)
     """
     assert run(tmp_path, program).count("in a forked process") == 3
+
+
+def test_an_exit_handler_can_open_the_first_store(tmp_path):
+    new_store(tmp_path / "data").close()
+    program = """
+        import atexit, threading, crescando
+        atexit.register(lambda: crescando.open("data").table("t").insert(dict(n=2)))
+    """
+    run(tmp_path, program)
+    assert count_rows(tmp_path / "data") == 2

@@ -5,6 +5,7 @@ from collections import Counter
 from contextlib import nullcontext
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -25,7 +26,7 @@ from tests.scale import quick_cases, scaled
 class FailingDisk(SimulatedDisk):
     """Records what a power failure would leave, at some share of the possible points."""
 
-    root, lock = Path("simulated"), None
+    root, lock = Path("simulated"), SimpleNamespace(check=lambda: None)
 
     def __init__(self, files=(), share=0.0, seed=0):
         super().__init__(self._record)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from decimal import Decimal
 from typing import get_args, get_origin
 
 import numpy as np
@@ -11,6 +12,7 @@ from crescando._dates import dt
 from crescando.client.data.inference import infer_type
 from crescando.datatypes.arrays import array_type
 from crescando.datatypes.registry import BY_CLASS
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.expressions.expression import data_type
 from crescando.schema import DataType
@@ -24,6 +26,7 @@ _CLASSES = {
     float: DataType.FLOAT64,
     str: DataType.STRING,
     bytes: DataType.BYTES,
+    Decimal: VARDECIMAL,
     dt.date: DataType.DATE,
     dt.datetime: DataType.TIMESTAMP,
 }
@@ -51,6 +54,8 @@ def _sql(given: object) -> DataType | None:
         return None
     cursor = Parser.of(given, CRESCANDO)
     found = read_type(cursor)
+    if found.precision and "(" not in given:  # A default scale would round the arguments.
+        found = VARDECIMAL
     return found if cursor.peek().kind == "end" else None
 
 

@@ -11,15 +11,16 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-
-# Libraries that SQL loads on first use import this module, which fails after the main thread has returned.
-from concurrent.futures import thread as _thread  # noqa: F401
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from crescando._clock import time
 from crescando._threads import Future, in_one_step, new_mutex
+
+# Libraries that SQL loads on first use import this module, which fails after the main thread has returned.
+with suppress(RuntimeError):
+    from concurrent.futures import thread as _thread  # noqa: F401
 
 T = TypeVar("T")
 

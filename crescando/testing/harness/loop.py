@@ -8,11 +8,14 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
+from functools import cache, partial
+from importlib import import_module
+from pkgutil import walk_packages
 from types import SimpleNamespace
 from typing import Any, TypeVar
 from unittest.mock import patch
 
+from crescando import _clock
 from crescando.client.futures import waiting
 from crescando.testing.harness import blocking
 from crescando.transport.simulated import VirtualTime
@@ -90,9 +93,19 @@ class VirtualLoop(asyncio.BaseEventLoop):
 _CLIENT_PACKAGES = ("crescando.client.", "crescando.query.", "crescando.session.", "crescando.transactions.")
 
 
+@cache
+def _import_client() -> None:
+    """Import the modules that would otherwise load during a simulation, with the wrong clock."""
+    for prefix in _CLIENT_PACKAGES:
+        for each in walk_packages(import_module(prefix.rstrip(".")).__path__, prefix):
+            with suppress(ImportError):  # It needs an optional library.
+                import_module(each.name)
+
+
 @contextmanager
 def client_clock(clock: VirtualTime) -> Iterator[None]:
-    """Make the imported client modules use virtual time, in this thread and in its blocking calls only."""
+    """Make the client modules use virtual time, in this thread and in its blocking calls only."""
+    _import_client()
     thread = threading.get_ident()
 
     def monotonic() -> float:
@@ -105,6 +118,7 @@ def client_clock(clock: VirtualTime) -> Iterator[None]:
     )
     replaced = (
         ("time", time, virtual),
+        ("time", _clock.time, virtual),
         ("block", waiting.block, blocking.block),
     )
     with ExitStack() as patches:

@@ -23,6 +23,7 @@ NAMES = {
     "timestamp_ntz": ["timestamp without time zone", pa.timestamp("us")],
     "interval": [datetime.timedelta, pa.duration("us")],
     "decimal(12,2)": ["NUMERIC(12, 2)", pa.decimal128(12, 2)],
+    "vardecimal": ["NUMERIC", Decimal],
     "int64[]": ["BIGINT[]", list[int], pa.list_(pa.int64())],
 }
 
@@ -32,9 +33,7 @@ def test_all_names_of_a_type(name):
     assert {declared_type(each).value for each in NAMES[name]} == {name}
 
 
-@pytest.mark.parametrize(
-    "given", ["", "bigint x", "'", None, 7, list, list[list[int]], Decimal, pa.null(), complex]
-)
+@pytest.mark.parametrize("given", ["", "bigint x", "'", None, 7, list, list[list[int]], pa.null(), complex])
 def test_anything_else_is_refused(given):
     with pytest.raises(PluginError, match="is not a type"):
         crescando.ScalarFunction("doubled", abs, [given], int)

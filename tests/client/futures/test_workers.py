@@ -15,6 +15,8 @@ import time
 from concurrent.futures import Future
 import numpy as np
 from crescando.client.futures.workers import WorkerPool
+import crescando
+crescando.open().close()
 def work():
     values, end = np.arange(20000), time.monotonic() + 0.3
     while time.monotonic() < end:
