@@ -19,6 +19,7 @@ from crescando import warming
 from crescando.engine.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
 from crescando.engine.scan.programs.reuse.changes import ZoneChanges
 from crescando.engine.scan.programs.states import StateVersion
+from crescando.testing.harness.imports import import_all
 from tests.query.rules import counting_rules
 
 LOWERED = {
@@ -72,7 +73,12 @@ LOWERED = {
 @cache
 def _assignments():
     """Return each module that defines or imports a threshold, with its name and its low value."""
-    pkgutil.resolve_name("crescando.query.executor")
+    import_all(
+        *(
+            f"crescando.{each}."
+            for each in ("query", "client", "transactions", "engine.scan", "engine.storage")
+        )
+    )
     found = []
     for path, values in LOWERED.items():
         owner = pkgutil.resolve_name(f"crescando.{path}")

@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 from crescando.query.logical import plan, walk
 from crescando.query.rewrite import rules, splits
+from crescando.testing.harness.imports import import_all
 
 
 # Each of these returns a function that calls a rule, and returns its result and whether it has fired.
@@ -128,7 +129,7 @@ def counting_rules(counts):
 
         return counted
 
-    pkgutil.resolve_name("crescando.query.executor")
+    import_all("crescando.query.")
     modules = [each for name, each in sys.modules.items() if name.startswith("crescando.query.")]
     with ExitStack() as stack:
         for name, (path, observed) in sorted(RULES.items()):

@@ -8,9 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import cache, partial
-from importlib import import_module
-from pkgutil import walk_packages
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, TypeVar
 from unittest.mock import patch
@@ -18,6 +16,7 @@ from unittest.mock import patch
 from crescando import _clock
 from crescando.client.futures import waiting
 from crescando.testing.harness import blocking
+from crescando.testing.harness.imports import import_all
 from crescando.transport.simulated import VirtualTime
 
 T = TypeVar("T")
@@ -93,19 +92,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
 _CLIENT_PACKAGES = ("crescando.client.", "crescando.query.", "crescando.session.", "crescando.transactions.")
 
 
-@cache
-def _import_client() -> None:
-    """Import the modules that would otherwise load during a simulation, with the wrong clock."""
-    for prefix in _CLIENT_PACKAGES:
-        for each in walk_packages(import_module(prefix.rstrip(".")).__path__, prefix):
-            with suppress(ImportError):  # It needs an optional library.
-                import_module(each.name)
-
-
 @contextmanager
 def client_clock(clock: VirtualTime) -> Iterator[None]:
     """Make the client modules use virtual time, in this thread and in its blocking calls only."""
-    _import_client()
+    import_all(*_CLIENT_PACKAGES)
     thread = threading.get_ident()
 
     def monotonic() -> float:

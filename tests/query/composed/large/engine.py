@@ -12,6 +12,7 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.program_format import ZONE_ROWS
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.executors import LONG_ROWS
+from crescando.testing.harness.imports import import_all
 
 REAL_ROWS = 1 << 20
 """Tables of more than half this size run with the engine's own thresholds."""
@@ -89,6 +90,7 @@ PATHS = {
 @contextmanager
 def scaled_thresholds(n_rows, *, favors_kept):
     """If it `favors_kept`, joins of small tables use kept lookups wherever they can."""
+    import_all("crescando.engine.scan.", "crescando.engine.storage.")
     shift = max((REAL_ROWS // n_rows).bit_length() - 1, 0)
     least = {_THRESHOLD: _WORD_ROWS, _OF_WHOLE_ZONES: ZONE_ROWS if n_rows >= ZONED_ROWS else _WORD_ROWS}
     initialize = ScanEngine.__init__
