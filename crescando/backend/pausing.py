@@ -55,7 +55,7 @@ class PausingBackend(ReconnectingBackend):
         """Those that are read in parts, as by an export, with the threads that took them."""
         self._last_loads: dict[int, LoadId] = {}
         """By thread."""
-        self._deferred: dict[Callable[[], None], int] = {}
+        self._deferred_starts: dict[Callable[[], None], int] = {}
         """The starts of pins and loads that the pause holds back, with their threads."""
         self._snapshot_read_s = -inf
         self._held_lease_s = 0.0  # That of the snapshot that the pause holds back.
@@ -184,15 +184,15 @@ class PausingBackend(ReconnectingBackend):
 
         with self._loop.lock:
             if self._paused.is_set() and not self._closed:
-                self._deferred[start_later] = get_ident()
+                self._deferred_starts[start_later] = get_ident()
                 return done
         return start()
 
     def _start_deferred(self, is_due: Callable[[int], bool]) -> None:
         with self._loop.lock:
-            due = [start for start, thread in self._deferred.items() if is_due(thread)]
+            due = [start for start, thread in self._deferred_starts.items() if is_due(thread)]
             for start in due:
-                del self._deferred[start]
+                del self._deferred_starts[start]
         for start in due:
             start()
 
