@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from crescando._moved import old_names
-from crescando.engine import functions as functions  # Completes the allow-list of operators.
+from crescando.engine import functions as functions
 from crescando.engine.base import (
     AccessPath,
     BasicEngine,

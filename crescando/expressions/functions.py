@@ -16,7 +16,7 @@ from crescando.expressions.expression import Call, Expr, Operand, call, connect,
 
 
 def __getattr__(name: str) -> Callable[..., Expr]:
-    if name in NAMES:
+    if not name.startswith("__") and name in NAMES:
         return partial(call, NAMES[name].operator)
     if name.startswith("_") or not plugins.named(name):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

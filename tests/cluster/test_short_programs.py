@@ -31,11 +31,25 @@ uses = [
     lambda x: x.describe("DELETE FROM t WHERE id = ?"),
     lambda x: x.run_transaction(lambda tx: tx.table("t").insert({"id": 2, "s": "b"})),
     lambda x: x.create_table("u", like={"id": [1]}, primary_key="id"),
+    lambda x: x.sql("SELECT upper(s), abs(id) FROM t"),
     lambda x: store.cluster.status(),
 ]
 sys.setswitchinterval(1e-5)
 for use in uses:
     threading.Thread(target=use, args=(store.subsession(),)).start()
+"""
+
+FIRST_FAMILY = """
+import importlib, os, pkgutil, sys
+from crescando.engine import functions
+for name in {each.name for each in pkgutil.iter_modules(functions.__path__)} - {"built_in"}:
+    if os.fork() == 0:
+        importlib.import_module(f"{functions.__name__}.{name}")
+        assert "built_in" not in vars(functions), name
+        calls = sorted((key, *(x for x, _ in listed)) for key, listed in functions.OVERLOADS.items())
+        print(hash((frozenset(functions.FUNCTIONS), *calls)), flush=True)
+        os._exit(0)
+    os.wait()
 """
 
 
@@ -51,6 +65,7 @@ def test_one_query_imports_no_other_feature(tmp_path):
     modules = set(run(QUERY, tmp_path).split())
     libraries = {"numba", "numexpr", "pyarrow", "duckdb", "cryptography", "filelock"}
     features = ("query.ddl", "query.writes", "query.cut.plan", "transactions.dispatcher", "warming", "nodes")
+    features += ("engine.functions.built_in", "engine.functions.strings")
     assert "crescando.query.executor" in modules
     assert not modules & {*libraries, *(f"crescando.{each}" for each in features)}
 
@@ -59,6 +74,12 @@ def test_threads_can_be_the_first_to_use_features_at_once(tmp_path):
     run(FIRST_USES, tmp_path)
     with crescando.open(tmp_path) as store:
         assert (store.table("t").count(), store.tables(), store.views()) == (2, ("t", "u"), ("v",))
+
+
+def test_the_functions_do_not_depend_on_which_module_is_imported_first(tmp_path):
+    digests = run(FIRST_FAMILY, tmp_path).split()
+    assert len(digests) > 50
+    assert len(set(digests)) == 1
 
 
 @pytest.mark.parametrize("is_busy", [False, True])

@@ -111,7 +111,7 @@ def test_reference_table():
 def test_dialects():
     assert not {"rotate", "len"} & set(OVERLOADS)
     assert all(each in NAMES.values() for x, listed in OVERLOADS.items() if x != "_" for _, each in listed)
-    assert [each[1:] for each, _ in OVERLOADS["char_length"]] == [(("text",), "int4"), (("bytea",), "int4")]
+    assert [each[1:] for each, _ in OVERLOADS["char_length"]] == [(("bytea",), "int4"), (("text",), "int4")]
 
 
 @pytest.mark.parametrize(("op", "names"), [("coalesce", ()), ("lower", ()), ("new", ("len",))])

@@ -6,17 +6,11 @@ Entry point: `FUNCTIONS`.
 Reading order: registry, strings, numbers, datetimes, vectors, stored.
 """
 
-from importlib import import_module
-from pkgutil import iter_modules
-
 from crescando._moved import old_names
 from crescando.engine.functions.registry import FUNCTIONS, GROWING, NAMES, OVERLOADS, Function, Signature
-from crescando.engine.functions.series import SeriesSize as SeriesSize
+from crescando.engine.functions.registry import SeriesSize as SeriesSize
 from crescando.engine.statement.functions import Cause
 
 __all__ = ["FUNCTIONS", "GROWING", "NAMES", "OVERLOADS", "Cause", "Function", "Signature"]
 
 __getattr__ = old_names(__name__)
-
-for _module in iter_modules(__path__):
-    import_module(f"{__name__}.{_module.name}")

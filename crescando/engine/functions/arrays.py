@@ -18,8 +18,8 @@ from crescando.datatypes.vardecimal import UNROUNDED
 from crescando.engine.expressions.values import Value
 from crescando.engine.functions import array_vectors as vectors
 from crescando.engine.functions.array_packing import element_type
-from crescando.engine.functions.registry import FUNCTIONS, Function, Signature, define, register
-from crescando.engine.functions.series import SeriesSize, number_lengths
+from crescando.engine.functions.registry import FUNCTIONS, Function, SeriesSize, Signature, define, register
+from crescando.engine.functions.series import number_lengths
 from crescando.engine.functions.signatures import constant_of, screened_arrays
 from crescando.engine.functions.vectors import map_distinct
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause, Types, type_error

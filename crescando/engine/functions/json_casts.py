@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from crescando.engine.expressions.slices import is_readable
 from crescando.engine.expressions.values import Value
-from crescando.engine.functions.json_vectors import extracted_numbers
 from crescando.engine.functions.vectors import cached, completed_by, constant_of
 from crescando.engine.statement.shape import Apply, Term
 
@@ -41,6 +40,8 @@ class MemberCast(NamedTuple):
         return cached(operators, partial(self._numbers, apply), values, self.cast.type)
 
     def _numbers(self, apply: Operator, values: Sequence[Value]) -> Value:
+        from crescando.engine.functions.json_vectors import extracted_numbers
+
         documents, selector, *json_types = values
         if all(constant_of(each) == "number" for each in json_types):
             found = extracted_numbers(self.cast.type, documents, selector, as_text=self.member.op in _AS_TEXT)

@@ -2,17 +2,34 @@
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
 from inspect import isfunction
-from typing import Any, NamedTuple, TypeVar
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from crescando.datatypes import STORED_AS
+from crescando.datatypes.array_literals import ELEMENTS_MAX
 from crescando.engine.functions.stored import exact_number
-from crescando.engine.statement.functions import OPERATORS, AllowedOperator, Cause, Types, type_error
+from crescando.engine.statement.function_tables import FunctionTable, is_registered
+from crescando.engine.statement.functions import (
+    NOT_FUNCTIONS,
+    OPERATORS,
+    AllowedOperator,
+    Cause,
+    Types,
+    type_error,
+)
 from crescando.errors import PostgresError
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    import numpy as np
+    from numpy.typing import NDArray
+
+    from crescando.engine.expressions.values import Value
 
 VARIADIC_MAX = 101
 
@@ -49,6 +66,20 @@ class Overload(NamedTuple):
         kinds = tuple(each.rstrip("?") for each in written)
         counts = range(sum(not each.endswith("?") for each in written), len(kinds) + 1)
         return [cls(name, kinds[:n], result) for name in names.split() for n in counts]
+
+
+class SeriesSize(NamedTuple):
+    """A `Function.size` that depends on the values of the arguments. Calling it returns the worst case."""
+
+    lengths: Callable[..., NDArray[np.float64]]
+    element_bytes: float
+
+    def __call__(self, *_: object) -> float:
+        return self.element_bytes * ELEMENTS_MAX
+
+    def of_values(self, *arguments: Value) -> NDArray[np.float64]:
+        """Return the estimated bytes of each row."""
+        return self.element_bytes * self.lengths(*arguments)
 
 
 def takes(*arguments: DataType, returns: DataType, optional: int = 0) -> list[Signature]:
@@ -194,18 +225,18 @@ def widened(kind: DataType) -> DataType:
     return DataType.INT64 if kind.is_integer else kind
 
 
-FUNCTIONS: dict[str, Function] = {}
+FUNCTIONS: dict[str, Function] = FunctionTable({}, NOT_FUNCTIONS)
 """By operator name."""
 
 GROWING: set[str] = set()
-"""The operators with a `Function.size`."""
+"""The operators with a `Function.size`. Like `FAMILY_OF`, it is complete for validated expressions."""
 
 FAMILY_OF: dict[str, str] = {}
-NAMES: dict[str, Function] = {}
+NAMES: dict[str, Function] = FunctionTable({})
 """By name in the store's SQL."""
 
-OVERLOADS: dict[str, list[tuple[Overload, Function]]] = {}
-"""By name in PostgreSQL's dialect."""
+OVERLOADS: dict[str, list[tuple[Overload, Function]]] = FunctionTable({}, has_shared_keys=True)
+"""By name in PostgreSQL's dialect; sorted, so that the order of imports does not matter."""
 
 
 def register(family: str, *functions: Function) -> None:
@@ -213,20 +244,20 @@ def register(family: str, *functions: Function) -> None:
     for function in functions:
         op = function.operator
         names = (op,) if function.names is None else function.names
-        if op in OPERATORS or any(name in NAMES for name in names):
+        if is_registered(op, OPERATORS) or any(is_registered(name, NAMES) for name in names):
             raise ValueError(f"function {op!r} has a name that is already in use; choose another")
+        if function.size is not None:
+            GROWING.add(op)
         allow(family, function)
         NAMES.update(dict.fromkeys(names, function))
         for each in _overloads(function):
-            OVERLOADS.setdefault(each.name, []).append((each, function))
-        if function.size is not None:
-            GROWING.add(op)
+            insort(OVERLOADS.setdefault(each.name, []), (each, function), key=itemgetter(0))
 
 
 def allow(family: str, function: Function) -> None:
     """Add a function to the allow-list. A thread that finds it in `FUNCTIONS` finds it in all tables."""
     op = function.operator
-    OPERATORS[op], FAMILY_OF[op] = _operator(function), family
+    FAMILY_OF[op], OPERATORS[op] = family, _operator(function)
     FUNCTIONS[op] = function
 
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
-
 import numpy as np
 from numpy.typing import NDArray
 
@@ -27,20 +24,6 @@ _ROWS_PER_STEP_MIN = 32
 
 _WORK_BYTES = 48
 """The memory that an element takes until it is packed."""
-
-
-class SeriesSize(NamedTuple):
-    """A `Function.size` that depends on the values of the arguments. Calling it returns the worst case."""
-
-    lengths: Callable[..., _Floats]
-    element_bytes: float
-
-    def __call__(self, *_: object) -> float:
-        return self.element_bytes * ELEMENTS_MAX
-
-    def of_values(self, *arguments: Value) -> _Floats:
-        """Return the estimated bytes of each row."""
-        return self.element_bytes * self.lengths(*arguments)
 
 
 def _lengths(distances: NDArray[np.number], steps: NDArray[np.number], *arguments: Value) -> _Floats:

@@ -31,7 +31,7 @@ from crescando.datatypes.temporal.zones import offset_string, zone_of
 from crescando.engine.functions import iso_times, series
 from crescando.engine.functions import time_vectors as vectors
 from crescando.engine.functions.intervals import make_time
-from crescando.engine.functions.registry import define
+from crescando.engine.functions.registry import SeriesSize, define
 from crescando.schema import DataType
 
 _define = partial(define, "times")
@@ -162,7 +162,7 @@ def _rounded(stored: int, digits: int) -> int:
     return _checked(rounded_timestamp(stored, digits))
 
 
-_SERIES_SIZE = series.SeriesSize(series.time_lengths, element_bytes=9)
+_SERIES_SIZE = SeriesSize(series.time_lengths, element_bytes=9)
 
 
 @_define(

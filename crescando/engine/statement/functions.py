@@ -1,8 +1,8 @@
 """The allow-list, the typing rules of operators, and the causes of row errors.
 
 The binder, the validator and the evaluator share this table, and reject any operator that is not in it.
-`engine.functions` adds the functions to it when `crescando.engine` is imported. Operators are evaluated in
-`engine.expressions` and `engine.scalar`.
+`engine.functions` adds the functions to it on first use. Operators are evaluated in `engine.expressions`
+and `engine.scalar`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import NamedTuple
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.statement.function_tables import FunctionTable
 from crescando.engine.statement.plugin_failures import PLUGIN_CODES as PLUGIN_CODES
 from crescando.engine.statement.plugin_failures import message_of
 from crescando.errors import PluginError, PostgresError, TypeMismatchError
@@ -387,7 +388,7 @@ def _row_hash(op: str, types: Types) -> DataType:
 EAGER_COALESCE = "eager_coalesce"
 """COALESCE that fails if any argument does, even an unneeded one. Only the replay of old logs uses it."""
 
-OPERATORS: dict[str, AllowedOperator] = {
+_OPERATORS = {
     name: AllowedOperator(name, (least, most), typing)
     for names, least, most, typing in (
         ("= <> < <= > >= in", 2, 2, _comparison),
@@ -408,7 +409,6 @@ OPERATORS: dict[str, AllowedOperator] = {
     )
     for name in names.split()
 }
-"""The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
 SUMS = frozenset({"sum", "avg", "wide_sum", "wide_avg", "checked_sum", "checked_avg"})
 """``wide_sum(x)`` is ``sum(widen(x))``, but reads a column in its stored form.
@@ -428,6 +428,11 @@ LOOKUP = "lookup"
 
 NULLs in either list are skipped. Like ``cast``, it is not in `OPERATORS`; `validate` checks its types.
 """
+
+NOT_FUNCTIONS = frozenset({*_OPERATORS, *AGGREGATES, CAST, LOOKUP})
+
+OPERATORS: dict[str, AllowedOperator] = FunctionTable(_OPERATORS, NOT_FUNCTIONS)
+"""The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
 
 def result_type(op: str, arg_types: Types, target: DataType | None = None) -> DataType:

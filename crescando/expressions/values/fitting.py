@@ -15,7 +15,6 @@ from crescando.datatypes.precisions import ROUNDING
 from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.expressions.values import Value, from_column, to_column
 from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.strings import fit_length
 from crescando.engine.functions.vectors import on_columns
 from crescando.engine.statement.row_errors import too_long
 from crescando.engine.statement.shape import Column
@@ -41,7 +40,7 @@ def fitted_value(table: str, column: ColumnDef, value: Constant) -> Constant:
         _check_labels(table, column, column_from_list([value], column))
     if not isinstance(value, str) or not 0 < column.max_length < len(value):
         return value
-    fitted = fit_length(value, column.max_length)
+    fitted = FUNCTIONS["fit_length"].scalar(value, column.max_length)
     if not isinstance(fitted, str):
         raise too_long(table, [column], (value,), _UnsentError)
     return fitted

@@ -27,8 +27,6 @@ from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
 from crescando.engine.statement.shape import FirstGroups, Parameter, Term
 from crescando.types import FULL_RING, Scope
 
-_COSTLY = {*string_cost.GROWING, *string_cost.SEARCHING}
-
 _NONE: frozenset[int] = frozenset()
 
 WHOLE_SCOPE: Scope = (FULL_RING,)
@@ -167,7 +165,7 @@ class Binding:
         from crescando.engine.expressions.string_work import chunks
 
         frame = RowFrame(_Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
-        is_costly = not self.is_join and any(each.op in _COSTLY for each in calls_in([term]))
+        is_costly = not self.is_join and _is_costly(term)
         if is_costly and chunks([term], frame) is not None:
             raise ProgramDeclinedError("its string functions are slow")
         return evaluate(term, frame).broadcast(n_rows)
@@ -201,7 +199,7 @@ class Binding:
 @lru_cache(maxsize=1_024)
 def _if_cheap(term: Term) -> Prepared | None:
     """Compile a constant for the scalar evaluator, which is faster but cannot be cancelled."""
-    return None if any(each.op in _COSTLY for each in calls_in([term])) else prepare_term(term, {})
+    return None if _is_costly(term) else prepare_term(term, {})
 
 
 def check_errors(value: Value) -> None:
@@ -217,3 +215,9 @@ class Slots:
 
     def __init__(self, n_words: int, bind: Callable[[Binding], Sequence[int]]) -> None:
         self.n_words, self.bind = n_words, bind
+
+
+def _is_costly(term: Term) -> bool:
+    return any(
+        each.op in string_cost.GROWING or each.op in string_cost.SEARCHING for each in calls_in([term])
+    )
