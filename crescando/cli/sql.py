@@ -11,15 +11,12 @@ import io
 import os
 import re
 import sys
-from contextlib import ExitStack
 
 from crescando.cli.target import MEMORY, add_target, is_missing, open_target
 from crescando.errors import CrescandoError, SpecError
 from crescando.query.dialects import DIALECTS
 
 TERMINAL_ROWS = 50
-SHORT_SCRIPT = 20
-"""Up to this many statements run on the NumPy kernels; loading the compiled ones would not pay off."""
 
 
 def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -127,7 +124,6 @@ def _commands(args: argparse.Namespace) -> list[tuple[str, str, bool]]:
 def _sql(args: argparse.Namespace) -> int:
     from crescando.cli.interpreter import Interpreter, report
     from crescando.cli.scripts import creates_table
-    from crescando.warming import VARIABLE
 
     if not (args.statements or args.file) and sys.stdin.isatty():
         raise SpecError(
@@ -137,13 +133,7 @@ def _sql(args: argparse.Namespace) -> int:
     commands = _commands(args)
     _prepare_output(args)
     creates = any(creates_table(command, set()) for _, command, _ in commands)
-    with ExitStack() as stack:
-        if len(commands) <= SHORT_SCRIPT and VARIABLE not in os.environ:
-            os.environ[VARIABLE] = "numpy"
-            stack.callback(os.environ.pop, VARIABLE)
-        store = stack.enter_context(
-            open_target(args, create=creates, atomic_statements=args.atomic_statements)
-        )
+    with open_target(args, create=creates, atomic_statements=args.atomic_statements) as store:
         interpreter = Interpreter(store, args.mode, args.raw, args.max_rows, dialect=args.dialect)
         n_failed = 0
         for location, command, is_dumped in commands:

@@ -18,9 +18,6 @@ Key = tuple[str, str, int]
 SELECTED = ("time_hour", "carrier", "flight", "tailnum", "origin", "dest", "departs", "dep_delay", "status")
 """The columns that most reads select."""
 
-DELAY_AGGREGATES = ("n", "n_known", "total", "least", "greatest", "mean")
-"""The names of the aggregates of `ReadDelays`."""
-
 
 @dataclass(frozen=True, slots=True)
 class ReadKey:

@@ -1,6 +1,5 @@
 import io
 import json
-import os
 import sys
 from decimal import Decimal
 
@@ -124,12 +123,6 @@ def test_existing_directories_are_never_removed(cli, tmp_path):
     assert cli("sql", "--db", "db", "CREATE TABLE (")[0] == 2
     assert "is not empty" in cli("sql", "--db", ".", SETUP)[2]
     assert (tmp_path / "db" / "store.json").exists()
-
-
-def test_a_short_script_restores_the_kernel_setting(cli, monkeypatch):
-    monkeypatch.delenv("CRESCANDO_KERNELS", raising=False)
-    assert cli("sql", QUERY)[0] == 2
-    assert "CRESCANDO_KERNELS" not in os.environ
 
 
 def test_url_target(cli, tmp_path):

@@ -300,10 +300,6 @@ class Reconnector:
         if peer in self.wanted:
             self._due_s[peer] = due_s
 
-    def is_scheduled(self, peer: ProcessId) -> bool:
-        """Return whether a reconnection is scheduled."""
-        return peer in self._due_s
-
     def cancel(self, peer: ProcessId) -> None:
         """Cancel a scheduled reconnection."""
         self._due_s.pop(peer, None)

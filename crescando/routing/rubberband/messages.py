@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from crescando.errors import RemoteProtocolError
-from crescando.routing.control import ControlMessage, DropChange, Ready
+from crescando.routing.control import ControlMessage
 from crescando.routing.control import Reconfigure as Reconfigure
 
 if not TYPE_CHECKING:
@@ -16,7 +16,6 @@ if not TYPE_CHECKING:
     __getattr__ = old_names(__name__)
 
 
-KeyspaceMessage = Reconfigure | Ready | DropChange
 ConfigMessage = ControlMessage | Reconfigure
 
 _DECODER: msgspec.msgpack.Decoder[ConfigMessage] = msgspec.msgpack.Decoder(ConfigMessage)
