@@ -35,8 +35,9 @@ def described(
     if interprets:
         lines.append("executor: the interpreter, with DuckDB as its fallback")
     lines.append(f"query: {parts.remainder.programs.get(values).sql}")
-    # The heading names DuckDB in either case, as in release 0.4.0, since applications may compare it.
-    return [f"DuckDB over {counted(len(parts.fragments), 'fragment')} at one log position", *indented(lines)]
+    executor = "Interpreter, or else DuckDB" if interprets else "DuckDB"
+    heading = f"{executor} over {counted(len(parts.fragments), 'fragment')} at one log position"
+    return [heading, *indented(lines)]
 
 
 def _fragment_lines(run: StatementRun, fragment: Fragment, values: ParamValues) -> list[str]:
