@@ -186,7 +186,7 @@ class ClusterSpec:
             raise SpecError(f"standby_routers must be a non-negative integer, not {self.standby_routers!r}")
         if not isinstance(self.reuse, bool):
             raise SpecError(f"reuse must be True or False, not {self.reuse!r}")
-        if self.routers % 2 == 0:
+        if self.routers % 2 == 0 and self.consensus == "multipaxos":  # A plug-in can have other quorums.
             warnings.warn(
                 f"{self.routers} routers tolerate no more failures than {self.routers - 1}; use an odd "
                 "number",

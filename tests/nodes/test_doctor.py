@@ -82,6 +82,17 @@ def test_shapes_that_survive_nothing_are_warned_of(tmp_path: Path) -> None:
     assert (fault.grade, fault.fix) == ("fault", "run: crescando certs init --dir nowhere")
 
 
+@pytest.mark.filterwarnings("error:6 routers")
+def test_two_sites_may_have_an_even_number_of_routers(tmp_path):
+    page = (Path(__file__).parents[2] / "docs/guides/sites.md").read_text()
+    path = tmp_path / "cluster.toml"
+    path.write_text(page.partition("```toml")[2].partition("```")[0])
+
+    told = texts(found(read_cluster_file(path), "cluster"))
+    assert "6 routers," in told
+    assert "routers tolerate" not in told
+
+
 def test_unusable_certificates_are_reported_with_the_command_that_fixes_them(tmp_path: Path) -> None:
     file = write_cluster(tmp_path, routers=1, storages=1, supers=1)
     authority = Authority(file.certificates)

@@ -162,6 +162,8 @@ def _check_topology(
     )
     has_hosts = len(file.hosts) > 1
     for what, n in (("routers", n_routers), ("supers", n_supers)):
+        if what == "routers" and file.spec.consensus != "multipaxos":
+            continue  # A plug-in can have other quorums, such as a majority in each site.
         if n < 3:
             yield CheckResult(
                 "cluster",
