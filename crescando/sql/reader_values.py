@@ -1,8 +1,14 @@
 """Lets a view of a source read the session, as with ``current_user`` or ``current_setting``.
 
-The stored query has a marker for each such value, which is replaced when a statement is planned. All values
-come from the `SearchPath`, by which plans are cached. A setting is added to that only once a view needs it,
-so that sessions with different values otherwise share their plans.
+The *source* is the PostgreSQL database that a follower copies, and the *reader* is the session that queries
+the view. The stored query has a marker for each such value, which is replaced when a statement is planned::
+
+    owner = current_user                -- in the source
+    owner = '<READER function user>'    -- in the catalog
+    owner = 'reports'                   -- in a plan for that role
+
+All values come from the `SearchPath`, by which plans are cached. A setting is added to that only once a view
+needs it, so that sessions with different values otherwise share their plans.
 """
 
 from __future__ import annotations

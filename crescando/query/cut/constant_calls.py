@@ -1,4 +1,9 @@
-"""Evaluates the routines that have constant arguments before a cut runs, since storage cannot call them."""
+"""Evaluates the routines that have constant arguments before a cut runs, since storage cannot call them.
+
+A *routine* is a function that only the client can run (`sql.routines`), and a *cut* divides a query between
+storage and the client. If ``f`` is a routine, ``WHERE name = f($1)`` would make the client filter all rows.
+It becomes ``WHERE name = $2``, which storage evaluates, and each execution first sets ``$2`` to ``f($1)``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A query whose every result has warnings, because its followed tables differ from their source."""
+"""A query whose every result has warnings, because its followed tables differ from their source.
+
+A *followed table* is a copy of a table in PostgreSQL, the *source*. If the copy of ``orders`` is incomplete,
+for example, ``SELECT count(*) FROM orders`` succeeds, but its result must report that rows are missing.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from crescando.query.execute.running import StatementRun
 
 
 class WarnedQuery(SqlPlan):
-    """It offers only `run`, so that no faster path has to look for warnings."""
+    """Wraps the plan of a query. It offers only `run`, so that no faster path has to look for warnings."""
 
     def __init__(self, context: PlanContext, query: SqlPlan, warnings: tuple[str, ...]) -> None:
         super().__init__(context)

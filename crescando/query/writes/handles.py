@@ -1,4 +1,13 @@
-"""The handles of writes that skip duplicates, compute their RETURNING list, or are all-or-nothing."""
+"""The handles of writes that skip duplicates, compute their RETURNING list, or are all-or-nothing.
+
+A *handle* is what a caller waits on, and a *flight* is the future of one operation behind it. Storage reports
+only counts and stored columns, so these classes finish a statement in the client. For example::
+
+    INSERT INTO t VALUES (1), (2) ON CONFLICT DO NOTHING RETURNING id + 1
+
+If key 1 exists, storage rejects that row and returns the id 2. `SkippingFlight` removes the rejection, and
+`ComputedHandle` turns the 2 into 3.
+"""
 
 from __future__ import annotations
 

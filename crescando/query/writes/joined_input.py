@@ -1,5 +1,14 @@
 """The query that selects the rows of a joined write, with their identities and new values.
 
+A *joined write* changes one table, its *target*, according to others. For example::
+
+    UPDATE items SET price = o.price FROM offers o WHERE o.item = items.id RETURNING o.seller
+
+has the following input. Its columns are the *identity*, an *assigned* value, and a *foreign* column, which
+RETURNING needs from another table::
+
+    SELECT DISTINCT ON (items.id) items.id, o.price, o.seller FROM items JOIN offers o ON o.item = items.id
+
 A row is identified by its primary key or, without one, by all its columns that the statement reads. Only a
 volatile function can distinguish rows that agree in those. With one, the identity is the whole row and its
 number among equal rows; see `transactions.equal_rows`.

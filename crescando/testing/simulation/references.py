@@ -1,4 +1,10 @@
-"""Elastic clusters with reference tables, whose number of replicas changes too."""
+"""Elastic clusters with reference tables, whose number of replicas changes too.
+
+Every storage process holds all rows of a *reference table*. Besides the changes of an `ElasticCluster`, a
+seed can *draw*, or choose at random, two more: `Replicate` sets the number of replicas, and `ShareReferences`
+first copies the reference tables to all processes. For example, a run may go from two replicas to three, and
+crash a receiver during the copy. The workload's reads must be correct throughout.
+"""
 
 from __future__ import annotations
 
