@@ -10,10 +10,14 @@ from tests.soaks import SOAKS, Soak, main
 
 def test_commands_name_modules_paths_and_worlds_that_exist():
     commands = " ".join(each.command for each in SOAKS.values())
+    modules = re.findall(r" -m (\S+)", commands)
+    paths = re.findall(r" tests/(\S+)", commands)
+    worlds = re.findall(r"--world (\w+)", commands)
 
-    assert all(find_spec(name) for name in re.findall(r" -m (\S+)", commands))
-    assert all((Path(__file__).parent / path).exists() for path in re.findall(r" tests/(\S+)", commands))
-    assert set(re.findall(r"--world (\w+)", commands)) <= set(WORLDS)
+    assert all([modules, paths, worlds])
+    assert all(map(find_spec, modules))
+    assert all((Path(__file__).parent / path).exists() for path in paths)
+    assert set(worlds) <= set(WORLDS)
 
 
 def test_command_receives_the_seeds_and_sets_the_exit_status(monkeypatch):

@@ -112,4 +112,6 @@ def test_moving_bounds_on_converted_times_reuse_results(fresh_server, monkeypatc
                 where = condition(form, "<" if form.startswith("{time}") else ">", seconds[3_000 + n].item())
                 query = f"EXPLAIN ANALYZE SELECT seconds % 7, count(*) FROM readings WHERE {where} GROUP BY 1"
                 (line,) = (x for (x,) in db.execute(query) if x.startswith("Rows: "))
-            assert not line.startswith("Rows: 0 reused"), form
+            _, n_reused, _, n_scanned, _ = line.replace(",", "").split()
+            assert int(n_reused) > 0.8 * len(seconds), form
+            assert int(n_scanned) < 0.2 * len(seconds), form

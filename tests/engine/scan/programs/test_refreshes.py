@@ -1,6 +1,8 @@
 """With default thresholds, refreshes scan little, share one computation, and stay within their memory."""
 
 import itertools
+import threading
+from contextlib import contextmanager
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -9,13 +11,14 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.composition.readers import Readers
+from crescando.composition.readers import YOUNG_WORK, LoggedScan, Readers, ReplicaScan
 from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import executors
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.reuse import awaiting, refresh
 from crescando.errors import QueryMemoryError
 from crescando.memory.pool import POOL
+from crescando.roles.storage.scheduler.deferred import Slice
 from tests.composition.direct_scans import through_the_log
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import Recorded, formed_teams, rows_of, spy
@@ -70,15 +73,31 @@ def finish(executions):
     return [sorted(rows_of(each.results[0][0])) for each in executions]
 
 
+@contextmanager
+def occupied(readers):
+    """Keep the only regular thread busy, so that long scans stay queued."""
+    barrier = threading.Barrier(2, timeout=60)
+    work = Slice(SimpleNamespace(n_reads=1), bool, 0.0)
+    readers.submit_logged(LoggedScan(work, lambda _: (barrier.wait(), barrier.wait())))
+    barrier.wait()
+    try:
+        yield
+    finally:
+        barrier.wait()
+        readers.close(60)
+
+
 def test_scans_that_await_a_result_are_no_crowd(store, engine, monkeypatch):
-    executions, readers = begun(store, engine, executors.TEAM), Readers(1, SERIAL, print)
-    readers._waiting = [SimpleNamespace(reads=[(TOTALS,)], executions=[each]) for each in executions]
+    executions, readers = begun(store, engine, executors.TEAM), Readers(1, SERIAL, pytest.fail)
     monkeypatch.setattr(executors, "takes_log", lambda *_: True)
-    assert readers.is_crowded(TOTALS)
-    for each in executions:
-        each.proceed()
-    assert not readers.is_crowded(TOTALS)
-    finish(executions)
+    with occupied(readers):
+        scans = [ReplicaScan(reads=[(TOTALS, ())], executions=[x], work=YOUNG_WORK) for x in executions]
+        readers.submit(scans)
+        assert readers.is_crowded(TOTALS)
+        for each in executions:
+            each.proceed()
+        assert not readers.is_crowded(TOTALS)
+        finish(executions)
 
 
 @pytest.mark.parametrize(
