@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from crescando.session.store import Session, Store
     from crescando.transactions.advisory import AdvisoryLocks
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = [
     "AdvisoryLocks",
