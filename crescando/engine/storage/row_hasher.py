@@ -25,18 +25,18 @@ class RowHasher:
         self._dictionaries = dict(table.dictionaries)
         self._string_hashes: dict[tuple[int, int], U64] = {}
 
-    def hashes(self, segment: SegmentData, rows: slice, seed: int) -> U64:
+    def hashes(self, segment: SegmentData, rows: I64 | slice, seed: int) -> U64:
         return self._hash(self._column_ids, segment, rows, seed)
 
-    def buckets(self, segment: SegmentData, rows: slice, seed: int, n_buckets: int) -> I64:
+    def buckets(self, segment: SegmentData, rows: I64 | slice, seed: int, n_buckets: int) -> I64:
         """Return the bucket of each row; `n_buckets` is a power of two."""
         return self._hash(self._key_ids, segment, rows, seed).view(np.int64) & (n_buckets - 1)
 
-    def _hash(self, column_ids: Iterable[int], segment: SegmentData, rows: slice, seed: int) -> U64:
+    def _hash(self, column_ids: Iterable[int], segment: SegmentData, rows: I64 | slice, seed: int) -> U64:
         columns = (self._column(each, segment, rows, seed) for each in column_ids)
-        return hash_values(columns, rows.stop - rows.start, seed)
+        return hash_values(columns, rows.stop - rows.start if isinstance(rows, slice) else len(rows), seed)
 
-    def _column(self, column_id: int, segment: SegmentData, rows: slice, seed: int) -> HashedColumn:
+    def _column(self, column_id: int, segment: SegmentData, rows: I64 | slice, seed: int) -> HashedColumn:
         values, bits = segment.data[column_id][rows], segment.valid.get(column_id)
         valid = None if bits is None else bits[rows]
         dictionary = self._dictionaries.get(column_id)

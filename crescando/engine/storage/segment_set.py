@@ -171,7 +171,7 @@ class SegmentSet:
         if not marked:
             return False
         source = min(marked, key=attrgetter("drain_rank"))
-        rows = source.live_rows().nonzero()[0][: n_rows_max or max(DRAIN_VALUES // len(self.types), 1)]
+        rows = _first_live_rows(source, n_rows_max or max(DRAIN_VALUES // len(self.types), 1))
         if len(rows):
             n_left = sum(each.count(None) for each in marked if each.range_index == source.range_index)
             n_moved = self.writable_segment(source.range_index, n_left).copy_rows(source, rows)
@@ -319,6 +319,14 @@ class SegmentSet:
                 count = merged[-1].copy_rows(each, rows)
                 rows, left = rows[count:], left - count
         return [*(each for each in full if each not in moving), *merged, last]
+
+
+def _first_live_rows(segment: Segment, n_rows_max: int) -> I64:
+    """Return up to so many live rows, without listing all those of a large segment."""
+    live = segment.live_rows()
+    first = int(live.argmax()) if len(live) else 0
+    n_searched = max(n_rows_max, SMALL_ROWS)
+    return live[first : first + n_searched].nonzero()[0][:n_rows_max] + first
 
 
 def _mergeable(segments: list[Segment]) -> list[Segment]:

@@ -13,6 +13,7 @@ chunks are then halved, down to a single row.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
@@ -42,7 +43,7 @@ SKEW_FACTOR = 4
 """A chunk is split once its strings exceed this multiple of `CHUNK_BYTES`."""
 
 CHUNK_ROWS = 1 << 16
-"""The most rows of a segment that one chunk spans, which bounds the time to export and import it."""
+"""The most rows of a chunk, which bounds the time to export and import it."""
 
 GROUP_CHUNKS = 16
 """The most chunks whose few stale rows are sent as one, which saves the fixed cost of the others."""
@@ -66,6 +67,17 @@ class _RowSpan(NamedTuple):
             return slice(self.start, self.stop), self.stop - self.start
         rows = inside.nonzero()[0] + self.start
         return rows, len(rows)
+
+
+def _spans(snapshot: SegmentSnapshot, scope: Scope | None, n_rows_max: int) -> Iterator[_RowSpan]:
+    """Divide a segment by its selected rows. They are sparse after a split, and a chunk has a fixed cost."""
+    inside = snapshot.live_in_scope(scope, 0, snapshot.n_rows)
+    if inside is None:
+        starts = list(range(0, snapshot.n_rows, n_rows_max))
+    else:
+        starts = inside.nonzero()[0][::n_rows_max].tolist()
+    for start, stop in pairwise([*starts, snapshot.n_rows]):
+        yield _RowSpan(snapshot, start, stop, scope)
 
 
 class RowsSnapshot:
@@ -99,8 +111,7 @@ class RowsSnapshot:
         n_rows_max = min(max(CHUNK_BYTES // row_bytes, 1), CHUNK_ROWS)
         if n_rows_max not in self._skewed:
             self._skewed[n_rows_max] = [i for i, x in self._dictionaries.items() if _is_skewed(x, n_rows_max)]
-        for start in range(0, snapshot.n_rows, n_rows_max):
-            whole = _RowSpan(snapshot, start, min(start + n_rows_max, snapshot.n_rows), scope)
+        for whole in _spans(snapshot, scope, n_rows_max):
             for span, n_rows in self._split_skewed(whole, self._skewed[n_rows_max]):
                 self.chunks.append(span)
                 self.n_rows += n_rows
@@ -176,14 +187,10 @@ class VisibleRowsSnapshot(RowsSnapshot):
 
     def hashes(self, span: _RowSpan, seed: int) -> U64:
         """Return the hashes of a chunk's rows."""
-        hashes = self._hasher.hashes(span.snapshot, slice(span.start, span.stop), seed)
-        inside = span.snapshot.live_in_scope(span.scope, span.start, span.stop)
-        return hashes if inside is None else hashes[inside]
+        return self._hasher.hashes(span.snapshot, span.rows()[0], seed)
 
     def _buckets(self, span: _RowSpan, seed: int, n_buckets: int) -> I64:
-        buckets = self._hasher.buckets(span.snapshot, slice(span.start, span.stop), seed, n_buckets)
-        inside = span.snapshot.live_in_scope(span.scope, span.start, span.stop)
-        return buckets if inside is None else buckets[inside]
+        return self._hasher.buckets(span.snapshot, span.rows()[0], seed, n_buckets)
 
     def bucket_sums(self, seed: int, n_buckets: int) -> Generator[None, None, U64]:
         """Add up the hashes in each bucket, in steps."""

@@ -150,6 +150,16 @@ class TestPieces:
         assert 0.5 * sum(sizes) <= image.n_bytes <= 2 * sum(sizes)
         assert 0.5 * sum(sizes) <= bench.engine.weigh((FULL_RING,))[1] <= 2 * sum(sizes)
 
+    def test_a_split_range_has_full_chunks(self, monkeypatch):
+        monkeypatch.setattr(pieces, "CHUNK_ROWS", 100)
+        bench, eighth = loaded(4_000), KeyRange(0, RING_MAX // 8)
+        expected = bench.engine.digest(1, eighth)
+        bench.engine.set_ranges_lazily((eighth,))
+        image = bench.engine.image((eighth,))
+
+        assert image.n_chunks == -(-image.n_rows // 100) > 1
+        assert digest_of(image) == expected
+
     def test_long_texts_among_short_ones_do_not_make_them_heavy(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
