@@ -150,8 +150,8 @@ class StorageLimits:
         Flow control window of one incoming range transfer: the data that may be in flight or not yet
         applied.
     copy_s : float
-        Time a cycle may spend on range transfers and checkpoints, which one step may exceed. Bounds the
-        delay that they add to an operation.
+        Time a cycle may spend on range transfers and checkpoints, which one step may exceed. They delay
+        an operation by this time, or by up to half of the preceding cycle.
     copy_bytes : int
         Maximum size of the work queued for one incoming range transfer while its rows arrive. Above it,
         the ring change is dropped.

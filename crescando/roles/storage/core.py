@@ -394,7 +394,7 @@ class Storage:
         """Process the result of a cycle, or of a slice of a deferred scan, and report to the clients."""
         if isinstance(result, SliceResult):
             self.deferred.on_sliced(result)
-            self._pacer.on_operations(result.took_s, now_s)
+            self._pacer.on_operations(result.took_s, now_s, is_slice=True)
             self.memory.is_stale = True
             self.reporter.report(result.results)
             return

@@ -8,6 +8,8 @@ Invariants:
 
 - While both have work, cycles of operations and of maintenance alternate at worst, so neither starves.
 - Maintenance pauses between its cycles in proportion to the time that clients use.
+- A long cycle of operations is followed by several of maintenance, whose share would otherwise fall as the
+  tables grow.
 - A repair that restores replicas gets a third of the time at least.
 """
 
@@ -47,6 +49,9 @@ PAUSE_FACTOR = 3
 PAUSE_MAX_S = 0.03
 """Replay makes up for the writes of a pause, so longer pauses would lengthen its cycles."""
 
+OWED_MAX_S = 0.1
+"""The most maintenance, other than a repair, for which clients wait after one cycle."""
+
 
 class MaintenancePacer:
     """Divides the scan thread's time between operations and maintenance.
@@ -68,13 +73,13 @@ class MaintenancePacer:
         self._target_max_s = target_max_s
         self._active_s = -inf
         self._load = 0.0  # As of `_active_s`.
-        self._owed_s = 0.0  # To a repair, for the last cycle of operations.
+        self._owed_s = 0.0  # To maintenance, for the last cycle of operations.
         self._operations_s = 0.0
         self._has_yielded = False
 
     def claim_cycle(self, now_s: float, *, has_other_work: bool) -> bool:
         """Return whether pending maintenance gets the next cycle. It yields to other work once."""
-        is_owed = self.is_repairing and self._owed_s > 0
+        is_owed = self._owed_s > (0 if self.is_repairing else self._target_max_s)
         if is_owed or (now_s >= self.due_s and (self._has_yielded or not has_other_work)):
             self._has_yielded = False
             return True
@@ -87,11 +92,14 @@ class MaintenancePacer:
             return self._target_max_s
         return min(self._target_max_s, max(TARGET_MIN_S, BULK_SHARE * self._operations_s))
 
-    def on_operations(self, took_s: float, now_s: float) -> None:
+    def on_operations(self, took_s: float, now_s: float, *, is_slice: bool = False) -> None:
         """Record the end of a cycle, or of a slice of a scan, that served clients."""
         self._load = self._load_at(now_s) + took_s / ACTIVE_S
         self._operations_s, self._active_s = took_s, now_s
-        self._owed_s = min(self._owed_s, 0.0) + BULK_SHARE * took_s
+        share_s = BULK_SHARE * took_s if self.is_repairing else min(took_s / PAUSE_FACTOR, OWED_MAX_S)
+        owed_s = min(self._owed_s, 0.0) + share_s
+        # Slices run beside the cycles, and must not cancel what the last of those owes.
+        self._owed_s = max(self._owed_s, owed_s) if is_slice else owed_s
 
     def on_waiting_scan(self, now_s: float) -> None:
         """Record that a scan which bypasses the cycles needs a pause. Its load is unknown."""

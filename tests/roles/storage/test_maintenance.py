@@ -94,7 +94,8 @@ def test_a_cycle_overruns_by_at_most_a_step_and_every_transfer_advances() -> Non
         (None, 0, False, 0.99, 1.01),
         (0.02, 0.001, False, 0.7, 0.95),
         (0.001, 0.002, False, 0.15, 0.3),
-        (0.001, 0.05, False, 0.05, 0.15),
+        (0.001, 0.05, False, 0.15, 0.3),
+        (0.001, 0.2, False, 0.2, 0.35),
         (0.001, 0.05, True, 0.33, 0.5),
     ],
 )

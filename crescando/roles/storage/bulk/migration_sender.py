@@ -155,15 +155,19 @@ class OutgoingTransfer:
         snapshot = self._snapshot
         if snapshot is None or self._next is None or self._is_exporting:
             return False
-        return len(self._preamble) <= self._next < self._n_chunks and self._has_credit and not self._queue
+        return len(self._preamble) <= self._next < self._n_chunks and self._export_bytes > 0
+
+    @property
+    def _export_bytes(self) -> int:
+        """Exports run ahead of the window, so that sending continues during a long cycle of operations."""
+        return self._credit - self._window.in_flight_bytes - sum(each.n_bytes for each in self._queue)
 
     def take_export(self) -> ExportChunks:
-        """Return a request for as many chunks as the credit and the window allow, and at least one."""
+        """Return a request for as many chunks as the credit allows, and at least one."""
         assert self._next is not None
         self._is_exporting = True
-        room_bytes = min(self._credit - self._window.in_flight_bytes, self._window.room_bytes)
         return ExportChunks(
-            self.transfer_id, self._next - len(self._preamble), max(room_bytes, 1), self._held
+            self.transfer_id, self._next - len(self._preamble), max(self._export_bytes, 1), self._held
         )
 
     def on_exported(self, exported: ExportedChunks) -> None:
