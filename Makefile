@@ -12,12 +12,13 @@ INSTALL := $(BIN)/python -m pip install --quiet --no-compile --constraint $(LOCK
 PYTEST_ARGS := -m pytest -q -n 2 --dist loadgroup --durations=12
 PYTEST := $(BIN)/python $(PYTEST_ARGS)
 
-# The directories of `make test`, from the lowest layer up. `make test-rest` runs all others.
-FIRST_TIER := $(addprefix tests/,runtime transport consensus routing protocol catalog memory expressions \
+# The directories of `make test`, the slowest first, then from the lowest layer up. `make test-rest` runs all others.
+FIRST_TIER := plugins/postgres/tests/smoke $(addprefix tests/,smoke \
+	runtime transport consensus routing protocol catalog memory expressions \
 	engine/columns engine/statement engine/storage engine/scan/match engine/scan/read engine/scan/write \
 	roles durability composition backend administration client/bulk client/data client/execution transactions \
 	query/logical query/typer query/cut query/plans query/writes query/postgres dbapi files mirror \
-	testing/conformance smoke) plugins/postgres/tests/smoke
+	testing/conformance)
 
 SERVER_TESTS = $(patsubst %,plugins/postgres/tests/test_postgres_%.py,$(1))
 SQL_SAMPLE := tests/query/test_composed.py tests/query/test_joined_writes.py tests/query/execute/analytic/test_analytic.py \
@@ -69,12 +70,13 @@ docs: $(READY) ## Build the manual in build/docs
 
 test: $(READY) ## Check every layer, with a real cluster, a follower and Spark
 	$(MAKE) -j 2 kernels lint docs
-	$(PYTEST) $(FIRST_TIER)
+	$(PYTEST) --no-loadscope-reorder $(FIRST_TIER)
 
 test-rest: kernels ## Run the other tests; CI runs both targets
 	$(PYTEST) -p tests.thresholds $(SQL_SAMPLE)
 	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_SAMPLE)
-	$(PYTEST) $(addprefix --ignore ,$(FIRST_TIER))
+	@# Many of these tests wait for other processes, so a third worker keeps both cores busy.
+	$(PYTEST) -n 3 $(addprefix --ignore ,$(FIRST_TIER))
 
 test-full: $(DBT) ## Run both with all seeds and cases, then the next four targets
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest

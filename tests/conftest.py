@@ -20,6 +20,9 @@ settings.register_profile(
 )
 settings.load_profile("seeded")
 
+# Collecting and simulating allocate millions of objects. Tests that need a collection request it.
+gc.set_threshold(20_000)
+
 # A fault in a scan must stop its process here, since the fallback of a join would hide it.
 hosting.SURVIVES_SCAN_FAULTS = False
 

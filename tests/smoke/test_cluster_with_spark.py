@@ -13,6 +13,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.spark, needs("java")]
 
 NODES = [f"{role}{number}" for role in "rsu" for number in (1, 2, 3)]
 
+SHORT_LIVED_JVM = "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=256m"
+
 FOR_BUSY_MACHINES = "[supervision]\nsuspicion_s = 60\n[network]\nhandshake_s = 60\n"
 
 
@@ -31,7 +33,7 @@ def test_spark_loads_and_reads_a_cluster_that_then_grows(tmp_path, monkeypatch):
     )
 
     try:
-        output = readme.run(script, tmp_path, SPARK_LOCAL_IP="127.0.0.1")
+        output = readme.run(script, tmp_path, SPARK_LOCAL_IP="127.0.0.1", JAVA_TOOL_OPTIONS=SHORT_LIVED_JVM)
     except BaseException:
         main(["down"])
         raise

@@ -13,7 +13,7 @@ from tests.scale import full_only, scaled
 from tests.spark.conftest import settings
 from tests.spark.programs import COLUMNS, NUMBERS, Program, column, create_table, rows_of
 
-BATCH = scaled(15, 50)
+BATCH = scaled(8, 50)
 ZONES = ["UTC", "America/New_York", "Asia/Kathmandu"]
 SOURCES = [{"table": "programs"}] * 3 + [
     {"table": "programs_view"},

@@ -292,7 +292,7 @@ class Server:
 
 
 @contextmanager
-def limited_server():
+def limited_server(setup=SETUP):
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{probe.getsockname()[1]}"
@@ -315,7 +315,7 @@ def limited_server():
                     break
                 time.sleep(0.2)
             with psycopg.connect(server.url, autocommit=True) as connection:
-                for each in SETUP:
+                for each in setup:
                     connection.execute(each)
             yield server
         finally:

@@ -52,9 +52,10 @@ def test_an_ended_transaction_is_freed(connection, script):
 
 @pytest.fixture(scope="module")
 def limited():
-    with limited_server() as running, psycopg.connect(running.url, autocommit=True) as opened:
-        rows = "SELECT id, repeat(md5(id::text), 30) AS body FROM generate_series(1, 10000) id"
-        opened.execute(f"CREATE TABLE lines AS {rows}")
+    setup = (
+        "CREATE TABLE lines AS SELECT id, repeat(md5(id::text), 30) body FROM generate_series(1, 10000) id"
+    )
+    with limited_server([setup]) as running, psycopg.connect(running.url, autocommit=True) as opened:
         yield running, opened
 
 
