@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import crescando
@@ -18,10 +20,11 @@ from benchmarks.report import ROOT, progress
 from benchmarks.reuse import no_reuse_setting
 from crescando.certificates import Authority
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
+from crescando.types import ProcessId
 from crescando.warming import compiling
 
 ROUTERS = 3
-TIMEOUT_S = 180.0
+TIMEOUT_S = 400.0
 STOP_S = 30.0
 QUIET_CORES = 0.6
 """A cluster that uses less CPU than this has finished loading its kernels."""
@@ -46,7 +49,7 @@ def wait_until_quiet(group: Group, pids: Collection[int]) -> None:
 class Cluster:
     """Three routers, one supervisor and the storage processes, with a connected administrator.
 
-    All settings are defaults, except that a failed node stays down unless the launcher `restarts` it.
+    Other settings are defaults, except that a failed node stays down unless the launcher `restarts` it.
     """
 
     def __init__(
@@ -57,6 +60,7 @@ class Cluster:
         standbys: int = 0,
         restarts: bool = False,
         is_durable: bool = False,
+        memory_bytes: int | None = None,
     ) -> None:
         if command := compiling():
             progress("compiling the kernels")
@@ -64,9 +68,14 @@ class Cluster:
         self._group = Group("crescando", ON_DISK if is_durable else 0)
         self._launcher: subprocess.Popen[str] | None = None
         self.store: Any = None
+        self._n_nodes = ROUTERS + storages + standbys + 1
         try:
             settings = f"replication = {replication}\nrestart = {str(restarts).lower()}\n"
-            self._start(storages, standbys, settings + "data_dir = 'data'\n" * is_durable)
+            if is_durable:
+                settings += "data_dir = 'data'\n"
+            if memory_bytes:
+                settings += f"[storage]\nmemory_bytes = {memory_bytes}\n"
+            self._start(storages, standbys, settings)
         except BaseException:
             self.close()
             raise
@@ -77,8 +86,7 @@ class Cluster:
         nodes = [f"{role}{number}" for role, count in counts.items() for number in range(1, count + 1)]
         addresses = {node: f"{HOST}:{port}" for node, port in zip(nodes, free_ports(len(nodes)), strict=True)}
         (folder / "cluster.toml").write_text(
-            f"[cluster]\nname = 'bench'\n{settings}"
-            f"certificates = '{folder}/certs'\n"
+            f"[cluster]\nname = 'bench'\ncertificates = '{folder}/certs'\n{settings}"
             f"[routers]\ncount = {ROUTERS}\n"
             f"[storages]\ncount = {storages}\nstandby = {standbys}\n{no_reuse_setting()}"
             "[supers]\ncount = 1\n"
@@ -88,6 +96,10 @@ class Cluster:
             "client/admin", "admin/admin"
         )
         self.url = "crescando://" + ",".join(addresses[node] for node in nodes[:ROUTERS])
+        self.launch()
+
+    def launch(self) -> None:
+        """Start all nodes, and connect when they are ready."""
         self._launcher = self._group.start(
             "launcher",
             [sys.executable, "-m", "crescando", "up"],
@@ -95,7 +107,7 @@ class Cluster:
         )
 
         def is_ready() -> bool:
-            running = find_running(folder=folder / RUN_ROOT)
+            running = find_running(folder=self._group.folder / RUN_ROOT)
             return running is not None and running.is_ready
 
         self.wait_until(is_ready, "ready cluster")
@@ -123,8 +135,36 @@ class Cluster:
         """Wait until the nodes have loaded their kernels and finished their background work."""
         wait_until_quiet(self._group, self.pids.values())
 
-    def close(self) -> None:
-        """Stop every process and remove the files."""
+    def directory(self, node: str) -> Path:
+        """Return the data directory of a node."""
+        return self._group.folder / "data" / node
+
+    def kill(self, victims: Collection[ProcessId], *, loses_files: bool = False) -> None:
+        """Kill processes, and wait until the launcher has replaced them and the cluster has healed."""
+        pids = self.pids
+        for each in victims:
+            if loses_files:
+                os.kill(pids[each.node], signal.SIGSTOP)
+                self.directory(each.node).rename(self.directory(f"lost-{each.node}"))
+            os.kill(pids[each.node], signal.SIGKILL)
+        for each in victims if loses_files else ():
+            shutil.rmtree(self.directory(f"lost-{each.node}"))
+        self.wait_until_healthy(without=victims)
+
+    def wait_until_healthy(self, without: Collection[ProcessId] = ()) -> None:
+        """Wait until all nodes are members, all rows have their replicas, and some processes are gone."""
+
+        def is_healthy() -> bool:
+            time.sleep(0.25)
+            status = self.store.cluster.status()
+            present = {each.process for each in (*status.routers, *status.storages, *status.supers)}
+            is_whole = len(present) == self._n_nodes and present.isdisjoint(without)
+            return is_whole and not (status.failed or status.changes or status.degraded)
+
+        self.wait_until(is_healthy, "repair")
+
+    def stop(self) -> None:
+        """Disconnect and stop all nodes, but keep their files."""
         try:
             if self.store is not None:
                 self.store.close()
@@ -134,4 +174,11 @@ class Cluster:
                 self._launcher.send_signal(signal.SIGTERM)
                 with suppress(subprocess.TimeoutExpired):
                     self._launcher.wait(STOP_S)
+                self._group.kill("launcher")
+
+    def close(self) -> None:
+        """Stop every process and remove the files."""
+        try:
+            self.stop()
+        finally:
             self._group.close()

@@ -70,6 +70,18 @@ def scalability(path: Path, plan: Plan, points: Sequence[Point]) -> None:
             _logarithmic(axes, "Operations per second")
 
 
+def _event_labels(found: Trace) -> dict[float, str]:
+    """Return the events' names by time. Those that would overlap share a label."""
+    labels: dict[float, str] = {}
+    gap_s = found.events[-1].ended_s / 40
+    for event in found.events:
+        if labels and event.began_s - max(labels) < gap_s:
+            labels[max(labels)] += f",\n{event.name}"
+        else:
+            labels[event.began_s] = event.name
+    return labels
+
+
 def trace(path: Path, plan: Plan, found: Trace) -> None:
     """Draw the counterpart of the paper's figures 11 to 16."""
     with figure(path, n_rows=2) as (rates, latencies):
@@ -81,9 +93,8 @@ def trace(path: Path, plan: Plan, found: Trace) -> None:
             for axes in rates, latencies:
                 axes.axvspan(event.began_s - 0.5, event.ended_s - 0.5, color="0.9")
         names = rates.secondary_xaxis("top")
-        names.set_xticks(
-            [x.began_s for x in found.events], [x.name for x in found.events], rotation=45, ha="left"
-        )
+        labels = _event_labels(found)
+        names.set_xticks(list(labels), list(labels.values()), rotation=45, ha="left", rotation_mode="anchor")
         rates.set(ylabel="Operations per second", ylim=0)
         _logarithmic(latencies, "p99, ms")
         latencies.set_xlabel(f"Seconds, with {plan.trace_rows:,} tickets")
@@ -94,7 +105,7 @@ def use_case(path: Path, plan: Plan, runs: Sequence[Run]) -> None:
     with figure(path, 2, n_rows=2) as panels:
         by_clients, by_share = panels[::2], panels[1::2]
         for system in SYSTEMS:
-            own = sorted(each for each in runs if each.system == system)
+            own = sorted(each for each in runs if (each.system, each.rows) == (system, plan.use_case_rows))
             for (rates, latencies), chosen in (
                 (by_clients, {x.clients: x for x in own if x.unindexed_share == plan.usual_share}),
                 (by_share, {100 * x.unindexed_share: x for x in own if x.clients == plan.usual_clients}),

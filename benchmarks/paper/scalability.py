@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -18,8 +19,8 @@ from benchmarks.tickets.generate import tickets
 REPLICAS = 1, 3, 5
 USUAL_REPLICAS = 3
 
-CALL_SIZE_PER_NODE = 256
-"""The load grows with the cluster, as in the paper. Otherwise more nodes would only run emptier cycles."""
+BATCH = 512
+"""The operations of a call that each storage node executes, on average, in a cluster of any size."""
 
 
 class Point(NamedTuple):
@@ -35,8 +36,18 @@ class Point(NamedTuple):
     busiest: str
 
 
+def call_size(workload: Workload, partitioning: str, n_nodes: int, n_replicas: int) -> int:
+    """Return the number of operations that gives each storage node a `BATCH`."""
+    coverage = 1.0 if partitioning == "random" else workload.coverage or 0.0
+    if workload.kind == WRITE:
+        n_executing = min(n_replicas + coverage * n_nodes, n_nodes)
+    else:
+        n_executing = min(1 + coverage * n_nodes / n_replicas, math.ceil(n_nodes / n_replicas))
+    return round(BATCH * n_nodes / n_executing)
+
+
 def _trial(cluster: Cluster, table: Tickets, workload: Workload, seconds: float) -> tuple[float, float, str]:
-    table.run(workload._replace(call_size=CALL_SIZE_PER_NODE), 0.0)
+    table.run(workload, 0.0)
     before, began = cluster.cpu_s(), time.perf_counter()
     n_operations = table.run(workload, seconds)
     took_s = time.perf_counter() - began
@@ -60,9 +71,8 @@ def _layout(cluster: Cluster, plan: Plan, rows: pa.Table, n_nodes: int, n_replic
     for partitioning, workloads in _workloads(plan, n_nodes, n_replicas).items():
         table = Tickets(cluster.store, rows[: plan.rows_per_node * n_nodes // n_replicas], partitioning)
         for each in workloads:
-            figures = _trial(
-                cluster, table, each._replace(call_size=CALL_SIZE_PER_NODE * n_nodes), plan.trial_s
-            )
+            size = call_size(each, partitioning, n_nodes, n_replicas)
+            figures = _trial(cluster, table, each._replace(call_size=size), plan.trial_s)
             yield Point(n_nodes, n_replicas, partitioning, each.kind, each.coverage, *figures)
         table.verify()
     cluster.store.drop_table("tickets")

@@ -59,6 +59,8 @@ class Statements:
         self._ids = rows["ticket_id"].to_numpy()
         names = {name for each in (*INDEXED, *UNINDEXED, FLAGS) for name in each}
         self._values = {name: _comparable(rows[name]) for name in names}
+        self.first_reads: list[Statement] = []
+        """One read for each entry of `INDEXED` and `UNINDEXED`."""
         self._indexed, self._unindexed = self._pool(INDEXED), self._pool(UNINDEXED)
 
     def _pool(self, entries: tuple[tuple[str, ...], ...]) -> Iterator[Statement]:
@@ -71,6 +73,7 @@ class Statements:
                 row = rng.randrange(len(values))
                 near = order[ordered.searchsorted(values[row]) : ordered.searchsorted(values[row], "right")]
                 found.append(self._statement(rng.choice(templates), row, near))
+            self.first_reads.append(next(each for each in reversed(found) if not each.is_update))
         rng.shuffle(found)
         return cycle(found)
 

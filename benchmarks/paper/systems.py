@@ -1,4 +1,4 @@
-"""The two systems of the use case. Each has three durable replicas, and its reads see earlier writes."""
+"""The systems of the use case. All are durable, and their reads see earlier writes."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import os
 import re
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -16,17 +17,19 @@ from contextlib import (
     contextmanager,
     suppress,
 )
-from functools import cache
+from functools import cache, partial
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import asyncpg
+import duckdb
 import pyarrow as pa
 import pyarrow.csv
 
 from benchmarks.launched import Cluster
 from benchmarks.oltp import ON_DISK
 from benchmarks.paper.statements import INDEXED, Statement
-from benchmarks.paper.workloads import PIECE_ROWS, create_tickets
+from benchmarks.paper.workloads import KEY, PIECE_ROWS, create_tickets
 from benchmarks.peers.databases.postgres_server import PostgresServer
 from benchmarks.peers.processes import HOST, free_ports
 
@@ -37,10 +40,12 @@ Connect = Callable[[int], AbstractAsyncContextManager[Execute]]
 """Connects for a number of clients."""
 
 READERS_PER_SERVER, WRITERS = 8, 16
-"""The peer's clients share pools, since hundreds of backends would only compete for the cores."""
+"""PostgreSQL's clients share pools, since hundreds of backends would only compete for the cores."""
+
+DUCKDB_CONNECTIONS = 2 * (os.cpu_count() or 1)
 
 _SETTINGS = {
-    "shared_buffers": "2GB",
+    "shared_buffers": "4GB",
     "max_wal_size": "8GB",
     "checkpoint_timeout": "30min",
     "random_page_cost": "1.1",
@@ -154,4 +159,36 @@ async def _update(link: Any, statement: Statement) -> int:
             return int((await link.execute(statement.sql, *statement.parameters)).split()[1])
 
 
-SYSTEMS = {"crescando": crescando_cluster, "PostgreSQL": postgres_cluster}
+@contextmanager
+def duckdb_file(rows: pa.Table) -> Iterator[Connect]:
+    """Open a database in this process. Unlike the others, it has no replicas and no network."""
+    with TemporaryDirectory() as folder, duckdb.connect(f"{folder}/airline.duckdb") as database:
+        # Its scans take half the time without compression, and the order lets them skip other bookings.
+        database.execute("SET force_compression = 'uncompressed'")
+        database.from_arrow(rows).order(KEY).create("tickets")
+        for index in dict.fromkeys(INDEXED):
+            database.execute(f"CREATE INDEX by_{index[0]} ON tickets ({index[0]})")
+        database.execute("CHECKPOINT")
+        yield partial(_threads, database)
+
+
+@asynccontextmanager
+async def _threads(database: duckdb.DuckDBPyConnection, n_clients: int) -> AsyncIterator[Execute]:
+    n_threads = min(n_clients, DUCKDB_CONNECTIONS)
+    idle = [database.cursor() for _ in range(n_threads)]
+
+    def execute(statement: Statement) -> Any:
+        cursor = idle.pop()
+        try:
+            while True:
+                with suppress(duckdb.TransactionException):
+                    rows = cursor.execute(statement.sql, statement.parameters).fetchall()
+                    return rows[0][0] if statement.is_update else rows
+        finally:
+            idle.append(cursor)
+
+    with ThreadPoolExecutor(n_threads) as threads:
+        yield partial(asyncio.get_running_loop().run_in_executor, threads, execute)
+
+
+SYSTEMS = {"crescando": crescando_cluster, "PostgreSQL": postgres_cluster, "DuckDB": duckdb_file}

@@ -1,4 +1,4 @@
-"""Rate and latency over time, while a cluster grows, loses nodes and shrinks (RB13 §7.6 to §7.8)."""
+"""Rate and latency over time, while a cluster grows, suffers failures and shrinks (RB13 §7.6 to §7.8)."""
 
 from __future__ import annotations
 
@@ -8,22 +8,27 @@ import signal
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import cycle
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from benchmarks.launched import ROUTERS, TIMEOUT_S, Cluster
+from benchmarks.launched import TIMEOUT_S, Cluster
 from benchmarks.paper.plan import Plan
 from benchmarks.paper.scalability import USUAL_REPLICAS
 from benchmarks.paper.workloads import WRITE, Tickets, Workload
 from benchmarks.report import progress
 from benchmarks.tickets.generate import tickets
+from crescando.administration.status import ClusterStatus
+from crescando.types import ProcessId
 
 KINDS = WRITE, "snapshot"
 CLIENTS_PER_KIND = 64
+
+NODE_BYTES = 4 * 10**9
+"""By default, the nodes would divide the machine's memory equally, but the first must hold all rows."""
 
 
 class Event(NamedTuple):
@@ -43,26 +48,25 @@ class Trace(NamedTuple):
     events: list[Event]
 
 
-def _kill(cluster: Cluster, choose: Callable[[Any], list[Any]]) -> None:
-    """Kill processes, and wait until the launcher has replaced them and the cluster has healed."""
-    control = cluster.store.cluster
-    before = control.status()
-    victims = choose(before)
-    for each in victims:
-        os.kill(cluster.pids[each.node], signal.SIGKILL)
-
-    def has_healed() -> bool:
-        time.sleep(0.25)
-        status = control.status()
-        present = [each.process for each in (*status.routers, *status.storages)]
-        is_whole = len(present) == ROUTERS + len(before.storages) and not set(victims) & set(present)
-        return is_whole and not (status.failed or status.changes or status.degraded)
-
-    cluster.wait_until(has_healed, "repair")
+def _slow_down(cluster: Cluster, seconds: float) -> None:
+    """Let a storage node and a router run a tenth of the time, as on an overloaded host."""
+    status = cluster.store.cluster.status()
+    pids = [cluster.pids[each.node] for each in (status.ring[0].process, _other_router(status))]
+    for _ in range(round(2 * seconds)):
+        for number, duration_s in (signal.SIGSTOP, 0.45), (signal.SIGCONT, 0.05):
+            for pid in pids:
+                with suppress(ProcessLookupError):  # An expelled node can exit.
+                    os.kill(pid, number)
+            time.sleep(duration_s)
+    cluster.wait_until_healthy()
 
 
-def _script(cluster: Cluster, n_nodes: int) -> Iterator[tuple[str, Callable[[], object]]]:
-    control = cluster.store.cluster
+def _other_router(status: ClusterStatus) -> ProcessId:
+    return next(each.process for each in status.routers if each.process != status.lead_router)
+
+
+def _script(cluster: Cluster, plan: Plan) -> Iterator[tuple[str, Callable[[], object]]]:
+    control, n_nodes = cluster.store.cluster, plan.trace_nodes
 
     def grow(size: int) -> None:
         control.expand(replication=min(size, USUAL_REPLICAS)).result(TIMEOUT_S)
@@ -71,14 +75,15 @@ def _script(cluster: Cluster, n_nodes: int) -> Iterator[tuple[str, Callable[[], 
         leaving = control.status().ring[-1].process
         control.contract(leaving, replication=min(size, USUAL_REPLICAS)).result(TIMEOUT_S)
 
-    victims: dict[str, Callable[[Any], list[Any]]] = {
-        "kill a storage node": lambda status: [status.ring[0].process],
-        "kill two": lambda status: [each.process for each in status.ring[1:3]],
-        "kill the lead router": lambda status: [status.lead_router],
-        "kill another router": lambda x: [y.process for y in x.routers if y.process != x.lead_router][:1],
-    }
+    def members() -> list[ProcessId]:
+        return [each.process for each in control.status().ring]
+
     yield from ((f"grow to {size}", partial(grow, size)) for size in range(2, n_nodes + 1))
-    yield from ((name, partial(_kill, cluster, choose)) for name, choose in victims.items())
+    yield "crash and restart a node", lambda: cluster.kill(members()[:1])
+    yield "lose two with their disks", lambda: cluster.kill(members()[1:3], loses_files=True)
+    yield "slow a host down", partial(_slow_down, cluster, plan.slow_s)
+    yield "kill the lead router", lambda: cluster.kill([control.status().lead_router])
+    yield "kill another router", lambda: cluster.kill([_other_router(control.status())])
     yield from ((f"shrink to {size}", partial(shrink, size)) for size in range(n_nodes - 1, 0, -1))
 
 
@@ -88,7 +93,7 @@ async def _record(cluster: Cluster, table: Tickets, plan: Plan) -> Trace:
 
     def operate() -> None:
         time.sleep(plan.pause_s)
-        for name, act in _script(cluster, plan.trace_nodes):
+        for name, act in _script(cluster, plan):
             progress(name)
             began_s = time.perf_counter() - began
             act()
@@ -122,7 +127,10 @@ async def _record(cluster: Cluster, table: Tickets, plan: Plan) -> Trace:
 
 def measure(plan: Plan) -> Trace:
     """Run the script under load. Any failed operation or lost write ends the benchmark."""
-    with closing(Cluster(1, 1, standbys=plan.trace_nodes - 1, restarts=True)) as cluster:
+    cluster = Cluster(
+        1, 1, standbys=plan.trace_nodes - 1, restarts=True, is_durable=True, memory_bytes=NODE_BYTES
+    )
+    with closing(cluster):
         table = Tickets(cluster.store, tickets(plan.trace_rows))
         cluster.wait_until_quiet()
         trace = asyncio.run(_record(cluster, table, plan))

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 import time
-from collections import deque
 from datetime import date, timedelta
 from itertools import cycle, islice
 from typing import Any, NamedTuple
+from uuid import uuid4
 
 import pyarrow as pa
 
@@ -17,7 +17,6 @@ from crescando import RangePartition, agg
 
 KEY, DAY = "rloc", "dep_date"
 PIECE_ROWS = 1 << 16
-CALLS_IN_FLIGHT = 4
 SAMPLED_BOOKINGS = 8_192
 
 WRITE = "write"
@@ -44,12 +43,10 @@ def create_tickets(store: Any, rows: pa.Table, partitioning: str = "hash") -> An
     """Create and fill the table, in place of any earlier one."""
     store.sql("DROP TABLE IF EXISTS tickets")
     table = store.create_table("tickets", like=rows[:1], **PARTITIONINGS[partitioning])
-    waiting = deque[Any]()
-    for start in range(0, len(rows), PIECE_ROWS):
-        waiting.append(table.insert(rows.slice(start, PIECE_ROWS)))
-        if len(waiting) > 1:
-            waiting.popleft().result()
-    waiting.popleft().result()
+    with store.begin_load("tickets", job=uuid4().hex) as load, store.stage(load.ticket, 0, attempt=0) as part:
+        for start in range(0, len(rows), PIECE_ROWS):
+            part.write(rows.slice(start, PIECE_ROWS))
+        load.commit([part.finish()])
     return table
 
 
@@ -91,23 +88,17 @@ class Tickets:
             self._miles += found
 
     def run(self, workload: Workload, seconds: float) -> int:
-        """Submit calls for `seconds`, wait for all of them, and return the number of operations."""
+        """Submit calls for `seconds`, and return the number of operations.
+
+        Only one call is in flight, so that a node which waits for a core cannot gather a larger batch.
+        """
         statement, cases = self.prepare(workload)
-        stream, waiting, n_done = cycle(cases), deque[Any](), 0
-
-        def submit() -> None:
+        stream, n_done, end = cycle(cases), 0, time.perf_counter() + seconds
+        while n_done == 0 or time.perf_counter() < end:
             parameters, counts = zip(*islice(stream, workload.call_size), strict=True)
-            waiting.append((statement.many(list(parameters)), counts))
-
-        end = time.perf_counter() + seconds
-        for _ in range(CALLS_IN_FLIGHT):
-            submit()
-        while waiting:
-            for handle, expected in zip(*waiting.popleft(), strict=True):
+            for handle, expected in zip(statement.many(list(parameters)), counts, strict=True):
                 self.check(workload.kind, handle.result(), expected)
             n_done += workload.call_size
-            if time.perf_counter() < end:
-                submit()
         return n_done
 
     def verify(self) -> None:

@@ -4,9 +4,12 @@ import json
 import pytest
 
 import crescando
+from benchmarks import planning
 from benchmarks.paper import __main__ as paper
+from benchmarks.paper.plan import QUICK
+from benchmarks.paper.scalability import BATCH, call_size
 from benchmarks.paper.statements import DECK, INDEXED, Statements
-from benchmarks.paper.use_case import Clients
+from benchmarks.paper.use_case import Clients, measure_systems
 from benchmarks.paper.workloads import LEVELS, WRITE, Tickets, Workload, create_tickets
 from benchmarks.tickets.generate import tickets
 from tests.scale import full_only
@@ -17,7 +20,7 @@ from tests.system import needs
 def test_wrong_results_invalidate_a_trial(partitioning, coverage):
     with crescando.open() as store:
         table = Tickets(store, tickets(200), partitioning)
-        assert {table.run(Workload(kind, coverage, 8), 0.0) for kind in (WRITE, *LEVELS)} == {32}
+        assert {table.run(Workload(kind, coverage, 8), 0.0) for kind in (WRITE, *LEVELS)} == {8}
         table.verify()
 
         table.table.update(None, "miles = miles + 1").result()
@@ -52,6 +55,27 @@ def test_the_use_case_has_its_unindexed_share_and_checks_every_answer():
             store.sql(fault)
             with pytest.raises(AssertionError, match=message):
                 asyncio.run(clients.run(execute, stream, 1, 0.1))
+
+
+def test_duckdb_gives_the_expected_answers():
+    runs = measure_systems(["DuckDB"], 600, QUICK)
+    assert [(each.clients, each.unindexed_share) for each in runs] == [(1, 0.25), (8, 0.25), (8, 1)]
+
+
+def test_a_node_has_the_same_batch_in_any_cluster():
+    assert {call_size(Workload(WRITE), "hash", n, n) for n in (1, 4, 32)} == {BATCH}
+    assert call_size(Workload(WRITE), "hash", 6, 3) == 2 * BATCH
+    assert call_size(Workload("basic"), "hash", 6, 3) == 6 * BATCH
+    assert call_size(Workload("basic"), "random", 6, 3) == 3 * BATCH
+
+
+@pytest.mark.parametrize(
+    ("measure", "n_figures"),
+    [(planning.measure_embedded, 2), pytest.param(planning.measure_cluster, 11, marks=full_only)],
+)
+def test_planning_yields_its_figures(tmp_path, measure, n_figures):
+    measure(tickets(200), tmp_path / "files", figures := planning.Figures())
+    assert sum(each > 0 for each in figures.values()) == n_figures
 
 
 @full_only
