@@ -19,7 +19,9 @@ from crescando.warming import VARIABLE
 from tests.scale import FULL
 
 ROOT = Path(__file__).parent.parent
-PAGES = sorted([ROOT / "README.md", ROOT / "plugins" / "README.md", *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted(
+    [*ROOT.glob("*.md"), *(ROOT / x / "README.md" for x in ("plugins", "tests")), *ROOT.glob("docs/**/*.md")]
+)
 PYTHON = sys.executable, "-W", "error::DeprecationWarning:__main__"
 TIMEOUT_S = 600  # A hang guard, not a speed limit.
 

@@ -1,1 +1,1 @@
-"""Generates statements that compose all operators, and compares their results. See docs/sql-tests.md."""
+"""Generates statements that compose all operators, and compares their results. See tests/README.md."""
