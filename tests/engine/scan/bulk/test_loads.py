@@ -53,7 +53,7 @@ def test_loads_among_operations_and_moves_equal_their_rows_one_by_one(
     chunk: int, kind: str, kernels_in_turn: str
 ) -> None:
     done: Counter[str] = Counter()
-    for seed in range(4_000 + 3 * chunk, 4_003 + 3 * chunk):
+    for seed in range(4_000 + chunk, 4_003 + 3 * chunk):
         world = load(seed, kind, N_ROUNDS)
         done += world.done + Counter(vars(world.moving.counted))
     print(f"on kernels of {kernels_in_turn}: {sorted(done.items())}")
