@@ -60,7 +60,7 @@ class Cluster:
         standbys: int = 0,
         restarts: bool = False,
         is_durable: bool = False,
-        memory_bytes: int | None = None,
+        more_toml: str = "",
     ) -> None:
         if command := compiling():
             progress("compiling the kernels")
@@ -73,9 +73,7 @@ class Cluster:
             settings = f"replication = {replication}\nrestart = {str(restarts).lower()}\n"
             if is_durable:
                 settings += "data_dir = 'data'\n"
-            if memory_bytes:
-                settings += f"[storage]\nmemory_bytes = {memory_bytes}\n"
-            self._start(storages, standbys, settings)
+            self._start(storages, standbys, settings + more_toml)
         except BaseException:
             self.close()
             raise

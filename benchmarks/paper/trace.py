@@ -27,7 +27,7 @@ from crescando.types import ProcessId
 KINDS = WRITE, "snapshot"
 CLIENTS_PER_KIND = 64
 
-NODE_BYTES = 4 * 10**9
+SETTINGS = "[storage]\nmemory_bytes = 4_000_000_000\n"
 """By default, the nodes would divide the machine's memory equally, but the first must hold all rows."""
 
 
@@ -127,9 +127,7 @@ async def _record(cluster: Cluster, table: Tickets, plan: Plan) -> Trace:
 
 def measure(plan: Plan) -> Trace:
     """Run the script under load. Any failed operation or lost write ends the benchmark."""
-    cluster = Cluster(
-        1, 1, standbys=plan.trace_nodes - 1, restarts=True, is_durable=True, memory_bytes=NODE_BYTES
-    )
+    cluster = Cluster(1, 1, standbys=plan.trace_nodes - 1, restarts=True, is_durable=True, more_toml=SETTINGS)
     with closing(cluster):
         table = Tickets(cluster.store, tickets(plan.trace_rows))
         cluster.wait_until_quiet()
