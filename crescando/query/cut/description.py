@@ -35,9 +35,8 @@ def described(
     if interprets:
         lines.append("executor: the interpreter, with DuckDB as its fallback")
     lines.append(f"query: {parts.remainder.programs.get(values).sql}")
-    executor = "Interpreter, or else DuckDB" if interprets else "DuckDB"
-    heading = f"{executor} over {counted(len(parts.fragments), 'fragment')} at one log position"
-    return [heading, *indented(lines)]
+    # The heading names DuckDB in either case, since examples in released manuals compare it.
+    return [f"DuckDB over {counted(len(parts.fragments), 'fragment')} at one log position", *indented(lines)]
 
 
 def _fragment_lines(run: StatementRun, fragment: Fragment, values: ParamValues) -> list[str]:
