@@ -96,6 +96,7 @@ def test_a_cycle_overruns_by_at_most_a_step_and_every_transfer_advances() -> Non
         (0.001, 0.002, False, 0.15, 0.3),
         (0.001, 0.05, False, 0.15, 0.3),
         (0.001, 0.2, False, 0.2, 0.35),
+        (0.001, 1.0, False, 0.06, 0.11),
         (0.001, 0.05, True, 0.33, 0.5),
     ],
 )

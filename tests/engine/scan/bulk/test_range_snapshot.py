@@ -407,6 +407,19 @@ class TestCutting:
         assert table.n_compactions == 0
         assert digest_of(image) == old
 
+    def test_draining_crosses_gaps_that_are_longer_than_its_search(self, monkeypatch):
+        bench = loaded(4_000)
+        remove(bench, 100, 900)
+        expected = bench.engine.digest(1, LOW)
+        monkeypatch.setattr(holding, "SMALL_ROWS", 64)
+        monkeypatch.setattr(holding, "DRAIN_VALUES", 3 * 50)
+        assert bench.engine.set_ranges_lazily([LOW])
+        for step, _ in enumerate(bench.engine.tidy()):
+            assert step < 100
+        table = bench.engine._tables[1]
+        assert table.n_stored == table.n_rows
+        assert bench.engine.digest(1, LOW) == expected
+
     def test_what_is_dropped_is_given_back(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(tables, "GC_STRINGS_MIN", 16)
         bench = loaded(5_000, "{:0200d}")
