@@ -49,6 +49,7 @@ LOWERED = {
     "query.writes.quantified": {"_BRANCHES_MAX": 2},
     "engine.scan.executors": {"PROGRAM_ROWS_MIN": 2},
     "engine.scan.joins.translations": {"STRINGS_MIN": 2},
+    "engine.scan.match.pruning": {"PRUNED_ROWS_PER_WRITE": 0},
     "engine.scan.programs.filters": {"IMPLIED_ROWS_MIN": 2, "KEY_TESTED_ROWS_MIN": 2, "_SAMPLED_ROWS_MIN": 2},
     "engine.scan.programs.routes": {"RESTRICTED_ROWS_MIN": 2, "REFRESHED_ROWS_MAX": 8, "SCAN_COST": 10},
     "engine.scan.programs.rows": {"_RANKED_ROWS_MIN": 2},

@@ -102,7 +102,7 @@ class Cycle:
         self._slot_images: I64 = _NONE if self._slots is None else np.full(self._slots.n_slots, -1)
         """The row image of each distinct inserted key (`KeySlots`); -1 until it has one."""
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
-        self._coverage = coverage_of(groups, n_operations, ranges)
+        self._coverage = coverage_of(groups, n_operations, ranges, table)
         located = self._matcher.located
         if self._slots is not None and self._slots.located is not None:
             located = located | dict.fromkeys(self._inserts, self._slots.located)

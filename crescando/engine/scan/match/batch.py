@@ -44,6 +44,9 @@ COMPOSITE_GROUP = 128
 PATH_COST_MIN = 1.0
 """No index of constants costs less per row."""
 
+GATHERED_SHARE_MAX, GATHER_COST = 1 / 4, 16.0
+"""The largest share of a block's rows that is copied for matching, and the cost of each, in index probes."""
+
 BITMAP_BITS = 1 << 25
 """A limit on memory: blocks are sized so that their bitmaps have about this many bits."""
 
@@ -192,8 +195,11 @@ class BatchMatcher:
     @property
     def probe_cost(self) -> float:
         """The estimated cost per stored row, in index probes."""
+        return self._cost(self._scanned)
+
+    def _cost(self, wanted: Mask | None) -> float:
         probe_cost = sum(each.probe_cost for each in self._scanning.values()) + self._sets.cost
-        return probe_cost + (self._comparisons.cost(self._scanned) if self._comparisons else 0)
+        return probe_cost + (self._comparisons.cost(wanted) if self._comparisons else 0)
 
     def block_rows(self, *, with_unfiltered: bool) -> int:
         """Return the block size; `with_unfiltered` if the `unfiltered` groups may have to form pairs."""
@@ -227,12 +233,17 @@ class BatchMatcher:
         scanned = self._scanned
         if wanted is not None:
             scanned = wanted if scanned is None else scanned & wanted
-        if live is not None and 4 * np.count_nonzero(live) < len(live):
+        if live is not None and self._is_worth_gathering(live, scanned):
             rows = live.nonzero()[0]
             for found in self._match(Selection(block, rows), scanned, None) if len(rows) else ():
                 yield Matched(rows[found.rows], found.operations, found.errors)
         else:
             yield from self._match(block, scanned, live)
+
+    def _is_worth_gathering(self, live: Mask, wanted: Mask | None) -> bool:
+        """Whether copying the live rows is cheaper than testing the others too, in their stored form."""
+        live_share = int(np.count_nonzero(live)) / max(len(live), 1)
+        return live_share < GATHERED_SHARE_MAX and GATHER_COST * live_share < self._cost(wanted)
 
     def _match(self, source: RowSource, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
         yield from self._compare(source, wanted, live)

@@ -1,4 +1,4 @@
-"""Groups of operations with the same shape, and the rows that each read's scope covers.
+"""Groups of operations with the same shape, and the rows that each operation's scope covers.
 
 An operation has two numbers in a cycle: its *batch index*, which follows log order, and its *local index*
 within its group. `ShapeGroup.order` maps the second to the first, and is ascending.
@@ -16,9 +16,11 @@ from numpy.typing import NDArray
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.match.pruning import write_scopes
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.owned_ranges import NONE, PART, WHOLE, coverage
 from crescando.engine.storage.segment import Block
+from crescando.engine.storage.table import ScanTable
 from crescando.types import FULL_RING, KeyRange, Scope
 
 U64 = NDArray[np.uint64]
@@ -123,21 +125,31 @@ def index_groups(groups: Sequence[ShapeGroup], n_operations: int) -> tuple[I64, 
 
 
 def coverage_of(
-    groups: Sequence[ShapeGroup], n_operations: int, ranges: tuple[KeyRange, ...]
+    groups: Sequence[ShapeGroup],
+    n_operations: int,
+    ranges: tuple[KeyRange, ...],
+    table: ScanTable | None = None,
 ) -> Coverage | None:
-    """Return the coverage of a batch, or None if every operation sees every row, as writes always do."""
-    reads = [group.members for group in groups if group.plan.is_read]
+    """Return the coverage of a batch, or None if every operation tests every row.
+
+    Writes have a scope only if the `table` is given; see `pruning`.
+    """
     numbers: dict[Scope, int] = {(FULL_RING,): 0}
-    scope_numbers = [
-        [numbers.setdefault(scope, len(numbers)) for scope in members.scopes] for members in reads
-    ]
-    table = b"".join([_overlaps(scope, ranges) for scope in numbers])
-    if table.count(WHOLE) == len(table):
+    numbered: list[tuple[I64, I64 | list[int] | int]] = []
+    for group in groups:
+        members = group.members
+        if group.plan.is_read:
+            own = [numbers.setdefault(scope, len(numbers)) for scope in members.scopes]
+            numbered.append((members.order, own[0] if len(own) == 1 else np.array(own)[members.scope]))
+        elif table is not None and (scopes := write_scopes(table, group.plan, group.constants)):
+            numbered.append((members.order, [numbers.setdefault(scope, len(numbers)) for scope in scopes]))
+    overlaps = b"".join([_overlaps(scope, ranges) for scope in numbers])
+    if overlaps.count(WHOLE) == len(overlaps):
         return None
     scope = np.zeros(n_operations, np.int64)
-    for members, own in zip(reads, scope_numbers, strict=True):
-        scope[members.order] = own[0] if len(own) == 1 else np.array(own)[members.scope]
-    return Coverage(scope, tuple(numbers), np.frombuffer(table, np.uint8).reshape(len(numbers), -1))
+    for operations, scope_numbers in numbered:
+        scope[operations] = scope_numbers
+    return Coverage(scope, tuple(numbers), np.frombuffer(overlaps, np.uint8).reshape(len(numbers), -1))
 
 
 @lru_cache(maxsize=256)
