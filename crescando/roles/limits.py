@@ -107,6 +107,7 @@ class StorageLimits:
     cycle_s : float
         Target duration of one scan cycle, based on estimated costs. It grows up to eightfold when several
         statements share a scan, and drops to 30% while some clients have few reads queued and others many.
+        Up to 64 operations can take 0.25 s if they include updates or deletes that share a scan.
     backlog_s : float
         Estimated duration of queued work above which the process applies backpressure by delaying
         confirmations. Excess work then waits at the routers instead of delaying other clients.

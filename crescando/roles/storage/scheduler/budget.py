@@ -93,7 +93,7 @@ class ScanCost:
 
     def __init__(self, *, is_shared: bool) -> None:
         self.seconds = SCAN_S
-        self._is_shared = is_shared
+        self.is_shared = is_shared
         self._last: tuple[Weights, float] = {}, 0.0
         """The last cycle that this scan dominated, and its time."""
 
@@ -104,7 +104,7 @@ class ScanCost:
         slope = self._slope(weights, work_s, took_s) if is_dominant else None
         if slope is None:
             # With few operations the scan was misjudged; with many, the operations.
-            own = max(work_s / expected_s, OWN_SHARE_MIN * self._is_shared)
+            own = max(work_s / expected_s, OWN_SHARE_MIN * self.is_shared)
             scan_s, slope, rate = self.seconds * error_ratio ** (1.0 - own), error_ratio**own, LEARNING_RATE
         else:
             scan_s, rate = took_s - slope * work_s, SLOPE_LEARNING_RATE
@@ -116,7 +116,6 @@ class ScanCost:
                     weight,
                     max(UNTRIED_WEIGHT, weight * max(GROWTH, CYCLE_S / own_s)),
                 )
-                """The largest weight that a measured cycle has had."""
             cost.each_s = min(max(cost.each_s * factor, EACH_S_MIN), COST_S_MAX)
         self.seconds = min(self.seconds ** (1.0 - rate) * max(scan_s, SCAN_S_MIN) ** rate, COST_S_MAX)
 
@@ -129,7 +128,7 @@ class ScanCost:
         weight = sum(weights.values())
         if high < SLOPE_RATIO_MIN * low or max(weight, sum(before.values())) < SLOPE_WEIGHT_MIN:
             return None
-        if self._is_shared and low_s > STALL_RATIO * high_s:
+        if self.is_shared and low_s > STALL_RATIO * high_s:
             return None  # The smaller cycle had a slower shape.
         return min(max((high_s - low_s) / (high - low), EACH_S_MIN * weight / work_s), took_s / work_s)
 
@@ -145,6 +144,7 @@ class ShapeCost:
     weight_max: float
     """The weight of reads allowed in a cycle: twice `tried`, or what is known to fit the target time."""
     tried: float = 0.0
+    """The largest weight that a measured cycle has had."""
     each_s: float = EACH_S
 
     @property
@@ -281,6 +281,13 @@ NEGLIGIBLE_S = 5e-4
 WORK_PER_SCAN = 2.0
 """Operations may take this many times as long as the largest scan: on large tables, two thirds of a cycle."""
 
+SHARING_OPERATIONS, SHARING_S_MAX = 64, 0.25
+"""A cycle with writes that share a scan admits this many operations, within this estimated time.
+
+A few such writes may scan different key ranges, so small cycles suggest that they share nothing. Cutting them
+short would gain little anyway, since nothing in the queue can overtake a write.
+"""
+
 
 class CycleBudget:
     """The estimated cost of the operations admitted to one cycle, and its limits.
@@ -306,7 +313,7 @@ class CycleBudget:
         self._scans_s = 0.0
         self._largest_s = 0.0
         self._each_s = 0.0
-        self._has_writes = False
+        self._has_writes = self._has_sharing_writes = False
         self._target_factor_max = target_factor_max
         self._untried = UNTRIED_SHAPES * UNTRIED_WEIGHT
         self._n_sharing = 1
@@ -331,6 +338,7 @@ class CycleBudget:
         scans_s, largest_s, each_s = self._scans_s, self._largest_s, self._each_s
         has_writes, untried, n_sharing = self._has_writes, self._untried, self._n_sharing
         taken, scanned, scans = self.weights, self._scanned, set()
+        has_sharing_writes = self._has_sharing_writes
         fits = self.n + n <= self._operations_max
         for cost, weight in weights.items():
             each_s += cost.each_s * weight
@@ -343,6 +351,7 @@ class CycleBudget:
                 n_sharing += 1
             if not cost.is_read:
                 has_writes = True
+                has_sharing_writes |= scan.is_shared
                 continue
             if not cost.tried:
                 fits = fits and (untried > 0 if is_atomic else untried >= weight)
@@ -352,12 +361,15 @@ class CycleBudget:
         target_s = self._target_s * min(n_sharing, self._target_factor_max)
         if scans and not has_writes and len(scanned) + len(scans) > 1 and scans_s + self._each_s > target_s:
             fits = False
+        if has_sharing_writes and self.n + n <= SHARING_OPERATIONS:
+            target_s = max(target_s, SHARING_S_MAX)
         if each_s > max(target_s - scans_s, scans_s, WORK_PER_SCAN * largest_s):
             fits = fits and self.n + n <= self._costs.trials.at_least
         if not fits and (self.n or not is_atomic):
             return False
         self._scans_s, self._largest_s, self._each_s = scans_s, largest_s, each_s
         self._has_writes, self._untried, self._n_sharing = has_writes, untried, n_sharing
+        self._has_sharing_writes = has_sharing_writes
         scanned |= scans
         for cost, weight in weights.items():
             taken[cost] = taken.get(cost, 0.0) + weight

@@ -742,6 +742,23 @@ def test_untried_shapes_that_share_a_scan_soon_share_a_cycle(n_reads, n_writes, 
     assert max(map(len, rounds[2:])) <= 2
 
 
+@pytest.mark.parametrize("n_ranges", [3, 6])
+def test_writes_to_several_ranges_of_a_large_table_share_cycles(n_ranges):
+    waiting, write = admission(target_s=costs.CYCLE_S), comparing(0, Kind.DELETE)
+    waiting.costs.of(write).each_s = 0.01
+
+    rounds = [drain(waiting, [write] * 64, lambda n: 0.01 * min(n, n_ranges) + 2e-4 * n) for _ in range(9)]
+
+    assert max(map(len, rounds)) <= 3
+
+
+def test_slow_writes_do_not_fill_a_cycle():
+    waiting, write = admission(target_s=costs.CYCLE_S), comparing(0, Kind.DELETE)
+    rounds = [drain(waiting, [write] * size, lambda n: 0.1 * n) for size in (1, 20) * 15]
+
+    assert max(rounds[-1]) <= 4
+
+
 def test_a_slow_shape_is_distinguished_from_others_of_its_scan():
     waiting, slow, quick = admission(target_s=costs.CYCLE_S), comparing(0), comparing(1)
     for _ in range(40):
