@@ -26,7 +26,7 @@ from crescando.warming import compiling
 ROUTERS = 3
 TIMEOUT_S = 400.0
 STOP_S = 30.0
-QUIET_CORES = 0.6
+QUIET_CORES = 0.75
 """A cluster that uses less CPU than this has finished loading its kernels."""
 
 

@@ -166,6 +166,8 @@ class Usage(NamedTuple):
     """The CPU time of the operating-system process so far."""
     disk_s: float = 0.0
     """The time that an append to its log currently takes."""
+    is_warming: bool = False
+    """Whether it is loading the compiled kernels, which holds the interpreter lock."""
 
 
 NO_USAGE = Usage()

@@ -19,9 +19,6 @@ from benchmarks.tickets.generate import tickets
 REPLICAS = 1, 3, 5
 USUAL_REPLICAS = 3
 
-SETTINGS = "[supervision]\nslow_s = 10\nsuspicion_s = 30\n"
-"""With many processes for each core, a healthy node can look slow or dead."""
-
 BATCH = 512
 """The operations of a call that each storage node executes, on average, in a cluster of any size."""
 
@@ -84,7 +81,7 @@ def _layout(cluster: Cluster, plan: Plan, rows: pa.Table, n_nodes: int, n_replic
 def measure(plan: Plan) -> list[Point]:
     """Run every trial, with the same number of rows on each node."""
     rows, points = tickets(plan.rows_per_node * max(plan.nodes)), []
-    with closing(Cluster(1, 1, standbys=max(plan.nodes) - 1, more_toml=SETTINGS)) as cluster:
+    with closing(Cluster(1, 1, standbys=max(plan.nodes) - 1)) as cluster:
         cluster.wait_until_quiet()
         control = cluster.store.cluster
         for n_nodes in plan.nodes:

@@ -45,6 +45,7 @@ _urgent: tuple[str, ...] | None = None
 """The modules to load first; None while nothing needs the kernels at once."""
 _loading = threading.RLock()
 """Held while a module is imported. A fork would copy it half imported, with its locks and numba's held."""
+_awaits_compiler = False
 
 
 def warm_kernels(*, compiles: bool = True, may_wait: bool = False) -> threading.Thread | None:
@@ -77,6 +78,11 @@ def hasten(first: tuple[str, ...] = ()) -> None:
     """End the wait before cached kernels are loaded, and begin with the modules `first`."""
     global _urgent
     _urgent = first
+
+
+def is_loading() -> bool:
+    """Return whether the background thread is running, and not waiting for the compiler."""
+    return _thread is not None and _thread.is_alive() and not _awaits_compiler
 
 
 def compiling() -> list[str] | None:
@@ -189,8 +195,7 @@ def _warm(compiles: bool) -> None:
             if compiles and not _is_being_compiled(directory):
                 _run_compiler(directory)
             else:
-                time.sleep(_POLL_S)
-                _load_ready(directory)
+                _follow_compiler(directory)
         for name in _urgent or ():
             load_module(directory, f"{name}_compiled")
         load(directory)
@@ -198,6 +203,14 @@ def _warm(compiles: bool) -> None:
             gc.collect(1)  # Otherwise a statement would pause while numba's many objects are promoted.
     except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
         _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
+
+
+def _follow_compiler(directory: Path) -> None:
+    global _awaits_compiler
+    _awaits_compiler = True
+    time.sleep(_POLL_S)
+    _awaits_compiler = False
+    _load_ready(directory)
 
 
 def _is_being_compiled(directory: Path) -> bool:
@@ -217,8 +230,7 @@ def _run_compiler(directory: Path) -> None:
     with log.open("wb") as output:
         child = subprocess.Popen(_command(directory), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     while (code := child.poll()) is None:
-        time.sleep(_POLL_S)
-        _load_ready(directory)
+        _follow_compiler(directory)
     if code:
         last = log.read_text(errors="replace").strip().splitlines()[-1:] or [f"exit code {code}"]
         raise OSError(f"compilation failed: {last[0]}")

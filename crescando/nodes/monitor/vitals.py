@@ -14,6 +14,7 @@ from crescando.routing.ecast.router import Router
 from crescando.routing.roster import Roster
 from crescando.transport.credentials import Credentials, FileCredentials
 from crescando.transport.network import NetworkTransport
+from crescando.warming import is_loading
 
 
 class Gauges:
@@ -28,7 +29,7 @@ class Gauges:
         )
 
     def usage(self) -> Usage:
-        return Usage(process_time(), 0.0 if self._disk is None else self._disk.append_s)
+        return Usage(process_time(), 0.0 if self._disk is None else self._disk.append_s, is_loading())
 
     def vitals(self, core: ProcessCore | None, roster: Roster | None, disk_fault: str) -> Vitals:
         disk, credentials = self._disk, self._credentials

@@ -309,7 +309,7 @@ class Supervisor(Generic[C]):
         for process in others:
             if process not in self._detector.members:
                 self._connect(process)
-        self._detector.set_members(others, now_s)
+        self._detector.set_members(others, now_s, are_nodes=self.oversight is not None)
         before = self._supers, self._storages
         self._supers = tuple(sorted(process for process in members if process.role == self.me.role))
         self._storages = tuple(sorted(process for process in members if process.role == "storage"))

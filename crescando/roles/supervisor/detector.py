@@ -25,6 +25,11 @@ from crescando.types import ProcessId
 RECONNECT_S = 3.0
 """How long refusals and reports of lag are ignored after an outage, unless `suspicion_s` is shorter."""
 
+FIRST_CONTACT_FACTOR = 5
+"""A storage node has this multiple of `suspicion_s` for its first response, unless it refuses connections
+or lags. That response takes several round trips, while its host is busy starting.
+"""
+
 SHARED_LAG_S = 60.0
 """How long lag is tolerated if all replicas of some data have it. They are probably applying a large write,
 and a vote could only make that data unavailable.
@@ -82,6 +87,7 @@ class Peer:
     refusals_from_s: float = -math.inf
     lag_from_s: float = -math.inf
     lagging_since_s: float = -math.inf
+    starting_until_s: float = -math.inf
     refusals: int = 0
     was_refused: bool = False  # Since its last response; `refusals` also restarts with a connection.
     has_responded: bool = False
@@ -104,8 +110,13 @@ class FailureDetector:
         """When the next pings are due."""
         self._reconnect_s = min(RECONNECT_S, timing.suspicion_s)
 
-    def set_members(self, members: Iterable[ProcessId], now_s: float) -> None:
-        self.members = {each: self.members.get(each) or self._new_peer(now_s) for each in members}
+    def set_members(self, members: Iterable[ProcessId], now_s: float, *, are_nodes: bool = False) -> None:
+        """Monitor these processes. Those of an embedded store are not nodes, and need no time to start."""
+        known = self.members
+        self.members = {each: known.get(each) or self._new_peer(now_s) for each in members}
+        for process, peer in self.members.items():
+            if are_nodes and process.role == "storage" and process not in known:
+                peer.starting_until_s = now_s + FIRST_CONTACT_FACTOR * self.timing.suspicion_s
 
     def set_routers(self, routers: Iterable[ProcessId], now_s: float) -> None:
         self._routers = {each: self._routers.get(each) or self._new_peer(now_s) for each in routers}
@@ -190,11 +201,13 @@ class FailureDetector:
 
     def is_overdue(self, peer: Peer, now_s: float) -> bool:
         """Return whether a member appears to have failed."""
-        if peer.is_lost or now_s > peer.deadline_s:
+        is_refusing = peer.refusals >= self.timing.refusals
+        is_starting = now_s < peer.starting_until_s and not (peer.has_responded or is_refusing)
+        if peer.is_lost or (now_s > peer.deadline_s and not is_starting):
             return True
         if peer.is_lagging and now_s >= peer.lag_from_s:
             return True
-        return peer.has_responded and peer.refusals >= self.timing.refusals and now_s >= peer.refusals_from_s
+        return peer.has_responded and is_refusing and now_s >= peer.refusals_from_s
 
     def reaches_routers(self, now_s: float) -> bool:
         """Return whether a majority of the routers is responding."""

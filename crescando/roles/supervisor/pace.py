@@ -9,6 +9,7 @@ further reply through, so a long silence after a stall counts as a repetition. T
 
 - a single pause, which `detector` handles;
 - replies that have waited during a pause of the supervisor;
+- replies of a process that is loading its kernels, which its peers may have done already;
 - stalls that more work than that of its peers explains, such as a heavy query or a repair;
 - short stalls while rows are being moved, which fills links.
 """
@@ -138,7 +139,7 @@ class Pace:
         if now_s > history.heard_s + self._silence_s:
             history.steady_since_s = now_s
         history.heard_s = now_s
-        if sent_s >= self._paused_s:
+        if sent_s >= self._paused_s and not usage.is_warming:
             slow_s = self._slow_s * (BULK_FACTOR if now_s < self._bulk_s + WINDOW_S / 2 else 1)
             history.add(_Reply(now_s, now_s - sent_s, usage), slow_s)
 
