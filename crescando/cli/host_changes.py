@@ -160,6 +160,7 @@ def _renew(args: argparse.Namespace) -> None:
         _note(f"revoked the certificates that {', '.join(args.revoke)} had so far")
     _write(file, found.file.entries, found.file.hosts, args)
     _note("copy the certs folder of each to its host; running nodes reload it")
+    _note("if you have changed a setting, copy the whole folders and restart the hosts")
 
 
 ACTIONS = {"init": _init, "add": _add, "replace": _replace, "remove": _remove, "renew": _renew}

@@ -13,6 +13,7 @@ from crescando.protocol.discovery import NodeStatus, ProcessAddress, ProcessStat
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Leave, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
+from crescando.transport.handshake import OTHER_PROTOCOL
 from crescando.types import MessageKind, ProcessId
 
 ROUTERS = tuple(ProcessId("router", f"r{i}", 1) for i in (1, 2, 3))
@@ -39,6 +40,8 @@ def look(tmp_path, monkeypatch):
     def reply(seat, state, config):
         if state == "silent":
             return "no response"
+        if state == "outdated":
+            return f"{OTHER_PROTOCOL} 8"
         process = seat.process._replace(incarnation=2 if state == "rejoined" else 1)
         counters = (
             {"is_full": 1, "memory_bytes": 9 << 20, "memory_limit": 10 << 20} if state == "full" else {}
@@ -121,3 +124,12 @@ def test_a_removed_node_is_not_a_fault_but_a_crashed_one_is(look):
     assert look(removed, s5="silent").is_healthy
     assert not look(after(CONFIG, SUPER, Suspect(STANDBY)), s5="silent").is_healthy
     assert not look(after(removed, returned, Join(returned)), s5="silent").is_healthy
+
+
+def test_a_node_that_does_not_respond_has_a_remedy(look):
+    (warning,) = look(r1="silent").warnings
+
+    assert (warning.kind, warning.message) == ("node_silent", "not responding: r1")
+    assert not look(after(CONFIG, STANDBY, Leave(STANDBY)), s5="silent").warnings
+    assert "another version" in look(others="outdated").problems[0].hint
+    assert "another version" not in look(others="silent").problems[0].hint

@@ -22,6 +22,7 @@ from crescando.protocol.discovery import NodeState, NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config, user_tables
 from crescando.transport.credentials import FileCredentials
+from crescando.transport.handshake import OTHER_PROTOCOL
 from crescando.types import ProcessId
 
 
@@ -249,13 +250,22 @@ def _assess(
     diagnosis = Diagnosis([node.entry for node in nodes], replies, config, is_durable=is_durable)
     causes = Causes({x.entry.node: x.entry.host for x in nodes if not x.is_removed}, replies, config)
     leads = [node.host.lead for node in nodes if node.host is not None and node.host.lead is not None]
+    problems, warnings = (*diagnosis.problems(), *causes.faults()), tuple(causes.warnings())
+    silent = [node for node in nodes if not (node.described or node.is_removed)]
+    if not replies and any(OTHER_PROTOCOL in node.fault for node in silent):
+        hint = "the nodes run another version of crescando; use theirs, or upgrade them"
+        problems = tuple(replace(each, hint=hint) for each in problems)
+    elif silent and not problems:
+        message = f"not responding: {', '.join(node.entry.node for node in silent)}"
+        hint = "kill a hung node, and its launcher restarts it; on a stopped host, run: crescando up -d"
+        warnings += (Problem("node_silent", message, hint),)
     return Health(
         name=name,
         nodes=nodes,
         lead=max(set(leads), key=lambda lead: (leads.count(lead), lead), default=None),
         config=config,
-        problems=(*diagnosis.problems(), *causes.faults()),
-        warnings=tuple(causes.warnings()),
+        problems=problems,
+        warnings=warnings,
         min_replicas=diagnosis.min_replicas(),
     )
 

@@ -30,6 +30,7 @@ Kind = Literal[
     "read_only",
     "replicas_differ",
     # These are only warnings.
+    "node_silent",
     "slow_host",
     "wrong_rows",
     "shared_host",
@@ -39,7 +40,7 @@ Kind = Literal[
     "certificates_expiring",
 ]
 
-_FROM_DISK = "restart every node to recover from data_dir"
+_FROM_DISK = "start them to recover from data_dir; if that does not begin, restart every node"
 _WAITING = "the cluster recovers from data_dir once its nodes run; each waiting node reports what it needs"
 _FROM_STORAGES = "keep the storage nodes running and run: crescando recover --from-storages"
 _FROM_BACKUP = "restart the cluster, which empties it, then restore a backup or reload the data"
@@ -207,8 +208,8 @@ class Diagnosis:
             return f"the repair begins when {_names(config.failed)} can join again; see the states below"
         host = next((each.host for each in self._entries if each.node == down[0].node), "HOST")
         return (
-            f"start {_names(down)} again (on its host: crescando up -d) or a standby; for a lost host, run: "
-            f"crescando hosts replace {host} NEW_HOST"
+            f"start {_names(down)} again (on its host: crescando up -d; kill it if it hangs) or a standby; "
+            f"for a lost host, run: crescando hosts replace {host} NEW_HOST"
         )
 
     def _memory(self) -> Iterator[Problem]:
