@@ -168,6 +168,8 @@ class Usage(NamedTuple):
     """The time that an append to its log currently takes."""
     is_warming: bool = False
     """Whether it is loading the compiled kernels, which holds the interpreter lock."""
+    nodes_per_core: int = 1
+    """The storage nodes that take turns on each core of its host."""
 
 
 NO_USAGE = Usage()

@@ -10,7 +10,7 @@ from crescando.types import ProcessId
 S1, S2, S3 = PEERS = [ProcessId("storage", f"s{i}") for i in (1, 2, 3)]
 
 
-def found_slow_s(delay_s, *, peers_too=False, cpu_share=0.0, is_bulk=False, warm_at_s=0):
+def found_slow_s(delay_s, *, peers_too=False, cpu_share=0.0, is_bulk=False, warm_at_s=0, nodes_per_core=1):
     """Return when s3 is found slow, if ever. From time 1 on, `delay_s` returns the delay of each ping."""
     pace, replies = Pace(SuperTiming()), []
     for sent_s in (tick / 10 for tick in range(80)):
@@ -21,7 +21,12 @@ def found_slow_s(delay_s, *, peers_too=False, cpu_share=0.0, is_bulk=False, warm
         if is_bulk:
             pace.on_bulk(now_s)
         pace.on_reply(
-            peer, sent_s, Usage(now_s * cpu_share * (peer == S3), is_warming=now_s < warm_at_s), now_s
+            peer,
+            sent_s,
+            Usage(
+                now_s * cpu_share * (peer == S3), is_warming=now_s < warm_at_s, nodes_per_core=nodes_per_core
+            ),
+            now_s,
         )
         pace.retain(PEERS, now_s)
         if pace.slowness(S3, now_s):
@@ -48,6 +53,11 @@ def test_explained_delays_are_no_evidence():
     assert found_slow_s(stutter, is_bulk=True) is None
     assert found_slow_s(lambda _: 0.09) is None
     assert found_slow_s(lambda sent_s: max(3.5 - sent_s, 0)) is None
+
+
+def test_nodes_that_share_a_core_may_stall_longer():
+    assert found_slow_s(stutter, nodes_per_core=8) is None
+    assert found_slow_s(lambda sent_s: -sent_s % 0.9, nodes_per_core=8) < 4
 
 
 def test_a_process_is_judged_only_once_it_has_loaded_its_kernels():

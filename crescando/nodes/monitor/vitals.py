@@ -28,8 +28,9 @@ class Gauges:
             directory.disk if directory is not None and isinstance(directory.disk, NodeDisk) else None
         )
 
-    def usage(self) -> Usage:
-        return Usage(process_time(), 0.0 if self._disk is None else self._disk.append_s, is_loading())
+    def usage(self, nodes_per_core: int) -> Usage:
+        disk_s = 0.0 if self._disk is None else self._disk.append_s
+        return Usage(process_time(), disk_s, is_loading(), nodes_per_core)
 
     def vitals(self, core: ProcessCore | None, roster: Roster | None, disk_fault: str) -> Vitals:
         disk, credentials = self._disk, self._credentials

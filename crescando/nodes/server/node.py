@@ -317,7 +317,7 @@ class Node:
             core.is_restored, core.host = start.engine is not None, self._entry.host
             if start.former is not None:
                 core.reuse(start.former)
-        core.usage = self._gauges.usage
+        core.usage = partial(self._gauges.usage, max(1, self._n_local_storages() // usable_cores()))
         self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
         processes = Processes(self._loop, self._transport, self._scanner, self._team or SERIAL, meter)

@@ -11,7 +11,7 @@ further reply through, so a long silence after a stall counts as a repetition. T
 - replies that have waited during a pause of the supervisor;
 - replies of a process that is loading its kernels, which its peers may have done already;
 - stalls that more work than that of its peers explains, such as a heavy query or a repair;
-- short stalls while rows are being moved, which fills links.
+- short stalls while rows are being moved, which fills links, or on a host with more nodes than cores.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Pace:
         history.heard_s = now_s
         if sent_s >= self._paused_s and not usage.is_warming:
             slow_s = self._slow_s * (BULK_FACTOR if now_s < self._bulk_s + WINDOW_S / 2 else 1)
-            history.add(_Reply(now_s, now_s - sent_s, usage), slow_s)
+            history.add(_Reply(now_s, now_s - sent_s, usage), slow_s * usage.nodes_per_core)
 
     def retain(self, processes: Collection[ProcessId], now_s: float) -> None:
         """Forget old replies, and all of other processes."""
