@@ -16,7 +16,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from itertools import combinations
+from functools import reduce
+from itertools import islice
+from operator import or_
 
 from crescando.errors import SpecError
 from crescando.routing.rubberband.keyspace import Copy, RingDiff, Transformation, transformed
@@ -24,7 +26,10 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.types import KeyRange, ProcessId, Scope
 
 STEPS_MAX = 50_000
-"""Number of partial solutions examined before the best so far is taken; about two seconds."""
+"""Number of partial solutions examined before the best so far is taken; two seconds on a small ring."""
+
+COVERS_MAX = 128
+"""The most sets of senders that are considered for one receiver. Their number can grow exponentially."""
 
 Risk = tuple[int, ...]
 """The number of replica groups with f, f - 1, ..., 1 failed members, summed over all single failures."""
@@ -152,24 +157,36 @@ def _receivers(
                 f"{process} needs ring range [{low}, {high}], which has no live replica; wait until "
                 "one of its owners responds"
             )
-        receivers.append((process, list(minimal_covers(gained, held))))
+        receivers.append((process, list(islice(minimal_covers(gained, held), COVERS_MAX))))
     return receivers
 
 
 def minimal_covers(wanted: int, held: Mapping[ProcessId, int]) -> Iterator[frozenset[ProcessId]]:
-    """Yield each minimal set of processes whose masks in `held` together cover `wanted`."""
-    found: list[frozenset[ProcessId]] = []
-    for size in range(1, len(held) + 1):
-        for senders in combinations(sorted(held), size):
-            chosen = frozenset(senders)
-            if any(smaller <= chosen for smaller in found):
-                continue
-            together = 0
-            for process in senders:
-                together |= held[process]
-            if together & wanted == wanted:
-                found.append(chosen)
-                yield chosen
+    """Yield each minimal set of processes whose masks in `held` together cover `wanted`.
+
+    A partial set grows by an owner of the first sub-range that it lacks, and loses any redundant member.
+    """
+
+    def missing(senders: frozenset[ProcessId]) -> int:
+        return wanted & ~reduce(or_, map(held.__getitem__, senders), 0)
+
+    pending, seen = [frozenset[ProcessId]()], set[frozenset[ProcessId]]()
+    while pending:
+        chosen = pending.pop()
+        if not (lacking := missing(chosen)):
+            yield chosen
+            continue
+        first = lacking & -lacking
+        owners = [each for each in sorted(held) if held[each] & first]
+        # The owner that adds most is pushed last, and so tried first.
+        for owner in sorted(owners, key=lambda each: (held[each] & lacking).bit_count()):
+            grown = chosen | {owner}
+            for each in sorted(chosen):
+                if missing(grown - {each}) == lacking & ~held[owner]:
+                    grown -= {each}
+            if grown not in seen:
+                seen.add(grown)
+                pending.append(grown)
 
 
 class _FailureModel:
@@ -240,7 +257,7 @@ class _PlanSearch:
         self._choices = [
             (self._model.bit[process], self._ranked(diff, process, covers)) for process, covers in receivers
         ]
-        self.is_complete = True
+        self.is_complete = all(len(covers) < COVERS_MAX for _, covers in receivers)
 
     @property
     def risk(self) -> Risk:

@@ -15,6 +15,7 @@ from crescando.routing.rubberband.keyspace import (
     Expand,
     Rebalance,
     Replace,
+    Replicate,
     RingDiff,
     Transformation,
     transformed,
@@ -212,6 +213,17 @@ def test_a_search_that_is_cut_short_says_so_and_still_gives_a_solution() -> None
     assert not cut.is_complete
     assert cut.risk >= whole.risk
     _check_copies(cut, BruteForce(ring, cut.after, frozenset()))
+
+
+@pytest.mark.parametrize("replication", [1, 3])
+def test_many_senders_do_not_make_planning_exponential(replication):
+    plan = make_plan(_ring(28, replication, first=0), Replicate(28), steps_max=50)
+
+    diff = RingDiff(plan.before, plan.after)
+    for process in plan.after.processes:
+        received = [diff.subranges_of(each.scope) for each in plan.copies if each.receiver == process]
+        assert sum(received) == diff.gained(process) != 0
+    assert plan.is_complete == (replication == 1)
 
 
 def test_no_plan_depends_on_the_order_in_which_failures_are_named() -> None:
