@@ -66,10 +66,11 @@ class RingChange(msgspec.Struct, frozen=True, array_like=True):
 
     def participants(self) -> frozenset[ProcessId]:
         """Return the processes that it depends on: all receivers, and the senders of unfinished transfers."""
+        ready = set(self.ready)
         return frozenset(
             process
             for index, copy in enumerate(self.copies)
-            for process in ((copy.receiver,) if index in self.ready else (copy.receiver, copy.sender))
+            for process in ((copy.receiver,) if index in ready else (copy.receiver, copy.sender))
         )
 
     def with_ready(self, copy: int) -> RingChange:
