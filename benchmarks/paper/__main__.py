@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -33,8 +34,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--quick", action="store_true", help="only check that it works, with few rows")
     parser.add_argument("--only", nargs="+", choices=EXPERIMENTS, default=list(EXPERIMENTS))
     parser.add_argument("--out", type=Path, default=ROOT / "benchmarks" / "results", help="a directory")
+    parser.add_argument("--nodes", nargs="+", type=int, help="the cluster sizes for scalability")
     options = parser.parse_args(arguments)
     plan = QUICK if options.quick else Plan()
+    if options.nodes:
+        plan = replace(plan, nodes=tuple(sorted(options.nodes)))
     options.out.mkdir(parents=True, exist_ok=True)
     for name in options.only:
         (measure, draw), path = EXPERIMENTS[name], options.out / f"paper-{name}.png"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 class Plan:
     """The defaults take about 40 minutes on two cores, and 20 GB of memory."""
 
-    nodes: tuple[int, ...] = (1, 2, 4, 8, 16, 32)
+    nodes: tuple[int, ...] = (1, 2, 4, 8, 16)
     """Powers of two, since a new node halves one range."""
     rows_per_node: int = 50_000
     coverages: tuple[float, ...] = (0, 0.125, 0.25, 0.5, 1)

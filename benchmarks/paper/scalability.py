@@ -81,7 +81,8 @@ def _layout(cluster: Cluster, plan: Plan, rows: pa.Table, n_nodes: int, n_replic
 def measure(plan: Plan) -> list[Point]:
     """Run every trial, with the same number of rows on each node."""
     rows, points = tickets(plan.rows_per_node * max(plan.nodes)), []
-    with closing(Cluster(1, 1, standbys=max(plan.nodes) - 1)) as cluster:
+    n_first = min(plan.nodes)
+    with closing(Cluster(n_first, n_first, standbys=max(plan.nodes) - n_first)) as cluster:
         cluster.wait_until_quiet()
         control = cluster.store.cluster
         for n_nodes in plan.nodes:
