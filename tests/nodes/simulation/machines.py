@@ -85,7 +85,7 @@ class Network:
             (node_module.Node, "_make_transport", lambda *_: self.booting.transport),
             (node_module, "warm_kernels", lambda **_: None),
             (node_module, "hasten", lambda _: None),
-            (Gauges, "usage", lambda gauges: Usage(0.0, gauges._transport.machine.disk_s)),
+            (Gauges, "usage", lambda gauges, nodes_per_core: Usage(0.0, gauges._transport.machine.disk_s)),
             (startup, "os", SimpleNamespace(urandom=self.rng.randbytes)),
             (from_disk, "RemoteSource", remote_source),
         )
