@@ -16,7 +16,7 @@ import numpy as np
 from crescando.datatypes.array_literals import join_array
 from crescando.datatypes.registry import DataError
 from crescando.engine.expressions.values import Value, distinct_codes
-from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS, Function, Signature, define, register
+from crescando.engine.functions.registry import FUNCTIONS, Function, Signature, define, operators_of, register
 from crescando.engine.functions.vectors import Computed, constant_of, from_results
 from crescando.engine.regex import columns
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
@@ -280,7 +280,7 @@ def _collated(own: Function) -> Function:
     )
 
 
-SEARCHES = [op for op, family in FAMILY_OF.items() if family == "regexes" and op != "similar_to_escape"]
+SEARCHES = [op for op in operators_of("regexes") if op != "similar_to_escape"]
 """The operators that have a twin."""
 
 register("regexes", *(_collated(FUNCTIONS[op]) for op in SEARCHES))

@@ -261,6 +261,12 @@ def allow(family: str, function: Function) -> None:
     FUNCTIONS[op] = function
 
 
+def operators_of(family: str) -> list[str]:
+    """Return the operators that a family has registered so far."""
+    # The copy is atomic. Another thread may be importing another family, or adding a plug-in.
+    return [op for op, each in FAMILY_OF.copy().items() if each == family]
+
+
 def define(family: str, operator: str, *lines: str, **options: Any) -> Callable[[_F], _F]:
     """Return a decorator that registers a function with the signatures of `Overload.parse`.
 
