@@ -53,7 +53,7 @@ from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.cut import plan_select
 from crescando.query.execute.direct import DECLINED, DirectHandle, begin_directly, wait_for
-from crescando.query.execute.joins import JoinScheduler
+from crescando.query.execute.joins.scheduler import JoinScheduler
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import (
     COMPLETED,

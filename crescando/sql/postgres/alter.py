@@ -15,7 +15,7 @@ from crescando.schema import TableSchema, dependent_views
 from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.defaults import default_of, parse_stored, written_default
-from crescando.sql.postgres.deparse.constants import type_name
+from crescando.sql.postgres.deparse import constants
 from crescando.sql.postgres.elements import bind_element, bound_default, row_expression, stored
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
@@ -181,7 +181,7 @@ class _Table:
                 assigned(cast(Node("stored", -1, sql), column.type), kind, name).node
             )
             if template := template_for(schema.originals, sql, name):
-                template = f"({template})::{type_name(column.type)}"
+                template = f"({template})::{constants.type_name(column.type)}"
                 self.binder.inputs.originals.append((name, action.args["generated"].value, template))
         if name in self.defaults and kind != column.type:
             default = default_of(written_default(self.defaults[name], self.binder.inputs), kind, name)

@@ -27,10 +27,10 @@ from crescando.sql.postgres import (
 )
 from crescando.sql.postgres.bound_values import resolved
 from crescando.sql.postgres.expressions import without_text_cast
-from crescando.sql.postgres.families.datetimes import statement_time
-from crescando.sql.postgres.families.intervals import interpolated
+from crescando.sql.postgres.families import datetimes, intervals
 from crescando.sql.postgres.json_groups import equality_key
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.sets import as_value, unnested
 from crescando.sql.postgres.source_calls import SourceCalls
 from crescando.sql.postgres.system import ClientFunction, needs_server
@@ -80,7 +80,7 @@ class CallBinder(SourceCalls, ABC):
             value = variadic.called(name, self.listed(node.expressions))
             return replace(value, name=name, is_name_weak=False)
         if name == "statement_timestamp" and not node.expressions:
-            return replace(statement_time(self.inputs), name=name)
+            return replace(datetimes.statement_time(self.inputs), name=name)
         if name in sequences.NAMES or (name == sequences.SERIAL_SEQUENCE and not self.system):
             _check_plain(node)
             return sequences.bind_call(self, node)
@@ -120,7 +120,7 @@ class CallBinder(SourceCalls, ABC):
             meanings.refuse_records(name, arguments)
             columns: list[Value] | None = rules.SETS.apply(name, name, arguments)
             if columns is None:
-                raise functions.missing(name, arguments)
+                raise missing(name, arguments)
             return columns
         return [
             replace(self._of_system(name, entry, node), name=key.partition(".")[2])
@@ -137,7 +137,7 @@ class CallBinder(SourceCalls, ABC):
         if not entry.n_required <= len(arguments) <= len(entry.arguments) or not all(
             x.type.category in (kind.category, "string", "unknown") or kind == TEXT for x, kind in pairs
         ):
-            raise functions.missing(name, arguments)
+            raise missing(name, arguments)
         self.has_effects |= entry.is_volatile
         # In CASE, an error must wait until its branch is taken.
         is_late = self.has_effects or entry.reads_schemas or (nodes and self.n_cases)
@@ -160,7 +160,7 @@ class CallBinder(SourceCalls, ABC):
         wanted = [type_of(ColumnDef("", each)) for each in signature.arguments]
         given = [each.type for each in arguments]
         if len(given) != len(wanted) or not all(map(overloads.is_lenient, given, wanted)):
-            raise functions.missing(name, arguments)
+            raise missing(name, arguments)
         nodes = [scalar(converted(*pair)).node for pair in zip(arguments, wanted, strict=True)]
         call = function(name, *nodes)
         call.value = plugin.declared_types  # The planner verifies them.
@@ -255,7 +255,7 @@ class CallBinder(SourceCalls, ABC):
         value = scalar(self.expression(key.this))
         meanings.refuse_records(name, [value])
         if len(arguments) != (name != "mode"):
-            raise functions.missing(name, [*arguments, value])
+            raise missing(name, [*arguments, value])
         if name == "mode":
             order = Node("order", expressions=[self.sort_key(value, key)])
             kind = value.type if value.type.name == "bpchar" else value.type.base
@@ -276,7 +276,7 @@ class CallBinder(SourceCalls, ABC):
                 return converted(values.NULL, value.type.base)
             given = fraction.bare or converted(fraction, FLOAT8).bare or converted(fraction, FLOAT8).node
             if is_duration:
-                node = interpolated(value.node, given, clauses, is_descending=key.args["desc"])
+                node = intervals.interpolated(value.node, given, clauses, is_descending=key.args["desc"])
                 return Value(node, INTERVAL, name)
             call = function(name, resolved(given), within=within, **clauses)  # It is part of the shape.
             if enum := value.type.enum:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crescando.sql.postgres.defaults import default_of
 from crescando.sql.postgres.deparse import recorded
-from crescando.sql.postgres.families.datetimes import clock_default
+from crescando.sql.postgres.families import datetimes
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.types import Type, type_of
@@ -36,7 +36,7 @@ def bind_element(node: Node, table: str, binder: StatementBinder) -> None:
 
 def bound_default(node: Node, kind: Type, column: str, binder: StatementBinder) -> Node:
     """Bind the default of a column, which can name no column."""
-    if clock := clock_default(node, kind):
+    if clock := datetimes.clock_default(node, kind):
         return recorded(binder, node, stored(clock), kind, column)
     scope, binder.scope = binder.scope, Scope()
     value = binder.expression(node)

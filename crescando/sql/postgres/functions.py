@@ -8,7 +8,6 @@ from functools import partial, reduce
 from msgspec.structs import replace
 
 from crescando.engine.functions import OVERLOADS
-from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import families, meanings, numerics, operators, overloads, rules  # noqa: F401
 from crescando.sql.postgres.rules import Call
@@ -72,14 +71,8 @@ def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
         or overloads.overloaded(own, arguments)
     )
     if value is None:
-        raise missing(name, arguments)
+        raise overloads.missing(name, arguments)
     return value
-
-
-def missing(name: str, arguments: Sequence[Value]) -> PostgresError:
-    """Return the error for a function that does not take these arguments."""
-    listed = ", ".join(str(each.type) for each in arguments)
-    return PostgresError("42883", f"function {name}({listed}) does not exist or is not supported")
 
 
 def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:

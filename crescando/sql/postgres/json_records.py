@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import arrays, functions, overloads
+from crescando.sql.postgres import arrays, overloads
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.sets import unnested
 from crescando.sql.postgres.types import BOOL, TEXT, Type
@@ -29,7 +29,7 @@ def objects(name: str, arguments: Sequence[Value]) -> Value:
     """Return an output with the object of each row."""
     kind = Type(name.partition("_")[0])
     if len(arguments) != 1 or not overloads.is_implicit(arguments[0].type, kind):
-        raise functions.missing(name, arguments)
+        raise overloads.missing(name, arguments)
     document = converted(arguments[0], kind)
     if name.endswith("set"):
         document = unnested(

@@ -25,6 +25,12 @@ class _Candidate(NamedTuple):
     function: Function
 
 
+def missing(name: str, arguments: Sequence[Value]) -> PostgresError:
+    """Return the error for a function that does not take these arguments."""
+    listed = ", ".join(str(each.type) for each in arguments)
+    return PostgresError("42883", f"function {name}({listed}) does not exist or is not supported")
+
+
 def plain_call(name: str, arguments: Sequence[Value]) -> Node:
     """A `rules.Call` without clauses."""
     return function(name, *(each.node for each in arguments))

@@ -6,9 +6,9 @@ from crescando.catalog.names import SEQUENCE_ENTRY
 from crescando.catalog.sequences import FUNCTIONS, find_sequence, owned_by
 from crescando.engine.functions.formatting import quote_ident
 from crescando.errors import PostgresError
-from crescando.sql.postgres import functions
 from crescando.sql.postgres.expressions import ScalarBinder
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.types import BOOL, INT8, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
@@ -42,14 +42,14 @@ def bind_call(binder: ScalarBinder, node: Node) -> Value:
     """Bind a call of one of `NAMES`, or of `SERIAL_SEQUENCE`."""
     name, nodes = node.this, node.expressions
     if len(nodes) not in FUNCTIONS.get(name, (2,)):
-        raise functions.missing(name, binder.listed(nodes))
+        raise missing(name, binder.listed(nodes))
     if name == SERIAL_SEQUENCE:
         strings = (scalar(converted(each, TEXT)).node for each in binder.listed(nodes))
         return Value(function("serial_sequence", *strings), TEXT, name)
     arguments = [_sequence(binder, each, name) for each in nodes[:1]]
     for value, kind in zip(given := binder.listed(nodes[1:]), (INT8, BOOL), strict=False):
         if value.type not in (UNKNOWN, kind) and not (kind == INT8 and value.type.is_integer):
-            raise functions.missing(name, [Value.of(_REGCLASS), *given])
+            raise missing(name, [Value.of(_REGCLASS), *given])
         arguments.append(scalar(converted(value, kind)).node)
     return Value(Node("function", node.start, this=name, expressions=arguments), INT8, name)
 
@@ -68,7 +68,7 @@ def _sequence(binder: ScalarBinder, node: Node, caller: str) -> Node:
     elif value.type.category in ("string", "unknown"):
         value = converted(value, TEXT)
     else:
-        raise functions.missing(caller, [value])
+        raise missing(caller, [value])
     return function("sequence_named", scalar(value).node)
 
 

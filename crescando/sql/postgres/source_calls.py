@@ -21,11 +21,12 @@ from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql import reader_values
 from crescando.sql.clock import CLOCK
-from crescando.sql.postgres import arrays, functions, locales, meanings, rules, sequences
+from crescando.sql.postgres import arrays, locales, meanings, rules, sequences
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.branches import combines_rows
 from crescando.sql.postgres.expressions import ScalarBinder, without_text_cast
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.scope import BoundQuery, Scope, columns_of, numbered, select_list, selected_from
 from crescando.sql.postgres.sets import unnested
 from crescando.sql.postgres.shared_draws import drawn_once, is_volatile, new_number, shared_draws
@@ -98,7 +99,7 @@ class SourceCalls(ScalarBinder, ABC):
             for each in arguments:  # An implicit cast can make another overload fit.
                 source.cast(each, None, "i")
         if not matches and not any(each.is_built_in for each in overloads):
-            raise functions.missing(node.this, arguments)
+            raise missing(node.this, arguments)
         if len(own) == len(matches) > 1:
             message = f"function {node.this}({', '.join(str(each.type) for each in arguments)}) is not unique"
             raise PostgresError("42725", message, hint="Add a cast.")

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, functions
-from crescando.sql.postgres.families.json import JSON, JSONB, built_array
+from crescando.sql.postgres.families import json
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import arithmetic
-from crescando.sql.postgres.overloads import is_implicit, plain_call
+from crescando.sql.postgres.overloads import is_implicit, missing, plain_call
 from crescando.sql.postgres.types import TEXT
 from crescando.sql.postgres.values import NULL, Value, converted
 from crescando.sql.tree import literal
@@ -18,7 +18,7 @@ from crescando.sql.tree import literal
 def called(name: str, arguments: Sequence[Value]) -> Value:
     """Bind a call with VARIADIC before its last argument."""
     *fixed, array = arguments
-    document = JSONB if name.startswith("jsonb_") else JSON
+    document = json.JSONB if name.startswith("jsonb_") else json.JSON
     match name.replace("jsonb_", "json_"), fixed:
         case "json_extract_path" | "json_extract_path_text", [value] if is_implicit(value.type, document):
             return _call("#>>" if name.endswith("text") else "#>", converted(value, document), array)
@@ -29,7 +29,7 @@ def called(name: str, arguments: Sequence[Value]) -> Value:
         case "concat_ws", [separator]:
             return _call("array_to_string", array, separator)
         case "json_build_array", []:
-            return converted(built_array(array), document)
+            return converted(json.built_array(array), document)
         case "num_nonnulls", []:
             return _call("cardinality", _call("array_remove", array, NULL))
         case "num_nulls", []:
@@ -39,7 +39,7 @@ def called(name: str, arguments: Sequence[Value]) -> Value:
             if not array.is_listed:
                 raise unsupported(f"VARIADIC with a computed array in {name}", "List the arguments.")
             return _call(name, *fixed, *array.items)
-    raise functions.missing(name, arguments)
+    raise missing(name, arguments)
 
 
 def _call(name: str, *arguments: Value) -> Value:

@@ -5,6 +5,6 @@
 storage processes lack. A statement that does not fit, or that fails, is cut instead (`cut.shared_join`).
 """
 
-from crescando.query.execute.joins.scheduler import JoinScheduler
+from crescando._moved import old_names
 
-__all__ = ["JoinScheduler"]
+__getattr__ = old_names(__name__)
