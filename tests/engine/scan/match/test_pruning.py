@@ -75,7 +75,13 @@ def test_a_wrong_position_is_detected(monkeypatch):
         play(monkeypatch)
 
 
-def test_a_write_passes_over_a_split_segment_once_without_copying_it(monkeypatch):
+@pytest.mark.parametrize(
+    ("probes", "source_type"), [(None, batch.Block), (1.5, batch.Block), (2.5, batch.Selection)]
+)
+def test_a_write_passes_over_a_split_segment_once(monkeypatch, probes, source_type):
+    """An eighth of the rows are live, so copying them pays from two probes per row."""
+    if probes:
+        monkeypatch.setattr(comparisons.ComparisonTable, "cost", lambda *_: probes)
     n_rows, eighth = 8_000, RING_MAX // 8 + 1
     bench = Bench(table(("x", INT64), primary_key=()), block_rows=n_rows)
     bench.load(*((k * 7_919 % 4_000, 0) for k in range(n_rows)))
@@ -91,4 +97,4 @@ def test_a_write_passes_over_a_split_segment_once_without_copying_it(monkeypatch
     report = bench.write(bench.operation(shape, 17, 1))
 
     assert sum(each.affected for each in report.counts) == 2
-    assert [type(each) for each in tested] == [batch.Block]
+    assert [type(each) for each in tested] == [source_type]

@@ -752,6 +752,16 @@ def test_writes_to_several_ranges_of_a_large_table_share_cycles(n_ranges):
     assert max(map(len, rounds)) <= 3
 
 
+@pytest.mark.parametrize(
+    ("n_writes", "each_s", "n_admitted"), [(63, 0.002, 63), (64, 0.002, 64), (65, 0.002, 64), (64, 0.02, 12)]
+)
+def test_writes_extend_a_cycle_up_to_a_count_and_a_time(n_writes, each_s, n_admitted):
+    waiting, write = admission(target_s=costs.CYCLE_S), comparing(0, Kind.DELETE)
+    waiting.costs.of(write).each_s = each_s
+
+    assert drain(waiting, [write] * n_writes, lambda n: each_s * n)[0] == n_admitted
+
+
 def test_slow_writes_do_not_fill_a_cycle():
     waiting, write = admission(target_s=costs.CYCLE_S), comparing(0, Kind.DELETE)
     rounds = [drain(waiting, [write] * size, lambda n: 0.1 * n) for size in (1, 20) * 15]
