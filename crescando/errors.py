@@ -861,6 +861,53 @@ class LoadGoneError(OperationError):
         return f"{reason}; begin the load again, with a longer lease_s if the lease expired"
 
 
+JobDifference = Literal["mode", "columns", "rows", "timestamps", "epoch"]
+
+
+def job_label(job: str, epoch: int) -> str:
+    """Name a load job and its epoch, if it has one."""
+    return f"job {job!r}" if epoch < 0 else f"epoch {epoch} of job {job!r}"
+
+
+class JobConflictError(StatementError):
+    """A load reuses the job name and epoch of a different write to its table. Nothing was written.
+
+    Parameters
+    ----------
+    table : str
+        The target table.
+    job : str
+        The job name.
+    epoch : int
+        The load's epoch, or -1 if it has none.
+    difference : str
+        ``"mode"``, ``"columns"`` or ``"rows"``; ``"timestamps"`` if the rows differ only in those; or
+        ``"epoch"`` if the job has committed a later epoch, but never this one.
+    """
+
+    sqlstate = "55000"
+
+    def __init__(self, table: str, job: str, epoch: int, difference: JobDifference) -> None:
+        super().__init__(table, job, epoch, difference)
+        self.table = table
+        self.job = job
+        self.epoch = epoch
+        self.difference = difference
+
+    def __str__(self) -> str:
+        fix = "give each write its own job name, or a higher epoch"
+        if self.difference == "epoch":
+            problem = "is older than an epoch that the job has committed"
+        elif self.difference == "mode":
+            problem = "has already committed a write in another mode"
+        else:
+            problem = f"has already committed a write with other {self.difference}"
+        if self.difference in ("rows", "timestamps"):
+            fix += f"; if this is a rerun, set may_differ to {self.difference!r} to skip it"
+        job = job_label(self.job, self.epoch)
+        return f"nothing was written to table {self.table!r}, because {job} {problem}: {fix}"
+
+
 class LoadLostError(OperationError):
     """All replicas of some staged rows failed before the commit. Nothing was published.
 

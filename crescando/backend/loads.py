@@ -15,10 +15,11 @@ from crescando._threads import Future
 from crescando.backend.catalog import CatalogRequests
 from crescando.catalog.load_rules import LOAD_OUTDATED
 from crescando.client.futures.promise import fail, resolve
-from crescando.errors import LOAD_GONE, LoadGoneError, RefusedError
+from crescando.errors import LOAD_GONE, JobConflictError, LoadGoneError, RefusedError
 from crescando.protocol.requests import LoadBegin
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
+from crescando.routing.jobs import JobWrite, difference
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
 from crescando.types import LoadId
@@ -36,6 +37,7 @@ class LoadRequests(CatalogRequests):
         The id is this client and the number of its `BeginLoad` message. Once that is stable, the
         configuration is polled until it shows the load; if it never does, the future fails with
         `LoadGoneError`. The message is sent again if the table was only locked or unlocked in the meantime.
+        It fails with `JobConflictError` if the epoch was committed in another mode or with other columns.
         """
         done: Future[tuple[LoadId, bool]] = Future()
         # A reconnecting session resends the message under a new id; the last counts.
@@ -44,7 +46,9 @@ class LoadRequests(CatalogRequests):
         def is_begun(config: StoreConfig, *, is_last: bool) -> bool:
             load = loads[-1]
             is_repeat = config.loads.is_repeat(begin.table, begin.job, begin.epoch)
-            if is_repeat or config.loads.find(load) is not None:
+            if is_repeat and (conflict := _conflict(begin, config)):
+                fail(done, conflict)
+            elif is_repeat or config.loads.find(load) is not None:
                 resolve(done, (load, is_repeat))
             elif is_last:
                 fail(done, LoadGoneError(f"{LOAD_GONE}: {load}"))
@@ -79,6 +83,20 @@ class LoadRequests(CatalogRequests):
         self._schedule_for_table(schema, start, done)
         return done
 
+    def job_writes(self, table: int, job: str, epoch: int) -> Future[tuple[JobWrite, ...]]:
+        """Fetch the records of a job that is known to have committed this epoch or a later one."""
+        done: Future[tuple[JobWrite, ...]] = Future()
+
+        def is_recorded(config: StoreConfig, *, is_last: bool) -> bool:
+            if config.loads.is_repeat(table, job, epoch):
+                resolve(done, config.loads.writes_of(table, job))
+            elif is_last:
+                fail(done, LoadGoneError(f"the table of job {job!r} was dropped, truncated or rewritten"))
+            return done.done()
+
+        self._schedule(partial(self._poll_config, done, is_recorded), done)
+        return done
+
     def renew_load(self, load: LoadId) -> Future[None]:
         """Renew a load's lease."""
         return self.order(RenewLoad(load))
@@ -94,6 +112,14 @@ class LoadRequests(CatalogRequests):
         """Return the cached key range boundaries, at which a writer splits its rows; empty if unknown."""
         config = self.core.config_cache.config
         return () if config is None else cast("StoreConfig", config).borders()
+
+
+def _conflict(begin: LoadBegin, config: StoreConfig) -> JobConflictError | None:
+    """Return the error of a load that cannot be a repeat, whatever its rows are."""
+    if begin.fingerprint is None or begin.schema is None:
+        return None
+    found = difference(config.loads.writes_of(begin.table, begin.job), begin.epoch, begin.fingerprint)
+    return None if found is None else JobConflictError(begin.schema.name, begin.job, begin.epoch, found)
 
 
 def _is_relocked(old: TableSchema | None, new: TableSchema) -> bool:

@@ -19,6 +19,7 @@ from crescando.durability import format as stored
 from crescando.errors import PluginError
 from crescando.registry import Plugin
 from crescando.routing.catalog import Catalog
+from crescando.routing.jobs import Fingerprint, JobWrite
 from crescando.routing.loads import Loads
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.sequences import Counter
@@ -59,6 +60,9 @@ def state_of(config: StoreConfig, tables: tuple[stored.Table, ...] | None = None
         counters=tuple(
             stored.Counter(x.table, x.column, x.last, x.stamp, x.is_called) for x in catalog.counters
         ),
+        job_writes=tuple(
+            stored.JobWrite(x.table, x.job, x.epoch, x.previous, *x.fingerprint) for x in config.loads.writes
+        ),
     )
     if isinstance(config, Rubberband):
         ring = config.ring
@@ -79,13 +83,18 @@ def with_state(genesis: StoreConfig, state: stored.State) -> StoreConfig:
     next_columns = tuple(table.next_column for table in state.tables)
     counters = tuple(Counter(x.table, x.column, x.last, x.stamp, x.is_called) for x in state.counters)
     catalog = Catalog(tuple(schemas_of(state).values()), next_columns, state.next_table, counters)
-    loads = Loads(jobs=state.jobs)
+    loads = Loads(jobs=state.jobs, writes=tuple(map(_job_write_of, state.job_writes)))
     if isinstance(genesis, Rubberband):
         ring = dataclasses.replace(genesis.ring, has_references=any(x.is_reference for x in catalog.tables))
         return dataclasses.replace(genesis, ring=ring, catalog=catalog, loads=loads)
     if not isinstance(genesis, TableConfig):
         raise PluginError(f"{genesis.plugin} does not support a data directory; derive it from BaseConfig")
     return genesis.restored(catalog, loads, state.routing_state.encode()) if state.routing else genesis
+
+
+def _job_write_of(write: stored.JobWrite) -> JobWrite:
+    fingerprint = Fingerprint(write.mode, write.columns, write.has_all_columns, write.rows)
+    return JobWrite(write.table, write.job, write.epoch, write.previous, fingerprint)
 
 
 def with_counters(state: stored.State, changed: Iterable[stored.Counter]) -> stored.State:
@@ -107,6 +116,7 @@ def settled(state: stored.State) -> stored.State:
         state,
         tables=tables,
         jobs=tuple(job for job in state.jobs if job[0] not in hidden),
+        job_writes=tuple(each for each in state.job_writes if each.table not in hidden),
         holders={table: names for table, names in state.holders.items() if table not in hidden},
         counters=tuple(each for each in state.counters if (each.table, each.column) in columns),
     )

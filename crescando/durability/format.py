@@ -273,6 +273,19 @@ class Counter(Struct, frozen=True, array_like=True):
     is_called: bool = True
 
 
+class JobWrite(Struct, frozen=True, array_like=True):
+    """A committed epoch of a load job, the job's previous epoch, and the fingerprint of what it wrote."""
+
+    table: int
+    job: str
+    epoch: int
+    previous: int | None
+    mode: str
+    columns: int
+    has_all_columns: bool
+    rows: tuple[int, int] | None
+
+
 class State(Struct, frozen=True):
     """The part of the cluster configuration that survives a restart.
 
@@ -295,6 +308,7 @@ class State(Struct, frozen=True):
     holders: dict[int, tuple[str, ...]] = {}
     counters: tuple[Counter, ...] = ()
     founding_replication: int = 0
+    job_writes: tuple[JobWrite, ...] = ()
 
 
 class Values(Struct, frozen=True, array_like=True):

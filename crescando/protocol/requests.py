@@ -20,6 +20,7 @@ from crescando.engine.write_results import Count
 from crescando.errors import ReadLostError
 from crescando.protocol.pins import PinReplicas
 from crescando.protocol.result_block import GroupBlock, ResultBlock, ResultPage
+from crescando.routing.jobs import Fingerprint
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, LoadId, Position, ProcessId, Scope
 
@@ -228,6 +229,8 @@ class LoadEnd(msgspec.Struct, frozen=True, gc=False):
         The log position of the last chunk of those attempts.
     lock : int
         The table's version while this commit has locked it, or 0.
+    fingerprint : Fingerprint or None
+        What the load writes, unless its job name was generated.
     """
 
     kind: Literal["commit", "seal", "publish"]
@@ -238,6 +241,7 @@ class LoadEnd(msgspec.Struct, frozen=True, gc=False):
     winners: tuple[tuple[int, int, int, int], ...] = ()
     staged: int = -1
     lock: int = 0
+    fingerprint: Fingerprint | None = None
 
 
 class LoadBegin(msgspec.Struct, frozen=True, gc=False):
@@ -246,7 +250,7 @@ class LoadBegin(msgspec.Struct, frozen=True, gc=False):
     `table` and `columns` are catalog ids, and `version` is the schema version. `job` names the data and
     `epoch` numbers the loads of a recurring job, so that a repeat is detected. `write` is a `LoadWrite`
     value, such as ``insert``, and `rule` a `LoadRule` value, which resolves key conflicts. `schema` is the
-    definition at that version; it is not sent.
+    definition at that version, and `fingerprint` is compared with that of a committed epoch; neither is sent.
     """
 
     table: int
@@ -258,6 +262,7 @@ class LoadBegin(msgspec.Struct, frozen=True, gc=False):
     columns: tuple[int, ...]
     lease_ms: int
     schema: TableSchema | None = None
+    fingerprint: Fingerprint | None = None
 
 
 LOAD_REPEAT = "the job has committed this epoch, or a later one, before"

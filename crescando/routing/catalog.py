@@ -381,7 +381,8 @@ def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
         return loads
     if successors := before.successors(after.tables):
         jobs = tuple((successors.get(table, table), job, epoch) for table, job, epoch in loads.jobs)
-        loads = replace(loads, jobs=jobs)
+        writes = tuple(x._replace(table=successors.get(x.table, x.table)) for x in loads.writes)
+        loads = replace(loads, jobs=jobs, writes=writes)
     return loads.without_tables(after.tables, before.tables)
 
 

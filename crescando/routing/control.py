@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from crescando.routing.headroom import ReportHeadroom
+from crescando.routing.jobs import Fingerprint
 from crescando.routing.moves import Copy, Transformation
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange, LoadId, ProcessId
@@ -63,7 +64,7 @@ class Suspect(msgspec.Struct, frozen=True, array_like=True, tag="suspect"):
         The number of the inquiry after which a probe failed; the vote is void if a later one has begun.
         With 0, the vote is unconditional, and all storage processes count as witnesses.
     witnesses : tuple of ProcessId
-        The storage processes that answered the same probe.
+        The storage processes that answered the same probe. They include the accused if it only lags.
     """
 
     accused: ProcessId
@@ -377,7 +378,7 @@ class CommitLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     """Commit the winners' rows and end the load. Inserts with the rule ``fail`` use `SealLoad` instead.
 
     `lock` is the version of the table while the committer has locked it, or 0 without a lock; an older
-    release sends None.
+    release sends None. `fingerprint` is recorded with the job's epoch.
     """
 
     load: LoadId
@@ -386,6 +387,7 @@ class CommitLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     epoch: int
     winners: tuple[Winner, ...]
     lock: int | None = None
+    fingerprint: Fingerprint | None = None
 
 
 class SealLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="seal_load"):
@@ -407,6 +409,7 @@ class PublishLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tr
     job: str
     epoch: int
     lock: int | None = None
+    fingerprint: Fingerprint | None = None
 
 
 class AbortLoad(msgspec.Struct, frozen=True, array_like=True, tag="abort_load"):

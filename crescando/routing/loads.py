@@ -48,6 +48,7 @@ from crescando.routing.control import (
     SealLoad,
     Winner,
 )
+from crescando.routing.jobs import MODE_MAX, JobWrite, retained
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import AT_COMMIT, NAMELESS, LoadId, ProcessId
 
@@ -139,11 +140,13 @@ class LoadOrder(msgspec.Struct, frozen=True):
 class Loads(msgspec.Struct, frozen=True, array_like=True):
     """The open loads, oldest first, and the committed jobs.
 
-    `jobs` holds (table, job, highest committed epoch), least recently committed first.
+    `jobs` holds (table, job, highest committed epoch), least recently committed first. `writes` describes
+    what they have committed, oldest first.
     """
 
     open: tuple[Load, ...] = ()
     jobs: tuple[tuple[int, str, int], ...] = ()
+    writes: tuple[JobWrite, ...] = ()
 
     def find(self, load: LoadId) -> Load | None:
         """Return an open load by id, or None."""
@@ -160,6 +163,10 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         committed = self.committed(table, job)
         return committed is not None and committed >= epoch
 
+    def writes_of(self, table: int, job: str) -> tuple[JobWrite, ...]:
+        """Return the retained records of a job's epochs."""
+        return tuple(each for each in self.writes if (each.table, each.job) == (table, job))
+
     def without_tables(self, tables: tuple[TableSchema, ...], before: tuple[TableSchema, ...] = ()) -> Loads:
         """Return the state after a catalog change, without the loads and jobs of dropped tables.
 
@@ -170,6 +177,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         after = Loads(
             tuple(x for x in self.open if x.table in left and _survives(x, old[x.table], left[x.table])),
             tuple(job for job in self.jobs if job[0] in left),
+            tuple(write for write in self.writes if write.table in left),
         )
         return self if after == self else after
 
@@ -240,6 +248,8 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         """Require the load's own job and epoch, valid winners, and sealing exactly for the rule ``fail``."""
         if body.epoch == AT_COMMIT or not 0 < len(body.job) <= NAME_MAX:
             raise Refusal(f"ending load {load.id} requires a valid job name and epoch")
+        if not isinstance(body, SealLoad) and body.fingerprint and len(body.fingerprint.mode) > MODE_MAX:
+            raise Refusal(f"the fingerprint of load {load.id} is invalid")
         named = _named(load, body)
         if (body.table, body.job, body.epoch) != (named.table, named.job, named.epoch):
             raise Refusal(f"load {load.id} belongs to another table, job or epoch")
@@ -292,7 +302,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 return self._committed(body)
 
     def _with_open(self, *loads: Load) -> Loads:
-        return Loads(loads, self.jobs)
+        return Loads(loads, self.jobs, self.writes)
 
     def _changed(self, load_id: LoadId, *, is_renewed: bool = False, **changes: Any) -> Loads:
         """Return the state with one load's fields changed and, optionally, its lease renewed."""
@@ -313,9 +323,12 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
             return others
         load = _named(load, body)
         job = load.table, load.job, load.epoch
-        jobs = (*(known for known in self.jobs if known[:2] != job[:2]), job)
+        jobs = _trim_jobs((*(known for known in self.jobs if known[:2] != job[:2]), job))
+        writes = self.writes
+        if body.fingerprint is not None:
+            writes += (JobWrite(*job, self.committed(load.table, load.job), body.fingerprint),)
         left = tuple(each for each in others.open if not _is_superseded(each, load))
-        return Loads(left, _trim_jobs(jobs))
+        return Loads(left, jobs, retained(writes, jobs))
 
     def orders(self, body: object, after: Loads) -> tuple[LoadOrder, ...]:
         """Return the instructions that result from a message, given the state after it."""

@@ -810,8 +810,9 @@ class Session:
         table : str
             The target table.
         job : str
-            A name that makes retries idempotent: a job commits each epoch at most once. Open loads of the
-            same job, up to this epoch, are aborted.
+            A name that makes retries idempotent: a job commits each epoch at most once. A repeat is skipped
+            with a logged warning, and a different write is refused. Open loads of the same job, up to this
+            epoch, are aborted.
         epoch : int, optional
             The run number of a recurring job. All epochs up to the highest committed one count as
             committed. Pass ``crescando.types.AT_COMMIT`` to supply it later through `resume_load`.
@@ -839,6 +840,8 @@ class Session:
         ------
         StatementError
             If the table, a column or another argument is invalid. No load is begun.
+        JobConflictError
+            If the job has committed this epoch in another mode or with other columns.
         """
         # Refresh the cached catalog, since the table may have been recreated.
         self.table_nowait(table).result(timeout_s)
@@ -867,6 +870,7 @@ class Session:
     ) -> ControlHandle[Load]:
         """Like `begin_load`, but return a handle."""
         from crescando.client.bulk.load import Load
+        from crescando.client.bulk.repeats import initial_fingerprint, needs_fingerprint, report_skip
         from crescando.client.bulk.tickets import LoadTicket, make_begin
 
         schema = self.table(table).schema
@@ -875,6 +879,9 @@ class Session:
         begin, names = make_begin(
             schema, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
         )
+        if needs_fingerprint(job, begin.epoch):
+            fingerprint = initial_fingerprint(schema, write, rule, names, ignore_nulls)
+            begin = msgspec.structs.replace(begin, fingerprint=fingerprint)
 
         def begun(found: tuple[LoadId, bool]) -> Load:
             load, is_committed = found
@@ -882,7 +889,11 @@ class Session:
             ticket = LoadTicket(
                 load, schema.name, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
             )
-            ticket = msgspec.structs.replace(ticket, schema=schema, ignore_nulls=bool(ignore_nulls))
+            ticket = msgspec.structs.replace(
+                ticket, schema=schema, ignore_nulls=bool(ignore_nulls), fingerprint=begin.fingerprint
+            )
+            if is_committed:
+                report_skip(ticket)
             return Load(self._dispatcher, ticket, schema)
 
         future = self._dispatcher.backend.begin_load(begin)
@@ -934,7 +945,7 @@ class Session:
         Raises
         ------
         StatementError
-            If an argument is invalid, the job has already committed, or the table was recreated.
+            If an argument is invalid, or the table was recreated.
         """
         from crescando.client.bulk.load import StagedPart
         from crescando.client.bulk.tickets import LoadTicket, check_ticket

@@ -185,8 +185,7 @@ def test_a_job_commits_an_epoch_once_whoever_asks(store: crescando.Store[Cluster
     assert not above.ticket.is_committed
     assert again.commit([]).is_repeat
     assert first.commit([receipt]).inserted == 5, "what is known is told again"
-    with pytest.raises(StatementError, match="has nothing to stage"):
-        store.stage(again.ticket, 0, 0)
+    assert again.commit([staged(store, again.ticket, 0, rows(range(5)))]).is_repeat
     assert above.commit([staged(store, above.ticket, 0, rows(range(5, 9)))]).inserted == 4
     assert len(keys(store)) == 9
 

@@ -16,7 +16,7 @@ from itertools import pairwise
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.data.intake import convert_rows
+from crescando.client.data.intake import TypedRows
 from crescando.client.execution.inserts import place_rows
 from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.partition import with_positions
@@ -60,14 +60,11 @@ class ChunkBuffer:
         self.on_rows: Callable[[tuple[Column, ...]], None] | None = None
         """Receives the columns of all rows as they are buffered."""
 
-    def add(
-        self, rows: object, boundaries: tuple[int, ...], nan_is_null: bool | None = None
-    ) -> Iterator[LoadChunk]:
-        """Convert and buffer rows; if the buffer is full, return its chunks.
+    def add(self, typed: TypedRows, boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
+        """Buffer rows; if the buffer is full, return its chunks.
 
         `boundaries` are the ring positions at which key ranges start.
         """
-        typed = convert_rows(self.schema, rows, fills_missing=self._fills_missing, nan_is_null=nan_is_null)
         named = {each.name: values for each, values in zip(typed.definitions, typed.columns, strict=True)}
         return self.append(self.arrange(named, typed.n_rows), boundaries)
 

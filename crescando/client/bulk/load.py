@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
 from types import TracebackType
-from typing import Literal, Self
+from typing import Literal, Self, get_args
 
 import msgspec
 
@@ -32,10 +32,19 @@ from crescando.client.bulk.defaults import completed_rows, supplied_by
 from crescando.client.bulk.global_keys import require_new_keys, resolve
 from crescando.client.bulk.pin import TABLE_DROPPED
 from crescando.client.bulk.repeated_keys import merged_rows
+from crescando.client.bulk.repeats import (
+    NO_ROWS,
+    MayDiffer,
+    check_repeat,
+    digest_rows,
+    final_fingerprint,
+    report_skip,
+    total,
+)
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.bulk.validation import Evidence, LoadPlan, Validation, check_size
-from crescando.client.data.intake import convert_rows
+from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.claims import furthest_keys, may_have_applied
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
@@ -74,6 +83,7 @@ from crescando.protocol.requests import (
     WriteOutcome,
     load_digest,
 )
+from crescando.routing.jobs import Fingerprint
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
@@ -146,8 +156,16 @@ class Load:
         self._rejected: RowsRejectedError | None = None
         self._aborting: Future[None] | None = None
         self._is_ended = False
+        self._fingerprint: Fingerprint | None = None
+        """That of the latest call to `commit`."""
 
-    def commit(self, receipts: Iterable[PartReceipt], timeout_s: float | None = None) -> LoadOutcome:
+    def commit(
+        self,
+        receipts: Iterable[PartReceipt],
+        timeout_s: float | None = None,
+        *,
+        may_differ: MayDiffer = "nothing",
+    ) -> LoadOutcome:
         """Publish the staged parts at one log position and end the load.
 
         If the call is interrupted or times out, it is safe to repeat with the same receipts.
@@ -158,6 +176,9 @@ class Load:
             One receipt per partition.
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
+        may_differ : str
+            What may differ from a committed load of the same job and epoch, for this one to be skipped as
+            its repeat: ``"nothing"``, ``"timestamps"`` outside the primary key, or ``"rows"``.
 
         Returns
         -------
@@ -168,6 +189,8 @@ class Load:
         ------
         StatementError
             If there are no receipts, two for one partition, or one from another load.
+        JobConflictError
+            If the job has committed a different write under this epoch. Nothing is published.
         LoadConflictError
             If keys conflict under the rule ``"fail"``. The load ends and nothing is published.
         ConstraintError
@@ -187,14 +210,21 @@ class Load:
             If the timeout expires. Call again to learn the outcome.
         """
         given = tuple(receipts)
-        return run_procedure(lambda: self.commit_nowait(given).result(timeout_s))
+        return run_procedure(lambda: self.commit_nowait(given, may_differ=may_differ).result(timeout_s))
 
-    def commit_nowait(self, receipts: Iterable[PartReceipt]) -> StepsHandle[LoadOutcome]:
+    def commit_nowait(
+        self, receipts: Iterable[PartReceipt], *, may_differ: MayDiffer = "nothing"
+    ) -> StepsHandle[LoadOutcome]:
         """Like `commit`, but return a handle. Wait on it to drive the commit to completion."""
+        if may_differ not in get_args(MayDiffer):
+            raise StatementError(
+                f"may_differ must be one of {', '.join(get_args(MayDiffer))}, not {may_differ!r}"
+            )
         given = tuple(receipts)
         winners, staged_at = self._winners(given)
         evidence = self._evidence(given)
         self._dispatcher.check_entry()
+        self._fingerprint = final_fingerprint(self.ticket, given)
         counters = LoadCounters(
             self._dispatcher.unordered, self._schema, given, may_skip=self.ticket.rule == "keep"
         )
@@ -204,10 +234,25 @@ class Load:
             steps = partial(_result_of, self._start(self._validated_steps(commit, evidence)))
         elif counters.are_needed:
             steps = partial(_result_of, self._start(steps()))
-        handle = StepsHandle(self._dispatcher, steps, self._label("commit"))
+        compared = partial(self._compared_steps, steps, may_differ)
+        handle = StepsHandle(self._dispatcher, compared, self._label("commit"))
         # Submit the first step now. Later steps run when the caller waits.
         handle.begin()
         return handle
+
+    def _compared_steps(
+        self, commit: Callable[[], Steps[LoadOutcome]], may_differ: MayDiffer
+    ) -> Steps[LoadOutcome]:
+        """Commit. If the job has already committed the epoch, verify that this load repeats that write."""
+        outcome = yield from commit()
+        ticket, fingerprint = self.ticket, self._fingerprint
+        if outcome.is_repeat and fingerprint is not None:
+            writes = self._dispatcher.backend.job_writes(ticket.table_id, ticket.job, ticket.epoch)
+            yield writes
+            check_repeat(ticket, fingerprint, writes.result(), may_differ)
+            if not ticket.is_committed:  # Otherwise, `begin_load` has reported it.
+                report_skip(ticket)
+        return outcome
 
     def abort(self, timeout_s: float | None = None) -> None:
         """Discard the staged rows and end the load. This has no effect if it has already ended.
@@ -291,7 +336,7 @@ class Load:
 
     def _winners(self, receipts: Sequence[PartReceipt]) -> tuple[Winners, int]:
         """Validate the receipts; return `LoadEnd.winners` and the log position of their last chunk."""
-        if self.ticket.is_committed:
+        if self.ticket.is_committed and not receipts:
             return (), -1
         if not receipts:
             raise StatementError(
@@ -301,7 +346,7 @@ class Load:
         for receipt in receipts:
             if not isinstance(receipt, PartReceipt):
                 raise StatementError(f"expected a receipt from finish(), not {type(receipt).__name__}")
-            if receipt.load != self.ticket.load:
+            if receipt.load != self.ticket.load and not self.ticket.is_committed:
                 raise StatementError(
                     f"the receipt of partition {receipt.partition} belongs to load {receipt.load}, not to "
                     f"{self.ticket.load}"
@@ -574,6 +619,7 @@ class Load:
                     winners,
                     staged_at,
                     locked_version,
+                    self._fingerprint,
                 )
                 pending = self._pendings[kind, locked_version] = Pending()
                 shape = Shape(Kind.UPDATE, ticket.table_id, ticket.version)
@@ -606,7 +652,7 @@ class StagedPart:
         self._writer = _new_writer_id(dispatcher, attempt)
         self._plan = plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls)
         self._buffer = ChunkBuffer(schema, plan.staged, ticket.write)
-        self._evidence = Evidence(plan) if plan.needs_evidence else None
+        self._evidence = Evidence(plan) if plan.needs_evidence and not ticket.is_committed else None
         self._unsent: Iterator[LoadChunk] = iter(())
         self._next: LoadChunk | None = None
         """The next chunk to send; `_unsent` yields those after it."""
@@ -618,6 +664,7 @@ class StagedPart:
         self._in_flight_bytes = 0
         self._digests: list[bytes] = []
         self._n_rows = 0
+        self._row_digest = NO_ROWS
         self._position = -1  # The latest log position of a staged chunk.
         self._receipt: PartReceipt | None = None
         self._supplied: dict[int, int] = {}
@@ -656,25 +703,29 @@ class StagedPart:
         self._resend_refused()
         self._send_all(timeout_s)
         borders = self._dispatcher.backend.borders()
-        if self._evidence is None:
-            self._unsent = self._buffer.add(rows, borders, nan_is_null)
+        plan, digest = self._plan, self._row_digest
+        typed = convert_rows(plan.accepted, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
+        if self.ticket.fingerprint is not None:
+            digest = total((digest, digest_rows(plan.table, typed)))
+        if self.ticket.is_committed:
+            self._n_rows += typed.n_rows
+        elif self._evidence is None:
+            self._unsent = self._buffer.add(typed, borders)
         else:
-            columns = self._checked(self._evidence, rows, timeout_s, nan_is_null)
+            columns = self._checked(self._evidence, typed, timeout_s)
             if self._plan.is_staged_by_driver:
                 self._n_rows += len(columns[0])
                 self._buffer.report(columns)
             else:
                 self._unsent = self._buffer.append(columns, borders)
             self._failure = ""
+        self._row_digest = digest
         self._send_nowait()
 
-    def _checked(
-        self, evidence: Evidence, rows: object, timeout_s: float | None, nan_is_null: bool | None
-    ) -> tuple[Column, ...]:
-        """Convert rows, fill in their defaults, check them and add them to the evidence."""
+    def _checked(self, evidence: Evidence, typed: TypedRows, timeout_s: float | None) -> tuple[Column, ...]:
+        """Fill in the defaults of some rows, check them and add them to the evidence."""
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         plan = self._plan
-        typed = convert_rows(plan.accepted, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
         # Generated values also follow the keys of the other parts that this session has staged.
         root, load = self._dispatcher.root, ("supplied keys", self.ticket.load)
         supplied = supplied_by(plan, typed, self._supplied)
@@ -744,6 +795,7 @@ class StagedPart:
             self._position,
             None if self._evidence is None else self._evidence.encode(),
             tuple(self._supplied.items()),
+            self._row_digest,
         )
         self._evidence = None
         return self._receipt
@@ -776,6 +828,8 @@ class StagedPart:
 
     def _keep_alive(self) -> None:
         """Renew the load's lease if it is due. Called whenever the part makes progress or waits for it."""
+        if self.ticket.is_committed:
+            return
         if self._dispatcher.renewals.is_due(self.ticket.load, self.ticket.lease_s):
             # The result is ignored: if the load has ended, the next chunk reports it.
             self._dispatcher.backend.renew_load(self.ticket.load)

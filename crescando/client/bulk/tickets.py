@@ -15,7 +15,8 @@ from crescando.client.bulk.validation import LoadPlan
 from crescando.client.data.sources import is_generated
 from crescando.engine.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
-from crescando.protocol.requests import DIGEST_BYTES, LOAD_REPEAT, LoadBegin
+from crescando.protocol.requests import DIGEST_BYTES, LoadBegin
+from crescando.routing.jobs import Fingerprint
 from crescando.schema import TableSchema
 from crescando.types import AT_COMMIT, LoadId
 
@@ -54,11 +55,14 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
     lease_s : float
         Seconds without progress after which the load is aborted.
     is_committed : bool
-        Whether the job has already committed this epoch, leaving nothing to stage.
+        Whether the job has already committed this epoch or a later one. Rows that are staged nevertheless are
+        not sent, but compared with the committed ones.
     schema : TableSchema or None
         The table's schema when the load began. Rows use its column names, even after a rename.
     ignore_nulls : bool
         Whether an upsert keeps the stored value wherever a row has NULL.
+    fingerprint : tuple or None
+        A summary of the mode and columns, by which a repeat is recognised; None for a generated job name.
     """
 
     load: LoadId
@@ -74,6 +78,7 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
     is_committed: bool = False
     schema: TableSchema | None = None
     ignore_nulls: bool = False
+    fingerprint: Fingerprint | None = None
 
     def encode(self) -> bytes:
         """Serialise the ticket to bytes."""
@@ -117,6 +122,8 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
         For a table with constraints or defaults, the keys and constrained values that the commit validates.
     supplied : tuple of (int, int)
         The id of each identity column in which the rows have keys, with the furthest of them.
+    digest : tuple of (int, int), or None
+        A digest of the rows, by which a repeat is recognised; None from a worker of an older release.
     """
 
     load: LoadId
@@ -128,6 +135,7 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
     position: int
     evidence: tuple[bytes, ...] | None = None
     supplied: tuple[tuple[int, int], ...] = ()
+    digest: tuple[int, int] | None = None
 
     def __repr__(self) -> str:
         return f"<receipt of partition {self.partition} of load {self.load}, attempt {self.attempt}>"
@@ -304,10 +312,8 @@ def check_ticket(ticket: object, schema: TableSchema, partition: object, attempt
     ):
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= limit:
             raise StatementError(f"{name} must be an integer from 0 to {limit}, not {value!r}")
-    if ticket.is_committed:
-        raise StatementError(
-            f"{LOAD_REPEAT}: job {ticket.job!r} has nothing to stage; see ticket.is_committed"
-        )
+    if ticket.is_committed and ticket.fingerprint is None:
+        raise StatementError(f"job {ticket.job!r} has a reserved prefix and has committed; use another name")
     if schema.id != ticket.table_id:
         raise StatementError(
             f"table {ticket.table!r} was dropped and recreated, truncated or rewritten after the load began; "

@@ -15,6 +15,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Shape
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
+from crescando.routing.jobs import JobWrite
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId, Scope
 
@@ -296,6 +297,10 @@ class Backend(Protocol):
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
         """Begin an atomic load; the result is its id, and whether its job has already committed the epoch."""
+        ...
+
+    def job_writes(self, table: int, job: str, epoch: int) -> Future[tuple[JobWrite, ...]]:
+        """Fetch the records of a job that is known to have committed this epoch or a later one."""
         ...
 
     def renew_load(self, load: LoadId) -> Future[None]:

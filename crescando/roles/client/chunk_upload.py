@@ -389,7 +389,8 @@ def _replicas_of(config: Config, me: ProcessId, table: int, ranges: Iterable[Key
 
 def _message(end: LoadEnd) -> LoadMessage:
     if end.kind == "publish":
-        return PublishLoad(end.load, end.table, end.job, end.epoch, end.lock)
+        return PublishLoad(end.load, end.table, end.job, end.epoch, end.lock, end.fingerprint)
     winners = tuple(Winner(*winner) for winner in end.winners)
-    kind = CommitLoad if end.kind == "commit" else SealLoad
-    return kind(end.load, end.table, end.job, end.epoch, winners, end.lock)
+    if end.kind == "seal":
+        return SealLoad(end.load, end.table, end.job, end.epoch, winners, end.lock)
+    return CommitLoad(end.load, end.table, end.job, end.epoch, winners, end.lock, end.fingerprint)

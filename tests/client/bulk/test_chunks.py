@@ -10,6 +10,7 @@ import pytest
 
 from crescando.client.bulk.chunks import ChunkBuffer
 from crescando.client.data.inference import schema_from
+from crescando.client.data.intake import convert_rows
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.encoded_rows import EncodedRows
 
@@ -34,7 +35,7 @@ def test_chunks_are_the_rows_in_their_physical_types(n_batches: int, borders: tu
     cut = [
         chunk
         for batch in rows.to_batches(max_chunksize=n_rows // n_batches)
-        for chunk in chunks.add(batch, borders)
+        for chunk in chunks.add(convert_rows(schema, batch), borders)
     ]
     cut += chunks.flush(borders)
 

@@ -9,7 +9,7 @@ import pytest
 import crescando
 from crescando import LoadOutcome, LoadTicket, Store, Table
 from crescando.cluster.embedded import Cluster
-from crescando.errors import LoadConflictError, LoadGoneError, RefusedError, StatementError
+from crescando.errors import JobConflictError, LoadConflictError, LoadGoneError, RefusedError, StatementError
 from crescando.types import AT_COMMIT
 
 
@@ -45,11 +45,10 @@ def test_a_load_is_of_the_epoch_that_its_commit_names(store: Store[Cluster], tab
     def load(job: str, epoch: int, ids: range, write: str = "insert") -> bool:
         return ended(store, begun(store, table, write), ids, job, epoch).is_repeat
 
-    assert [load("a", 5, range(10)), load("a", 5, range(10, 20)), load("a", 4, range(10, 20))] == [
-        False,
-        True,
-        True,
-    ]
+    assert [load("a", 5, range(10)), load("a", 5, range(10))] == [False, True]
+    for epoch in (5, 4):
+        with pytest.raises(JobConflictError):
+            load("a", epoch, range(10, 20))
     # Another job counts for itself; a load without an end is taken over by the next one.
     assert [load("b", 0, range(10, 12)), load("a", 6, range(3), "upsert")] == [False, False]
     assert sorted(table.select().rows()) == sorted(

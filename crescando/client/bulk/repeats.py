@@ -1,0 +1,113 @@
+"""Compute the fingerprint of a load, and skip or refuse a load whose job has already committed its epoch.
+
+Invariants:
+
+- A digest covers the values that the application supplies, without defaults and generated keys.
+- It does not depend on the order of the rows, or on their division into partitions and writes.
+- Digests are stored, so a change to their computation would make the rerun of an earlier job fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Literal
+
+import numpy as np
+
+from crescando._logs import get_logger
+from crescando.client.bulk.tickets import LoadTicket, PartReceipt
+from crescando.client.data.intake import TypedRows
+from crescando.engine.kernels.strings import mix
+from crescando.engine.row_hashes import hash_columns
+from crescando.errors import JobConflictError, job_label
+from crescando.protocol.loads import RESTORE_JOB
+from crescando.protocol.requests import load_digest
+from crescando.routing.jobs import Fingerprint, JobWrite, difference
+from crescando.schema import TableSchema
+from crescando.types import AT_COMMIT, NAMELESS, SESSION_JOBS
+
+MayDiffer = Literal["nothing", "timestamps", "rows"]
+
+RowDigest = tuple[int, int]
+"""See `Fingerprint.rows`."""
+
+NO_ROWS: RowDigest = (0, 0)
+
+_GENERATED_JOBS = (*SESSION_JOBS, f"{NAMELESS}spark-", RESTORE_JOB)
+_MASK = (1 << 63) - 1
+
+_log = get_logger("crescando.loads")
+
+
+def needs_fingerprint(job: str, epoch: int) -> bool:
+    """Return whether the application can give another write the same name."""
+    return epoch == AT_COMMIT or not job.startswith(_GENERATED_JOBS)
+
+
+def initial_fingerprint(
+    schema: TableSchema, write: str, rule: str, columns: Sequence[str], ignore_nulls: bool
+) -> Fingerprint:
+    """Return the fingerprint of a load whose rows are not known yet."""
+    option = rule if write == "insert" else "ignore_nulls" if ignore_nulls else ""
+    has_all_columns = len(columns) == len(schema.column_names)
+    return Fingerprint(f"{write} {option}".strip(), _hash("\0".join(sorted(columns))), has_all_columns)
+
+
+def final_fingerprint(ticket: LoadTicket, receipts: Iterable[PartReceipt]) -> Fingerprint | None:
+    """Return the fingerprint of a load that commits these receipts."""
+    digests = {each.partition: each.digest for each in receipts}
+    if ticket.fingerprint is None or not digests or None in digests.values():
+        return ticket.fingerprint
+    return ticket.fingerprint._replace(rows=total(filter(None, digests.values())))
+
+
+def digest_rows(schema: TableSchema, rows: TypedRows) -> RowDigest:
+    """Return the digest of some rows. NULL counts like an omitted value."""
+    timestamps, others = np.zeros((2, rows.n_rows), np.uint64)
+    for definition, column in zip(rows.definitions, rows.columns, strict=True):
+        is_timestamp = definition.type.is_timestamp and definition.name not in schema.declared_key
+        sums = timestamps if is_timestamp else others
+        hashes = hash_columns((column,), _hash(definition.name))
+        sums += hashes if column.valid is None else hashes * column.valid
+    others += np.uint64(1)  # So that a row of NULLs counts.
+    return int(mix(others + timestamps).sum()) & _MASK, int(mix(others).sum()) & _MASK
+
+
+def total(digests: Iterable[RowDigest]) -> RowDigest:
+    """Return the digest of the union of several sets of rows."""
+    complete, untimed = zip(*digests, strict=True)
+    return sum(complete) & _MASK, sum(untimed) & _MASK
+
+
+def check_repeat(
+    ticket: LoadTicket, load: Fingerprint, writes: Sequence[JobWrite], may_differ: MayDiffer
+) -> None:
+    """Raise `JobConflictError` unless the load repeats one of the `writes` of its job."""
+    if load.rows == NO_ROWS and ticket.write != "overwrite":
+        return  # Skipping it and applying it have the same effect.
+    found = difference(writes, ticket.epoch, load)
+    if found is None:
+        return
+    if found != may_differ and (found, may_differ) != ("timestamps", "rows"):
+        raise JobConflictError(ticket.table, ticket.job, ticket.epoch, found)
+    _log.warning(
+        "the skipped load into table %r has other %s than %s committed",
+        ticket.table,
+        found,
+        job_label(ticket.job, ticket.epoch),
+    )
+
+
+def report_skip(ticket: LoadTicket) -> None:
+    """Log that a named load writes nothing. Unlike a Python warning, this is not limited to once per line."""
+    if ticket.fingerprint is not None:
+        _log.warning(
+            "the load into table %r is skipped, because %s already counts as committed; "
+            "to write new rows, use another job name or a higher epoch",
+            ticket.table,
+            job_label(ticket.job, ticket.epoch),
+        )
+
+
+def _hash(string: str) -> int:
+    return int.from_bytes(load_digest(string.encode())[:8], "little") & _MASK
