@@ -148,4 +148,7 @@ def test_fingerprints_omit_defaults_and_survive_alterations_and_restarts(tmp_pat
 def test_the_stored_digest_does_not_change(opened):
     row = {"i": 1, "f": 0.5, "s": "é", "b": True, "d": date(2026, 1, 1), "t": NOON, "n": Decimal("1.5")}
     schema = opened.create_table("types", like=[row], primary_key="i").schema
-    assert digest_rows(schema, convert_rows(schema, [row, {"i": 2}])) == (4880762389083523835,)
+    assert digest_rows(schema, convert_rows(schema, [row, {"i": 2}])) == (
+        4880762389083523835,
+        4030236785153652343,
+    )
