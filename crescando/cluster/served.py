@@ -5,6 +5,7 @@ The store serves as usual, over mutual TLS, and keeps its URL and certificates i
 Invariants:
 
 - Every start creates a new CA, so the credentials in a copy of the directory end with that run.
+- The client certificate has the administrator's right, since its owner can also read the CA's key.
 - The URL is valid only while its file is locked. The lock ends with the process and is not copied.
 - Clients never probe the store's own lock, which could make a starting store fail.
 """
@@ -38,7 +39,7 @@ def published(lock: DirectoryLock, listen: Callable[[Path], str]) -> Iterator[st
         try:
             folder = stack.enter_context(lock.private_folder(ACCESS))
             authority = Authority.create(folder, lifetime=LIFETIME)
-            authority.issue("client/local", path=folder / _CLIENT, lifetime=LIFETIME)
+            authority.issue("client/local", "admin/local", path=folder / _CLIENT, lifetime=LIFETIME)
             url = listen(folder)
             # Locked before clients can find it, so that a stopped client cannot hold up the start.
             write_private(draft := folder / "url.new", url.encode())
