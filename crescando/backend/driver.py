@@ -11,6 +11,7 @@ Invariants:
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, _get_running_loop
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -43,6 +44,9 @@ from crescando.types import FULL_RING, ProcessId
 
 Callback = Callable[[Completion], None]
 """Receives the end of a control request, that is, any request other than a data operation."""
+
+StalledWork = deque[tuple[Callable[[], object], Future[Any] | None]]
+"""Calls that send work, in order. That of a control request comes with its future."""
 
 _IS_CONCURRENT = attrgetter("is_concurrent")
 _READ = Kind.READ
@@ -123,6 +127,10 @@ class ClientDriver:
         """The control requests that the core has not completed, by token."""
         self._futures: set[Future[Any]] = set()
         """The unresolved futures of control requests."""
+        self._gate: Callable[[TokenBatch], None] | None = None
+        """Receives the dequeued operations in place of `_request`; see `backend.partitioners`."""
+        self._stalled: StalledWork | None = None
+        """Set while the gate holds work back."""
         self._last_token = self._last_dequeued = 0
         self._last_write = 0
         """No dequeued operation with a higher token is a write."""
@@ -297,7 +305,7 @@ class ClientDriver:
             self._last_dequeued = batch.tokens[-1]
             if type(batch.requests) is not RequestBatch or batch.requests.shape.kind is not Kind.READ:
                 self._last_write = self._last_dequeued
-            self._request(batch)
+            (self._gate or self._request)(batch)
         self._pump.schedule_turn()
 
     def _request(self, batch: TokenBatch) -> None:
@@ -308,6 +316,8 @@ class ClientDriver:
         return () if pending is None else pending.senders()
 
     def _cancel(self, tokens: Sequence[int]) -> None:
+        if self._stalled is not None:
+            self._stalled.append((partial(self._cancel, tokens), None))
         self.core.cancel(tokens)
         self._pump.schedule_turn()
 
@@ -331,8 +341,14 @@ class ClientDriver:
         is_claimed = Lock()
 
         def begin() -> None:
-            if is_claimed.acquire(blocking=False):
-                self._when_connected(start, done) if needs_leader else start()
+            if not is_claimed.acquire(blocking=False):
+                return
+            if not needs_leader:
+                start()
+            elif self._stalled is None:
+                self._when_connected(start, done)
+            else:
+                self._stalled.append((partial(self._when_connected, start, done), done))
 
         done.add_done_callback(self._futures.discard)
         try:
