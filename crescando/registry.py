@@ -3,11 +3,15 @@
 An entry point names a factory, usually a class, which receives the options as keyword arguments. Its
 ``version`` attribute (1 by default) must change whenever it becomes incompatible with running peers or
 stored data. Only plug-ins that are asked for are imported.
+
+A factory that is passed as an object is named by its import path. If a notebook defines it again, the name
+denotes the latest definition, but an open store keeps the one that it was given.
 """
 
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
@@ -25,6 +29,9 @@ Factory = Callable[..., Any]
 _PASSED: dict[tuple[str, str], Factory] = {}
 """Factories that were passed as objects and are not installed; only this process can find them."""
 
+_DEFINITIONS: dict[tuple[str, int], Factory] = {}
+"""All factories that were ever in `_PASSED`, by name and `Plugin.definition`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Configured:
@@ -35,12 +42,29 @@ class Configured:
 
 
 class Plugin(msgspec.Struct, frozen=True, array_like=True):
-    """A selected plug-in as processes compare and store it; `options` is canonical JSON."""
+    """A selected plug-in as processes compare and store it; `options` is canonical JSON.
+
+    `definition` identifies a passed factory in the process that selected it. It is not compared or stored.
+    """
 
     kind: str
     name: str
     version: str
     options: str = "{}"
+    definition: int = 0
+
+    @property
+    def _identity(self) -> tuple[str, ...]:
+        return self.kind, current_name(self.kind, self.name), self.version, self.options
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Plugin) and self._identity == other._identity
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash((self.kind, self.version, self.options))
 
     def __str__(self) -> str:
         return f"{self.kind} plug-in {self.name!r}"
@@ -48,7 +72,7 @@ class Plugin(msgspec.Struct, frozen=True, array_like=True):
     @property
     def factory(self) -> Any:
         """The factory; raises `PluginError` if it is not installed here in this version."""
-        factory = _load(self.kind, self.name)
+        factory = _DEFINITIONS.get((self.name, self.definition)) or _load(self.kind, self.name)
         if version_of(factory) != self.version:
             raise PluginError(
                 f"{self} has version {version_of(factory)} here, but the store uses version {self.version}; "
@@ -93,7 +117,16 @@ def select(kind: str, choice: Choice) -> Plugin:
     if not isinstance(given, str) and not callable(given):
         raise PluginError(f"{kind} must be a name or a factory, not {given!r}; pass the class itself")
     name = given if isinstance(given, str) else _name_of(kind, given)
-    return Plugin(kind, name, version_of(_load(kind, name)), options)
+    factory = _load(kind, name)
+    # A choice by name must have the same encoding on all nodes.
+    is_passed = not isinstance(given, str) and (kind, name) in _PASSED
+    return Plugin(kind, name, version_of(factory), options, id(factory) if is_passed else 0)
+
+
+def current_name(kind: str, name: str) -> str:
+    """Return the name for one that an earlier release stored, which added a prime for each redefinition."""
+    name = name.replace("__mp_main__:", "__main__:")  # The main module of a spawned worker.
+    return name if kind == "partitioner" else name.rstrip("'")
 
 
 def installed(kind: str) -> list[EntryPoint]:
@@ -129,24 +162,42 @@ def _name_of(kind: str, factory: Factory) -> str:
     for entry in installed(kind):
         if entry.module.partition(".")[0] == package and _import(kind, entry.name) is factory:
             return entry.name
-    # Lambdas and redefined classes share a path, and an open store must keep the one that it was given.
-    name = path
-    while _PASSED.setdefault((kind, name), factory) != factory:
-        name += "'"
+    name = current_name(kind, path)
+    is_anonymous = "<" in path or not hasattr(factory, "__qualname__") or hasattr(factory, "__self__")
+    if kind == "partitioner" and is_anonymous:
+        # Lambdas and closures share a path, and the tables of one store can use several of them.
+        while _PASSED.get((kind, name), factory) != factory:
+            name += "'"
+    _PASSED[kind, name] = _DEFINITIONS[name, id(factory)] = factory
     return name
 
 
 def _load(kind: str, name: str) -> Any:
-    return _PASSED.get((kind, name)) or _import(kind, name)
+    if ":" not in name:
+        return _import(kind, name)
+    name = current_name(kind, name)
+    while (kind, name) not in _PASSED and name.endswith("'"):
+        name = name[:-1]
+    return _PASSED.get((kind, name)) or _in_main_module(kind, name) or _import(kind, name)
+
+
+def _in_main_module(kind: str, name: str) -> Factory | None:
+    """Find a partitioner class of the running program. A name from the catalog must reach no other code."""
+    module, _, attribute = name.partition(":")
+    if kind != "partitioner" or module != "__main__":
+        return None
+    found = getattr(sys.modules.get(module), attribute, None)
+    return found if isinstance(found, type) and hasattr(found, "positions") else None
 
 
 @cache
 def _import(kind: str, name: str) -> Any:
     found = {each.value: each for each in _entry_points(kind) if each.name == name}
     if not found and ":" in name:
+        path = name.rpartition(":")[2]
         raise PluginError(
             f"{kind} plug-in {name!r} is not installed, because it was passed as a class; call "
-            f"crescando.registry.select({kind!r}, {name.rpartition(':')[2]}) first in this program"
+            f"crescando.registry.select({kind!r}, {'factory' if '<' in path else path}) first in this program"
         )
     if not found:
         names = ", ".join(each.name for each in installed(kind)) or "none"

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from crescando.durability.catalog import directory_of, plugin_of, stored_plugin
 from crescando.durability.format import State
 from crescando.errors import CrescandoError, PluginError, RefusedError
+from crescando.registry import current_name
 from crescando.routing.control import Restore
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
@@ -79,7 +80,7 @@ class RoutingRestore:
         """Return the message that applies the state, or None if the store's options already yield it."""
         state, config = self._state, self._config
         assert state.routing is not None
-        if config.plugin.name != state.routing.name:
+        if config.plugin.name != current_name("routing", state.routing.name):
             raise PluginError(f"this store uses {config.plugin}")
         if not isinstance(config, TableConfig):
             raise PluginError("only a plug-in derived from BaseConfig has a stored state")

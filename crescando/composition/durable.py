@@ -74,7 +74,7 @@ def _check_plugins(components: Components, state: State) -> None:
     if routing != components.routing:
         raise _mismatch(routing, components.routing)
     old, new = state.placement, components.placement
-    if old is not None and (new is None or (old.name, old.version) != (new.name, new.version)):
+    if old is not None and (new is None or replace_fields(plugin_of(old), options=new.options) != new):
         raise _mismatch(plugin_of(old), new)
 
 

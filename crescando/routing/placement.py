@@ -86,7 +86,11 @@ class PlacementRule:
         return ""
 
 
-@lru_cache(maxsize=64)
 def rule_of(plugin: Plugin) -> PlacementRule:
     """Load a placement plug-in."""
+    return _rule_of(plugin, id(plugin.factory))
+
+
+@lru_cache(maxsize=64)
+def _rule_of(plugin: Plugin, _definition: int) -> PlacementRule:
     return PlacementRule(plugin)
