@@ -592,7 +592,9 @@ class TableConfig:
 
     def _commanded(self, command: Command, is_strict: bool) -> Self:
         """Apply a command to the plug-in's state, expel the nodes that it suspects, and reroute tables."""
-        saved = self._call("apply", lambda rules: _saved(rules.apply(command), self.rules_type))
+        saved = self._call(
+            "apply", lambda rules: _saved(rules.apply(command), self.rules_type, self._state.rules)
+        )
         members = self.membership
         for node in self._call("suspects", lambda rules: _names(rules.suspects(command))):
             if node not in _nodes(members.storages):
@@ -731,7 +733,8 @@ class TableConfig:
         """
         try:
             saved = msgspec.json.decode(state, type=SavedState)
-            rules = _saved(msgspec.json.decode(saved.state, type=self.rules_type), self.rules_type)
+            stored = bytes(saved.state).decode()
+            rules = _saved(msgspec.json.decode(stored, type=self.rules_type), self.rules_type, stored)
         except msgspec.MsgspecError as error:
             raise PluginError(f"{self.plugin} cannot read its stored state: {error}") from error
         founders, tables = {each.node: each for each in self._state.founders}, {}
@@ -756,12 +759,30 @@ def _names(returned: Iterable[str]) -> list[str]:
     return sorted(set(returned))
 
 
-def _saved(rules: object, expected: type[BaseConfig]) -> str:
+def _saved(rules: object, expected: type[BaseConfig], previous: str = "") -> str:
+    """Encode a state. A field that `previous` lacks is omitted until it changes, for older code."""
     if type(rules) is not expected:
         raise TypeError(f"expected a {expected.__name__}, not a {type(rules).__name__}")
     # Decoding checks the field types, so that no command can leave an unreadable state.
     checked = msgspec.json.decode(msgspec.json.encode(rules), type=expected)
-    return msgspec.json.encode(checked, order="deterministic").decode()
+    encoded = msgspec.json.encode(checked, order="deterministic")
+    if previous:
+        defaulted = msgspec.json.encode(msgspec.json.decode(previous, type=expected), order="deterministic")
+        encoded = msgspec.json.encode(_updated(*map(msgspec.json.decode, (previous, defaulted, encoded))))
+    return encoded.decode()
+
+
+def _updated(stored: Any, before: Any, after: Any) -> Any:
+    """Apply a change to a `stored` JSON value, which is `before` without the defaults of new fields."""
+    if before == after:
+        return stored
+    if not all(isinstance(each, dict) for each in (stored, before, after)):
+        return after
+    return {
+        name: _updated(stored[name], before[name], value) if name in stored and name in before else value
+        for name, value in after.items()
+        if name in stored or name not in before or before[name] != value
+    }
 
 
 def _decode_state(data: bytes) -> _State:
