@@ -20,7 +20,7 @@ from crescando.administration.worker import Worker
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline
 from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
 from crescando.routing.control import Command, MessageId, SetMinReplicas
@@ -240,8 +240,12 @@ class Administration:
         """Compare the replicas of all rows at one log position, while clients continue.
 
         A replica that a majority contradicts is expelled, and repaired like any that has failed.
+        Tables with a partitioner plug-in are also searched for a primary key that is stored twice.
         """
-        return self._queries.verify(timeout_s)
+        from crescando.administration.table_checks import verified
+
+        deadline = Deadline(timeout_s)
+        return verified(self._queries.compare(timeout_s), self._ensure_connected(), deadline)
 
     def set_min_replicas(self, count: int, *, timeout_s: float | None = None) -> None:
         """Set the fewest replicas that may acknowledge a write, until the whole cluster next starts."""

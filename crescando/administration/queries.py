@@ -1,7 +1,7 @@
 """An administrator's blocking requests to the cluster, each with a deadline.
 
 The leader supplies the Config, and storage processes report data sizes and transfer progress. Only `retire`
-and `verify` change anything.
+and `compare` change anything.
 """
 
 from __future__ import annotations
@@ -29,7 +29,6 @@ from crescando.types import KeyRange, ProcessId
 if TYPE_CHECKING:
     from crescando.administration.plans import MovePlan
     from crescando.administration.progress import TransferReports
-    from crescando.administration.verification import Verification
 
 REPLY_S = 5.0
 """Long enough for a leader election."""
@@ -151,10 +150,8 @@ class AdminQueries:
                 raise DeadlineError(f"{process} did not leave within {timeout_s:.1f} s")
             time.sleep(RETIRE_POLL_S)
 
-    def verify(self, timeout_s: float) -> Verification:
-        """Start a comparison of the replicas, and wait for its verdict or that of a later one."""
-        from crescando.administration.verification import verification_of
-
+    def compare(self, timeout_s: float) -> StoreConfig:
+        """Start a comparison of the replicas; return a Config with its verdict or that of a later one."""
         deadline_s = time.monotonic() + timeout_s
         wait_reply(self._backend().order(Compare(), lambda _: None), timeout_s, "the lead router")
         _, config = self.config()
@@ -168,7 +165,7 @@ class AdminQueries:
                 )
             time.sleep(VERIFY_POLL_S)
             _, config = self.config()
-        return verification_of(config)
+        return config
 
     def transfer_reports(self, changes: RingChanges) -> TransferReports:
         """Fetch the progress of range transfers from their receivers."""

@@ -9,7 +9,7 @@ from crescando.routing.store import StoreConfig
 
 @dataclass(frozen=True, slots=True)
 class TableDifference:
-    """A table whose replicas differ.
+    """A table whose replicas differ, or that stores a primary key more than once.
 
     Attributes
     ----------
@@ -18,13 +18,24 @@ class TableDifference:
         The nodes that a majority contradicts or, without a majority, all that hold the rows.
     is_decided : bool
         Whether those nodes were expelled. They are repaired when they return.
+    duplicate_keys : int
+        The number of keys that are stored more than once. If there are any, `nodes` is empty.
+    example : str
+        One of those keys.
     """
 
     table: str
     nodes: tuple[str, ...]
     is_decided: bool
+    duplicate_keys: int = 0
+    example: str = ""
 
     def __str__(self) -> str:
+        if self.duplicate_keys:
+            return (
+                f"table {self.table!r} stores {self.duplicate_keys:,} of its keys twice or more, such as "
+                f"{self.example}, because its partitioner has changed; copy the right rows to a new table"
+            )
         nodes = ", ".join(self.nodes)
         if self.is_decided:
             return f"table {self.table!r} was wrong on {nodes}, which no longer serves until it is repaired"
@@ -40,22 +51,30 @@ class Verification:
     rows : int
         The rows that were compared, each counted once.
     unchecked_rows : int
-        The rows that had only one replica.
+        The rows that had only one replica, or that the engine cannot compare.
     differences : tuple of TableDifference
-        Empty if all replicas were equal.
+        Empty if all replicas were equal, and no key was stored twice.
+    omissions : tuple of str
+        What could not be checked, other than single replicas, and why.
     """
 
     rows: int
     unchecked_rows: int
     differences: tuple[TableDifference, ...]
+    omissions: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        lines = [
-            f"compared {self.rows:,} rows: {'the replicas differ' if self.differences else 'no difference'}"
-        ]
+        if any(each.nodes for each in self.differences):
+            outcome = "the replicas differ"
+        elif self.differences:
+            outcome = "there are duplicate keys"
+        else:
+            outcome = "the check is incomplete" if self.omissions else "no difference"
+        lines = [f"compared {self.rows:,} rows: {outcome}"]
         if self.unchecked_rows:
-            lines.append(f"{self.unchecked_rows:,} rows have only one replica, and could not be compared")
-        return "\n  ".join((*lines, *map(str, self.differences)))
+            reason = "" if self.omissions else "have only one replica, and "
+            lines.append(f"{self.unchecked_rows:,} rows {reason}could not be compared")
+        return "\n  ".join((*lines, *map(str, self.differences), *self.omissions))
 
 
 def verification_of(config: StoreConfig) -> Verification:

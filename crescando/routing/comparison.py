@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from crescando.routing.control import RangeDigest, ReportDigests
-from crescando.types import ProcessId
+from crescando.scopes import merged
+from crescando.types import ProcessId, Scope
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -26,12 +27,16 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of a comparison. `n_single` rows had no second replica, and `n_compared` had."""
+    """The result of a comparison. `n_single` rows had no second replica, and `n_compared` had.
+
+    No process has reported on the rows outside `ranges`.
+    """
 
     number: int = 0
     n_compared: int = 0
     n_single: int = 0
     differences: tuple[Difference, ...] = ()
+    ranges: Scope = ()
 
     @property
     def contradicted(self) -> list[ProcessId]:
@@ -81,7 +86,8 @@ class Comparison:
                 has_majority = 2 * n_equal > len(digests)
                 processes = [x for x, digest in digests.items() if digest != usual or not has_majority]
                 differences.add(Difference(usual.table, tuple(sorted(processes)), has_majority))
-        return Verdict(self.number, n_compared, n_single, tuple(sorted(differences)))
+        ranges = merged(each for _, report in self.reports for each in report.ranges)
+        return Verdict(self.number, n_compared, n_single, tuple(sorted(differences)), ranges)
 
     def _replicas(self) -> Iterator[dict[ProcessId, RangeDigest]]:
         """Yield the digests of all replicas, for each table and key range in which any has rows."""
