@@ -70,6 +70,7 @@ from crescando.protocol.migration import (
     TransferUnknown,
 )
 from crescando.protocol.pins import PinId
+from crescando.protocol.samples import SampleReply, SampleRequest
 from crescando.routing.ecast import wire as ecast
 from crescando.routing.ecast.messages import (
     InstanceBatch,
@@ -113,6 +114,8 @@ COMMON = (
         pack=lambda m: _ReadBasic(pack_delivery(m.reads), m.seen, m.config_position),
         unpack=lambda m: ReadBasic(unpack_delivery(m.reads), m.seen, m.config_position),
     ),
+    Declaration(SampleRequest, [(CLIENT, STORAGE)]),
+    Declaration(SampleReply, [(STORAGE, CLIENT)]),
     # Loads, pins and migration.
     Declaration(
         ReadPinned,

@@ -39,6 +39,7 @@ from crescando.protocol import pins as pinned
 from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
 from crescando.protocol.feeds import Changed
 from crescando.protocol.requests import Explanation
+from crescando.protocol.samples import SampleReply, SampleRequest
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast
 from crescando.routing.ecast.messages import ConfigRequest
@@ -207,6 +208,8 @@ MESSAGES: list[Any] = [
     direct.PinReply(7, pinned.PinnedRows(ROWS.names, ROWS.columns, 3, 0)),
     direct.PinReply(7, pinned.PinFault("read", "overflow", (3, "x", None))),
     direct.SizeReply(6, ((10, 640), (0, 0))),
+    SampleRequest(8, 1, 0, True),
+    SampleReply(8, ((ROWS.columns[0], ROWS.columns[0]),)),
     copying.FetchParts(COPY, 4, 1 << 20),
     copying.TransferHeader(COPY, 5, 100, 6400),
     copying.TransferPart(COPY, 3, copying.RetainedOutcomes(CLIENT, (WRITTEN,), (FAILED,))),

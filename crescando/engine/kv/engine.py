@@ -31,6 +31,7 @@ from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.range_snapshot import VALUE_BYTES, KvRangeSnapshot, import_chunk
 from crescando.engine.plan import ShapePlan, make_plan
+from crescando.engine.position_samples import PositionSample
 from crescando.engine.scalar.operators import canonical
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, last_position, singles
@@ -165,6 +166,11 @@ class KvEngine(OldEngineMethods):
         """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
         snapshot = KvRangeSnapshot(self._tables.values(), scope, self._loads)
         return snapshot.n_rows, snapshot.n_bytes
+
+    def sample_positions(self, table: int, seed: int, is_thorough: bool) -> PositionSample:
+        """Yield some partition keys of a table with their ring positions; see `position_samples`."""
+        if table in self._tables and self._tables[table].schema.partition_key:
+            yield from self._tables[table].sample_positions(seed, is_thorough)
 
     def create_table(self, schema: TableSchema) -> None:
         """Create an empty table; see `Engine.create_table`."""

@@ -20,6 +20,7 @@ from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.rows import Heap, Key, KvRow
 from crescando.engine.plan import ShapePlan
+from crescando.engine.position_samples import PositionSample, RowChooser
 from crescando.engine.returning import RETURNED_MAX
 from crescando.engine.scalar.operators import canonical, is_nan
 from crescando.engine.scalar.terms import Compiled, cast_for_column, compile_term, smallest_cause
@@ -186,6 +187,18 @@ class KvTable:
     def rows_in(self, scope: Scope) -> Iterator[KvRow]:
         """Return the rows in a scope."""
         return self._heap.fetch([row for row in self._rows.values() if in_scope(row.position, scope)])
+
+    def sample_positions(self, seed: int, is_thorough: bool) -> PositionSample:
+        """Yield some partition keys with their ring positions."""
+        references, key = list(self._rows.values()), self.schema.column(self.schema.partition_key)
+        chooser = RowChooser(len(references), seed, is_thorough)
+        chosen = chooser.spread(len(references))
+        if is_thorough:
+            positions = np.array([each.position for each in references], np.uint64)
+            chosen = np.union1d(chosen, chooser.rare_positions(positions))
+        if rows := list(self._heap.fetch([references[each] for each in chosen.tolist()])):
+            keys = as_value([row.values[self._column_index[key.id]] for row in rows], key.type)
+            yield to_column(keys), np.array([row.position for row in rows], np.uint64)
 
     def snapshot(self) -> KvTable:
         """Return a snapshot that copies the index and shares the immutable rows."""

@@ -35,6 +35,7 @@ from crescando.engine.join_plan import JoinPlan
 from crescando.engine.memory import UNRESERVED_BYTES, Pool
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan
+from crescando.engine.position_samples import PositionSample
 from crescando.engine.scan import executors
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle_guard import ReadsCancelled
@@ -349,6 +350,13 @@ class ScanEngine(OldEngineMethods):
         """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
         sizes = [table.estimate_size(scope) for table in self._tables.values()]
         return sum(rows for rows, _ in sizes), sum(n_bytes for _, n_bytes in sizes)
+
+    def sample_positions(self, table: int, seed: int, is_thorough: bool) -> PositionSample:
+        """Yield some partition keys of a table with their ring positions; see `position_samples`."""
+        from crescando.engine.scan.bulk.position_samples import sample_table
+
+        if table in self._tables and self._tables[table].schema.partition_key:
+            yield from sample_table(self._tables[table], seed, is_thorough)
 
     def create_table(self, schema: TableSchema) -> None:
         """Create an empty table; see `Engine.create_table`."""

@@ -29,6 +29,7 @@ from crescando.roles.storage.bulk.migration_worker import (
 )
 from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.persistence import Journal
+from crescando.roles.storage.samples import SampleJob
 from crescando.types import ProcessId, Scope
 
 BULK_SHARE = 0.5
@@ -147,6 +148,7 @@ class MaintenanceWork:
     imports: tuple[ImportChunks, ...] = ()
     size_requests: tuple[SizeJob, ...] = ()
     digests: tuple[DigestJob, ...] = ()
+    samples: tuple[SampleJob, ...] = ()
 
     def run(
         self,
@@ -160,6 +162,7 @@ class MaintenanceWork:
             partial(worker.advance, engine, self.exports, self.imports, self.operations_max),
             *(partial(each.advance, engine) for each in self.size_requests),
             *(each.advance for each in self.digests),
+            *(partial(each.advance, engine) for each in self.samples),
         ]
         if journal is not None:
             jobs.append(journal.advance)

@@ -9,10 +9,11 @@ from crescando.errors import CrescandoError
 from crescando.protocol.messages import ExplainReply, PinReply, RetireRefused, SizeReply, WatchReply
 from crescando.protocol.migration import ProgressReply
 from crescando.protocol.requests import GroupsPage, MultiPartRead, ResultPage
+from crescando.protocol.samples import SampleReply
 from crescando.roles.client.tracking.records import Completion
 from crescando.types import Position, ProcessId
 
-DirectReply = ProgressReply | ExplainReply | PinReply | RetireRefused | WatchReply | SizeReply
+DirectReply = ProgressReply | ExplainReply | PinReply | RetireRefused | WatchReply | SizeReply | SampleReply
 """The replies to requests other than `ReadReplica`, whose rows arrive as `Results`."""
 
 DIRECT_REPLIES = get_args(DirectReply)
