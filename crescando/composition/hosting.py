@@ -39,7 +39,7 @@ from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
-from crescando.runtime.scan_threads import ScanThreads, worked_s
+from crescando.runtime.scan_threads import ScanThreads, other_threads_s, worked_s
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
 
@@ -224,6 +224,7 @@ class Processes:
         if isinstance(core, Storage):
             self._share_memory(core.memory, engine, n_local)
             core.deferred.n_threads = self.readers.n_threads
+            core.activity.clock = other_threads_s
         meter = self._meter
         if meter is not None:
             meter_layers(meter, core)

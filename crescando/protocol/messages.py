@@ -252,6 +252,10 @@ class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):
     usage: Usage = NO_USAGE
     moves_rows: bool = False
     """Whether a transfer, a load or a long result may be filling its link."""
+    is_working: bool = False
+    """Whether the storage process delays its confirmations for work that it is executing."""
+    cycle_s: float = 0.0
+    """The CPU time of its running cycle so far; see `roles.storage.activity`."""
 
 
 LONG_BYTES = 1 << 20

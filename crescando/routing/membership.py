@@ -11,6 +11,7 @@ Invariants:
   outlasts its inquiry, but only a majority in the latest one expels (INV-12).
 - A convicted process is expelled if each of its ranges has a *survivor*: a replica that is a witness, and
   neither convicted nor draining (INV-13). Otherwise it remains a member, called *pending*.
+- One that is itself a witness only lags, and needs `min_replicas` survivors in each range.
 - Convicted processes are expelled one at a time, lowest `ProcessId` first, and both conditions are checked
   again after each.
 - A process that still responds is *dismissed* if a majority of the supervisors finds it slow, or if the other
@@ -179,7 +180,7 @@ class AppMembership:
                 inquiry = self.inquiry(accused)
                 if number and number != inquiry.number:
                     return self
-                responding = inquiry.witnesses.union(witnesses if number else self.storages)
+                responding = inquiry.witnesses.union(witnesses if number else self.storages - {accused})
                 inquiry = replace(inquiry, voters=inquiry.voters | {sender}, witnesses=responding)
                 return self.voted(accused, sender)._with_inquiry(inquiry)
             case Trust(accused):
@@ -228,6 +229,10 @@ class AppMembership:
             for accused, _, cause in sorted(self.complaints)
             if self._is_majority(counts[accused], accused)
         }
+
+    def stalled(self) -> tuple[ProcessId, ...]:
+        """Return the pending processes that respond, but confirm no writes."""
+        return tuple(each for each in self.convicted() if each in self.inquiry(each).witnesses)
 
     def dismissal_of(self, node: str) -> Dismissal | None:
         """Return why a node's last process was dismissed, if it was."""
@@ -309,5 +314,8 @@ class AppMembership:
         inquiry = self.inquiry(accused)
         if not inquiry.number:  # All its votes are unconditional.
             return has_survivors(accused, groups, self.storages)
-        is_confirmed = self._is_majority(len(inquiry.voters), accused)
-        return is_confirmed and has_survivors(accused, groups, inquiry.witnesses & self.staying())
+        if not self._is_majority(len(inquiry.voters), accused):
+            return False
+        survivors = inquiry.witnesses & self.staying()
+        n_needed = self.min_replicas if accused in inquiry.witnesses else 1
+        return all(len(survivors.intersection(each)) >= n_needed for each in groups if accused in each)

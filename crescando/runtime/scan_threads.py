@@ -29,6 +29,11 @@ def worked_s() -> float:
     return time.thread_time() + float(getattr(_local, "helped_s", 0.0))
 
 
+def other_threads_s() -> float:
+    """Return the CPU time of all threads but the calling one, including those of an engine plug-in."""
+    return time.process_time() - time.thread_time()
+
+
 def run_within(n_threads: int, work: Callable[[], T]) -> T:
     """Call `work`, for which a `HelperPool` has at most `n_threads`, because other scans occupy the rest."""
     _local.n_threads = n_threads

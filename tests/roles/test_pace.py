@@ -10,7 +10,9 @@ from crescando.types import ProcessId
 S1, S2, S3 = PEERS = [ProcessId("storage", f"s{i}") for i in (1, 2, 3)]
 
 
-def found_slow_s(delay_s, *, peers_too=False, cpu_share=0.0, is_bulk=False, warm_at_s=0, nodes_per_core=1):
+def found_slow_s(
+    delay_s, *, peers_too=False, cpu_share=0.0, is_bulk=False, warm_at_s=0, nodes_per_core=1, cycle_s=0
+):
     """Return when s3 is found slow, if ever. From time 1 on, `delay_s` returns the delay of each ping."""
     pace, replies = Pace(SuperTiming()), []
     for sent_s in (tick / 10 for tick in range(80)):
@@ -27,6 +29,7 @@ def found_slow_s(delay_s, *, peers_too=False, cpu_share=0.0, is_bulk=False, warm
                 now_s * cpu_share * (peer == S3), is_warming=now_s < warm_at_s, nodes_per_core=nodes_per_core
             ),
             now_s,
+            cycle_s,
         )
         pace.retain(PEERS, now_s)
         if pace.slowness(S3, now_s):
@@ -51,6 +54,7 @@ def test_slow_process_is_found(delay_s):
 def test_explained_delays_are_no_evidence():
     assert found_slow_s(stutter, cpu_share=0.5) is None
     assert found_slow_s(stutter, is_bulk=True) is None
+    assert found_slow_s(stutter, cycle_s=1) is None
     assert found_slow_s(lambda _: 0.09) is None
     assert found_slow_s(lambda sent_s: max(3.5 - sent_s, 0)) is None
 

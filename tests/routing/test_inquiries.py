@@ -4,7 +4,17 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.routing import BaseConfig
-from crescando.routing.control import CreateTable, Depart, Drain, Expel, Join, OpenInquiry, Suspect, Trust
+from crescando.routing.control import (
+    CreateTable,
+    Depart,
+    Drain,
+    Expel,
+    Join,
+    OpenInquiry,
+    SetMinReplicas,
+    Suspect,
+    Trust,
+)
 from crescando.routing.store import decode_config, found_config
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import ProcessId
@@ -42,6 +52,14 @@ def test_a_replica_without_a_witness_is_pending_until_a_new_vote(config):
     config = logged(config, SUPER, Trust(S2), OpenInquiry(S1))
     assert config.pending == {S1}
     assert logged(config, SUPER, Suspect(S1, 2, (S2,))).failed == {S1}
+
+
+def test_a_replica_that_only_lags_must_leave_min_replicas(config):
+    config = logged(logged(config, CLIENT, SetMinReplicas(2)), SUPER, OpenInquiry(S1))
+    assert logged(config, SUPER, Suspect(S1, 1, (S2,))).failed == {S1}
+    config = logged(config, SUPER, Suspect(S1, 1, (S1, S2)))
+    assert config.pending == {S1}
+    assert logged(config, CLIENT, SetMinReplicas(1)).failed == {S1}
 
 
 def test_an_old_vote_does_not_complete_a_majority(config):

@@ -92,7 +92,7 @@ def member_readiness(me: ProcessId, config: StoreConfig) -> str:
     peers = sorted(config.storages if me.role == "storage" else config.supers)
     newest = {process.node: process for process in peers}
     if me.role == "storage" and config.pending:
-        return f"{min(config.pending)} holds the last replica of a key range and is not responding"
+        return f"{min(config.pending)} holds a replica that a key range needs, and is not responding"
     for process in peers:
         if process != newest[process.node]:
             return f"waiting for the supervisors to expel {process}"

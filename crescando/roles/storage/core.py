@@ -56,6 +56,7 @@ from crescando.protocol.migration import (
 from crescando.protocol.requests import Explanation
 from crescando.roles.limits import StorageLimits
 from crescando.roles.membership import ConfigFollower, Retirement, submit_config
+from crescando.roles.storage.activity import Activity
 from crescando.roles.storage.bulk.migration import RangeTransfers
 from crescando.roles.storage.bulk.migration_worker import TableChange, TransferWorker
 from crescando.roles.storage.bulk.pin_reads import PinReads
@@ -204,6 +205,7 @@ class Storage:
         self.host = ""
         self.usage: Callable[[], Usage] = Usage
         """A node sets both before the start."""
+        self.activity = Activity()
         self._cycle_stats = CycleStats()
         self._retirement = Retirement(self.follower, multicast)
         self._backpressure = Backpressure(self.limits.backlog_s)
@@ -384,11 +386,23 @@ class Storage:
                 # Pings keep the memory measurement of an idle process current.
                 is_due = self.memory.is_due(now_s) or self._headroom is not None
                 self._must_measure |= is_due and self.memory.is_limited
-                self._out.send.append(
-                    (peer, Pong(message.sent_s, self.memory.is_full, self.usage(), self._moves_rows))
-                )
+                self._out.send.append((peer, self._pong(message, now_s)))
             case _:
                 self.multicast.on_message(peer, message, now_s)
+
+    def _pong(self, ping: Ping, now_s: float) -> Pong:
+        self.activity.sample(self._busy_since_s if self._is_busy else None, now_s)
+        # Work does not explain the lag of a process that has confirmed all that it has received.
+        has_unlogged = self.persistence is not None and self.persistence.logged < self.multicast.delivered
+        is_working = self.activity.is_working and (has_unlogged or self._holds_confirms)
+        return Pong(
+            ping.sent_s,
+            self.memory.is_full,
+            self.usage(),
+            self._moves_rows,
+            is_working,
+            self.activity.cycle_s,
+        )
 
     def on_executed(self, result: CycleResult | SliceResult, now_s: float) -> None:
         """Process the result of a cycle, or of a slice of a deferred scan, and report to the clients."""

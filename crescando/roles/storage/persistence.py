@@ -213,9 +213,9 @@ class Persistence:
             else:
                 self._rounds, self._round_number = self._rounds + 1, self._submit(Sync())
         has_received = any(each.change not in receiving for each in self._ready_after_next)
-        is_wanted = self._is_requested or has_received or self.status.is_due
-        # A load does not wait for the trim, which depends on processes that may have none of its rows.
-        is_awaited = self._unsaved or self.status.is_behind
+        is_wanted = self._is_requested or self.status.is_due
+        # Loads and repairs do not wait for the trim, which depends on all processes, even a stalled one.
+        is_awaited = has_received or self._unsaved or self.status.is_behind
         if (self._phase == "idle" and is_wanted) or (self._phase in ("idle", "syncing") and is_awaited):
             self._phase, self._is_requested = "queued", False
             self._ready_after_this, self._ready_after_next = self._ready_after_next, []

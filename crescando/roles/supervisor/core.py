@@ -170,13 +170,16 @@ class Supervisor(Generic[C]):
             case Pong():
                 if watched := self._detector.members.get(peer):
                     watched.is_full, watched.answered_s = message.is_full, message.sent_s
+                    if message.is_working:
+                        watched.worked_s = now_s
                     self._voter.on_response(peer, now_s)
             case ConfigState():
                 if peer == self.multicast.lead:
                     self._detector.on_report(message.lagging, message.lost, now_s)
                     if message.lagging and self._detector.members:
-                        for each in self.follower.config.replica_sets():
-                            self._detector.excuse_shared_lag(each.owners, now_s)
+                        config = self.follower.config
+                        for each in config.replica_sets():
+                            self._detector.excuse_needed(each, config.membership.min_replicas, now_s)
                     self._expel(message.lost)
             case SizeReply():
                 move = self.balancing.on_reply(self.follower.config, peer, message)
@@ -264,7 +267,9 @@ class Supervisor(Generic[C]):
         oversight.on_input(now_s)
         if isinstance(message, Pong) and message.moves_rows:
             oversight.pace.on_bulk(now_s)
-        if isinstance(message, Pong | ConfigState):
+        if isinstance(message, Pong):
+            oversight.pace.on_reply(peer, message.sent_s, message.usage, now_s, message.cycle_s)
+        elif isinstance(message, ConfigState):
             oversight.pace.on_reply(peer, message.sent_s, message.usage, now_s)
         elif isinstance(message, Pulse):
             oversight.on_pulse(now_s)

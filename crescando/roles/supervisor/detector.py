@@ -4,6 +4,9 @@ A member is overdue if it has not responded for `suspicion_s`, or if it responde
 connections; one that has never responded may still be starting. The leader can also report it as lagging or
 lost.
 
+Lag is no evidence against a replica that reports work on its deliveries. Since an endless loop looks the
+same, one that the others can replace gets only a multiple of the time that they have needed.
+
 Silence during an outage is no evidence of a failure, and connections recover one after another. The timers
 of silent members therefore restart:
 
@@ -19,6 +22,7 @@ import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from crescando.routing.store import ReplicaSet
 from crescando.timers import CheckTimer, recovery_s
 from crescando.types import ProcessId
 
@@ -30,10 +34,14 @@ FIRST_CONTACT_FACTOR = 5
 or lags. That response takes several round trips, while its host is busy starting.
 """
 
-SHARED_LAG_S = 60.0
-"""How long lag is tolerated if all replicas of some data have it. They are probably applying a large write,
-and a vote could only make that data unavailable.
-"""
+NEEDED_LAG_S = 60.0
+"""How long lag without work is tolerated in a replica that writes need. A vote could only refuse those."""
+
+WORKING_LAG_S, WORKING_LAG_FACTOR = 60.0, 6
+"""A working replica may lag for this time, plus this multiple of the longest lag that another has had."""
+
+IDLE_FACTOR = 3
+"""Work may pause for this multiple of `suspicion_s`, as when a statement's result is written to disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +87,12 @@ class Peer:
         The send time of the last ping that it answered.
     refusals_from_s, lag_from_s : float
         The times before which refused connections and reports of lag are ignored.
+    worked_s : float
+        When it last reported work on its deliveries.
+    longest_lag_s : float
+        The longest time for which the leader has reported it.
+    is_lagging : bool
+        Whether the leader reports it, and no work explains that.
     """
 
     heard_s: float
@@ -86,7 +100,9 @@ class Peer:
     answered_s: float = -math.inf
     refusals_from_s: float = -math.inf
     lag_from_s: float = -math.inf
-    lagging_since_s: float = -math.inf
+    reported_since_s: float = math.inf
+    worked_s: float = -math.inf
+    longest_lag_s: float = 0.0
     starting_until_s: float = -math.inf
     refusals: int = 0
     was_refused: bool = False  # Since its last response; `refusals` also restarts with a connection.
@@ -159,17 +175,29 @@ class FailureDetector:
         """Record the leader's report of overdue confirmations and of members on lost nodes."""
         has_recovered = any(peer.is_lagging and each not in lagging for each, peer in self.members.items())
         for process, peer in self.members.items():
-            if not peer.is_lagging:
-                peer.lagging_since_s = now_s
-            peer.is_lagging, peer.is_lost = process in lagging, process in lost
+            peer.reported_since_s = min(peer.reported_since_s, now_s) if process in lagging else math.inf
+            peer.longest_lag_s = max(peer.longest_lag_s, now_s - peer.reported_since_s)
+            peer.is_lagging = process in lagging and not self._works_in_time(peer, now_s)
+            peer.is_lost = process in lost
             if has_recovered:
                 peer.lag_from_s = now_s + self._reconnect_s
 
-    def excuse_shared_lag(self, replicas: Iterable[ProcessId], now_s: float) -> None:
-        """Disregard the last report against the replicas of some data, if it names all of them."""
-        peers = [self.members[each] for each in replicas if each in self.members]
-        if all(peer.is_lagging and now_s < peer.lagging_since_s + SHARED_LAG_S for peer in peers):
-            for peer in peers:
+    def _is_working(self, peer: Peer, now_s: float) -> bool:
+        return now_s < peer.worked_s + IDLE_FACTOR * self.timing.suspicion_s
+
+    def _works_in_time(self, peer: Peer, now_s: float) -> bool:
+        others_s = max((each.longest_lag_s for each in self.members.values() if each is not peer), default=0)
+        due_s = peer.reported_since_s + WORKING_LAG_S + WORKING_LAG_FACTOR * others_s
+        return self._is_working(peer, now_s) and now_s < due_s
+
+    def excuse_needed(self, replicas: ReplicaSet, min_replicas: int, now_s: float) -> None:
+        """Disregard the last report against the replicas of some data, if too few others remain."""
+        peers = [self.members[each] for each in replicas.owners if each in self.members]
+        lagging = [peer for peer in peers if peer.is_lagging]
+        if len(peers) - len(lagging) >= min(min_replicas, replicas.replication):
+            return
+        for peer in lagging:
+            if self._is_working(peer, now_s) or now_s < peer.reported_since_s + NEEDED_LAG_S:
                 peer.lag_from_s = now_s + self._reconnect_s
 
     def restart(self, now_s: float, outage_s: float = 0.0) -> None:
@@ -201,11 +229,13 @@ class FailureDetector:
 
     def is_overdue(self, peer: Peer, now_s: float) -> bool:
         """Return whether a member appears to have failed."""
+        return self.is_unreachable(peer, now_s) or (peer.is_lagging and now_s >= peer.lag_from_s)
+
+    def is_unreachable(self, peer: Peer, now_s: float) -> bool:
+        """Return whether a member is overdue for another reason than lag."""
         is_refusing = peer.refusals >= self.timing.refusals
         is_starting = now_s < peer.starting_until_s and not (peer.has_responded or is_refusing)
         if peer.is_lost or (now_s > peer.deadline_s and not is_starting):
-            return True
-        if peer.is_lagging and now_s >= peer.lag_from_s:
             return True
         return peer.has_responded and is_refusing and now_s >= peer.refusals_from_s
 

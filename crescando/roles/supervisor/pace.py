@@ -10,6 +10,7 @@ further reply through, so a long silence after a stall counts as a repetition. T
 - a single pause, which `detector` handles;
 - replies that have waited during a pause of the supervisor;
 - replies of a process that is loading its kernels, which its peers may have done already;
+- replies, and a short silence, during a long statement, whose phases each replica reaches at another time;
 - stalls that more work than that of its peers explains, such as a heavy query or a repair;
 - short stalls while rows are being moved, which fills links, or on a host with more nodes than cores.
 """
@@ -46,6 +47,9 @@ WORK_FACTOR = 4
 BULK_FACTOR = 5
 """The multiple of `slow_s` that applies while rows are being moved."""
 
+LONG_CYCLE_S = 0.5
+"""The CPU time from which a cycle is that of a long statement."""
+
 ROUTE_S = 0.7
 """The shortest round trip within this time is the distance."""
 
@@ -77,6 +81,8 @@ class _History:
     heard_s: float = -inf
     steady_since_s: float = inf
     """The end of its last long silence."""
+    busy_s: float = -inf
+    """When it last reported a long statement."""
 
     def add(self, reply: _Reply, slow_s: float) -> None:
         elapsed_s = reply.at_s - self.replies[-1].at_s if self.replies else 0.0
@@ -134,11 +140,15 @@ class Pace:
         """Record that rows are being moved."""
         self._bulk_s = now_s
 
-    def on_reply(self, peer: ProcessId, sent_s: float, usage: Usage, now_s: float) -> None:
+    def on_reply(
+        self, peer: ProcessId, sent_s: float, usage: Usage, now_s: float, cycle_s: float = 0.0
+    ) -> None:
         history = self._histories.setdefault(peer, _History())
         if now_s > history.heard_s + self._silence_s:
             history.steady_since_s = now_s
         history.heard_s = now_s
+        if cycle_s >= LONG_CYCLE_S and usage.disk_s <= self._slow_s:
+            history.busy_s = now_s
         if sent_s >= self._paused_s and not usage.is_warming:
             slow_s = self._slow_s * (BULK_FACTOR if now_s < self._bulk_s + WINDOW_S / 2 else 1)
             history.add(_Reply(now_s, now_s - sent_s, usage), slow_s * usage.nodes_per_core)
@@ -160,7 +170,7 @@ class Pace:
     def slowness(self, process: ProcessId, now_s: float, *, is_accused: bool = False) -> Slowness | None:
         """Return what makes a process slow, if it is. Less evidence confirms another supervisor's."""
         own, peers = self._histories.get(process), list(self._peers(process).values())
-        if own is None or not peers:
+        if own is None or not peers or now_s < own.busy_s + WINDOW_S:
             return None
         stalled_s, enough_s = _unexplained_s(own, peers), STALLED_MIN * self._slow_s
         if stalled_s >= enough_s and (is_accused or own.stalls_repeatedly):

@@ -3,6 +3,7 @@
 A message can wait in a queue for any length of time, so an overdue member only causes `OpenInquiry`, which is
 harmless if it arrives late. Once an inquiry has been delivered, the supervisor probes the accused and the
 storage processes. If the accused is still overdue, it votes, and names those that responded as witnesses.
+An accused that only lags is one of them.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ class _Suspicion:
     is_opening: bool = False  # Whether that message is `OpenInquiry`.
     probed_s: float | None = None  # When the running probe began.
     refusals: int = 0  # The member's count at that time.
+    was_witness: bool = False  # Whether the last vote stated that the member only lags.
 
 
 class Voter:
@@ -88,7 +90,11 @@ class Voter:
         if not inquiry.number:
             return (accused, self.me) not in config.membership.votes
         has_new_witness = accused in config.pending and not healthy <= inquiry.witnesses
-        return self.me not in inquiry.voters or has_new_witness
+        has_stopped = self.suspected[accused].was_witness and not self._only_lags(accused, now_s)
+        return self.me not in inquiry.voters or has_new_witness or has_stopped
+
+    def _only_lags(self, accused: ProcessId, now_s: float) -> bool:
+        return not self._detector.is_unreachable(self._detector.members[accused], now_s)
 
     def advance(self, config: StoreConfig, now_s: float) -> None:
         """Start a probe for each new inquiry, and vote on those that have failed."""
@@ -131,6 +137,8 @@ class Voter:
             return witnesses
         if not witnesses or now_s < probed_s + self._detector.timing.probe_s or accused in config.pending:
             return None
+        if self._only_lags(accused, now_s) and config.membership.min_replicas > 1:
+            return None  # One survivor would not suffice.
         survivors = witnesses & config.membership.staying()
         groups = (each.owners for each in config.replica_sets() if accused in each.owners)
         return None if any(map(survivors.isdisjoint, groups)) else witnesses
@@ -146,6 +154,9 @@ class Voter:
             detector.restart(now_s)
         elif _may_vote(accused, witnesses, config):
             self._voted.add(accused)
+            suspicion.was_witness = accused in config.storages and self._only_lags(accused, now_s)
+            if suspicion.was_witness:
+                witnesses = witnesses | {accused}
             suspicion.awaited = self._submit(Suspect(accused, suspicion.inquiry, tuple(sorted(witnesses))))
 
     def _storages(self, config: StoreConfig) -> list[tuple[ProcessId, Peer]]:

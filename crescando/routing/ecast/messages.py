@@ -172,7 +172,7 @@ class ConfigState(msgspec.Struct, frozen=True, array_like=True, tag="config-stat
     config : bytes
         The encoded Config after `position`; empty if it was not requested.
     lagging : tuple of ProcessId
-        Processes whose confirmations are overdue. Supervisors vote on them as if they were not responding.
+        Processes whose confirmations are overdue. Supervisors vote on them, unless they are working.
     storages : tuple of ProcessId
         The member storage processes, from which a client may receive results, sorted.
     lost : tuple of ProcessId

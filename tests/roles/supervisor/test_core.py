@@ -333,7 +333,7 @@ def test_one_that_lives_but_lags_is_voted_upon_until_it_gets_on() -> None:
     watch.deliver(ME, OpenInquiry(S0))
     lagging(watch, S0)
     watch.pass_time(2.0, alive=EVERYBODY)
-    assert watch.votes() == [OpenInquiry(S0), Suspect(S0, 1, (S1,))]
+    assert watch.votes() == [OpenInquiry(S0), Suspect(S0, 1, (S0, S1))]
 
     lagging(watch)
     watch.pass_time(0.5, alive=EVERYBODY)
