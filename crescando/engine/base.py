@@ -664,6 +664,10 @@ class FormerRows(Protocol):
         """Keep the rows of an engine whose transfers were dropped, for the next attempt."""
         ...
 
+    def release(self) -> None:
+        """Free the rows that no shadow engine has."""
+        ...
+
 
 class SegmentEngine(Protocol):
     """An engine that exchanges rows in their stored form (`segment_format`). Plug-ins are not asked to."""

@@ -33,7 +33,11 @@ class ScanFormerRows:
         self._tables = engine.tables_to_change()
 
     def shadow(self, main: ScanEngine, ranges: Scope) -> ScanEngine:
-        for former, table in self._pairs(main):
+        pairs = list(self._pairs(main))
+        # The other tables were dropped or rewritten, and their successors need the memory.
+        for table_id in self._tables.keys() - {table.schema.id for _, table in pairs}:
+            del self._tables[table_id]
+        for former, table in pairs:
             former.alter(table.schema, table)
             # The rows keep their codes, and a shadow table has the dictionaries of its main table.
             if not (table.ranges or table.shares_dictionaries):
@@ -48,6 +52,9 @@ class ScanFormerRows:
     def take_back(self, engine: ScanEngine) -> None:
         for former, table in self._pairs(engine):
             _move_rows(table, former)
+
+    def release(self) -> None:
+        self._tables.clear()
 
     def _pairs(self, engine: ScanEngine) -> Iterator[tuple[ScanTable, ScanTable]]:
         """Yield each former table with the engine's, if that stores and places the same keys."""

@@ -8,6 +8,7 @@ Invariants:
 - A change to the engine is queued at the log position of the configuration message that causes it.
 - Of two peers, the lower id connects, as does one that must fetch a load chunk. The connection lasts while it
   is needed.
+- The rows from before a restart only save time. A full process frees them, and the repair begins again.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     ExportChunks,
     ImportChunks,
     OpenShadow,
+    Reclaim,
     ReleaseFormerRows,
     SetRanges,
     ShadowState,
@@ -107,6 +109,7 @@ class RangeTransfers:
         """The time of the next connection attempt to each required peer."""
         self._is_behind = False
         self.has_former_rows = False
+        self._must_reclaim = False
         self.last_abort: DropChange | None = None
         """Why the last incoming transfer failed, unless one has succeeded since."""
         self.is_repairing = False
@@ -134,18 +137,25 @@ class RangeTransfers:
         # A standby has no ranges to update.
         if current != before and (current[1] or (before is not None and before[1])):
             self._put(SetRanges(*current), at)
+        # Unused strings cannot be freed while a shadow engine shares the dictionaries.
+        if self._must_reclaim and not self._incoming:
+            self._must_reclaim = False
+            self._put(Reclaim(), at)
         for transfer_id, transfer in active.items():
             if transfer.receiver == self.me:
                 self._update_incoming(transfer_id, transfer, config.tables, at, now_s)
             elif transfer_id not in self._completed:
                 self._update_outgoing(transfer_id, transfer, at, now_s)
         if self.has_former_rows and not _may_refill(config, self.me):
-            self.has_former_rows = False
-            self._put(ReleaseFormerRows(), at)
+            self._release_former_rows(at)
         for peer in sorted(peers - self._peers()):
             self._connect_at_s.pop(peer, None)
             if peer in self._connected:
                 self._to_reset.append(peer)
+
+    def _release_former_rows(self, at: int) -> None:
+        self.has_former_rows = False
+        self._put(ReleaseFormerRows(), at)
 
     def _release_ended(self, active: dict[TransferId, Transfer], at: int) -> None:
         """Release the transfers that have completed or were dropped."""
@@ -359,12 +369,15 @@ class RangeTransfers:
         """Repeat fetches, and report transfers as ready or aborted."""
         self._now_s = now_s
         for each in self._incoming.values():
-            verdict = each.verdict(now_s, is_full=is_full)
+            verdict = each.verdict(now_s, is_full=is_full, has_former_rows=self.has_former_rows)
             if verdict is not None:
                 self._to_submit.append(verdict)
                 self.last_abort = verdict if isinstance(verdict, DropChange) else None
+                self._must_reclaim |= is_full and self.last_abort is not None
             if each.retry_at_s is not None and now_s >= each.retry_at_s and not each.has_verdict:
                 self._to_send.append((each.sender, each.fetch()))
+        if is_full and self.has_former_rows:
+            self._release_former_rows(-1)
 
     def take_to_submit(self) -> list[Ready | DropChange]:
         """Return and clear the messages to submit to the log."""

@@ -202,14 +202,16 @@ class IncomingTransfer:
             self._pending_bytes -= self._pending_sizes.popleft()
         return freed > 0 and not self.has_all_chunks
 
-    def verdict(self, now_s: float, *, is_full: bool) -> Ready | DropChange | None:
+    def verdict(
+        self, now_s: float, *, is_full: bool, has_former_rows: bool = False
+    ) -> Ready | DropChange | None:
         """Return `Ready` or `DropChange` to submit to the log, at most once."""
         if self.has_verdict:
             return None
         if self._state is not None and self._state.is_held and not (is_full and self.missing):
             self.has_verdict = True
             return Ready(self.transfer_id.change, self.transfer_id.number)
-        reason = self._abort_reason(now_s, is_full)
+        reason = self._abort_reason(now_s, is_full, has_former_rows)
         if reason:
             self.has_verdict = True
             is_unreachable = self._deadline_s is not None and now_s >= self._deadline_s
@@ -220,10 +222,12 @@ class IncomingTransfer:
             )
         return None
 
-    def _abort_reason(self, now_s: float, is_full: bool) -> str:
+    def _abort_reason(self, now_s: float, is_full: bool, has_former_rows: bool) -> str:
         if self._state is not None and self._state.refusal:
             return self._state.refusal
         if is_full and self.has_begun and self.missing:
+            if has_former_rows:
+                return f"{self.receiver} needs the memory of its outdated rows, and will fetch all rows"
             # Running out of memory would also lose the ranges that it already serves.
             return (
                 f"{self.receiver} is above its memory watermark; move less data to it, or raise "

@@ -30,6 +30,7 @@ from crescando.engine.base import (
     Engine,
     FormerRows,
     Image,
+    ReclaimingEngine,
     Results,
     StaleBuckets,
     TidyingEngine,
@@ -133,7 +134,12 @@ class ReleaseFormerRows:
     """Free the rows from before a restart, since no transfer is going to use them."""
 
 
-Barrier = TableChange | SetRanges | OpenShadow | TakeSnapshot | EndTransfer | ReleaseFormerRows
+@dataclass(frozen=True, slots=True)
+class Reclaim:
+    """Free the strings that aborted transfers and former rows have left in the main engine."""
+
+
+Barrier = TableChange | SetRanges | OpenShadow | TakeSnapshot | EndTransfer | ReleaseFormerRows | Reclaim
 """A change to the engine that runs between two operations, at its log position."""
 
 
@@ -384,9 +390,10 @@ class TransferWorker:
                     SnapshotTaken(step.transfer_id, step.at, n_chunks, snapshot.n_rows, snapshot.n_bytes)
                 )
             case EndTransfer():
-                dropped = self._shadows.pop(step.transfer_id, None)
-                if dropped is not None and dropped.engine is not None and self.former is not None:
-                    self.former.take_back(dropped.engine)
+                if dropped := self._shadows.pop(step.transfer_id, None):
+                    dropped.comparing = None  # Its reference cycle would keep the dictionaries shared.
+                    if dropped.engine is not None and self.former is not None:
+                        self.former.take_back(dropped.engine)
                 self._omitting.pop(step.transfer_id, None)
                 self._stale.pop(step.transfer_id, None)
                 self._histories.pop(step.transfer_id, None)
@@ -394,7 +401,12 @@ class TransferWorker:
                 if ended is not None:
                     ended.close()
             case ReleaseFormerRows():
+                if self.former is not None:
+                    self.former.release()
                 self.former = None
+            case Reclaim():
+                if isinstance(engine, ReclaimingEngine):
+                    engine.reclaim()
 
     def _open(self, shadow: _Shadow, step: OpenShadow, engine: Engine) -> None:
         def summarize(former: FormerRows) -> Iterator[None]:
