@@ -117,6 +117,8 @@ class CallBinder(SourceCalls, ABC):
         if name in rules.SETS:
             _check_plain(node)
             arguments = self.listed(node.expressions)
+            if self.source:
+                arguments = self._coerced(node, arguments)
             meanings.refuse_records(name, arguments)
             columns: list[Value] | None = rules.SETS.apply(name, name, arguments)
             if columns is None:
@@ -127,6 +129,13 @@ class CallBinder(SourceCalls, ABC):
             for key, entry in (self.system.functions.items() if self.system else ())
             if key.startswith(f"{name}.")
         ]
+
+    def _coerced(self, call: Node, arguments: list[Value]) -> list[Value]:
+        """Apply `SourceChecks.coerced` to the operands last bound, from which the result has its meaning."""
+        assert self.source
+        coerced = self.source.coerced(call.this, arguments, call)
+        self._operands[len(self._operands) - len(arguments) :] = coerced
+        return coerced
 
     def _of_system(self, name: str, entry: ClientFunction, node: Node) -> Value:
         """Bind a function of the server. With constant arguments, it is evaluated in advance."""
@@ -186,6 +195,8 @@ class CallBinder(SourceCalls, ABC):
             arguments = branches.coalesced(list(map(self.branch, nodes)), self.inputs)
         else:
             arguments = [Value(nodes[0], INT8)] if is_star else self.listed(nodes)
+            if self.source and not is_star:
+                arguments = self._coerced(node, arguments)
         meanings.refuse_records(name, arguments)
         clauses: dict[str, Any] = {}
         if "filter" in args:

@@ -262,7 +262,7 @@ class ScalarBinder(ABC):
             case "nullsafeeq" | "nullsafeneq":
                 a, b = self.listed((node.this, node.expression))
                 if self.source:
-                    self.source.operator("=", a, b)
+                    a, b = self.source.operator("=", a, b)
                 return predicate(operators.distinct(a, b, is_negated=key == "nullsafeeq"))
             case "tuple":
                 return self._row(node)
@@ -339,18 +339,21 @@ class ScalarBinder(ABC):
             if self.source:
                 element = replace(Value.of(array.type.element), domain=array.domain.removesuffix("[]"))
                 self.source.operator(symbol, left, element, written=node)
+                left, array = self.source.coerced(symbol, (left, array), node)
             return quantified(
                 left, symbol, array, partial(self._operation, symbol), is_all=other.key == "all"
             )
         if symbol in COMPARISON_SYMBOLS and node.this.unnest().key == "tuple":
             return self._row_compared(left, symbol, other, node)
         if symbol in _LIKES and other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED:
+            if self.source:
+                [left] = self.source.coerced(symbol, [left], node)
             return self._operation(
                 symbol, left, *self.listed(list(map(without_text_cast, other.expressions)))
             )
         right = self.expression(other)
         if self.source:
-            self.source.operator(symbol, left, right, written=node)
+            left, right = self.source.operator(symbol, left, right, written=node)
         return self._operation(symbol, left, right)
 
     def _operation(self, symbol: str, left: Value, right: Value, escape: Value | None = None) -> Value:
@@ -392,21 +395,21 @@ class ScalarBinder(ABC):
         if node.key == "between":
             low, high = self.listed((args["low"], args["high"]))
             if self.source:
-                self.source.test(node, ">=", left, [low])
-                self.source.test(node, "<=", left, [high])
+                _, low = self.source.test(node, ">=", left, [low])
+                left, high = self.source.test(node, "<=", left, [high])
             return operators.between(left, low, high)
         if node.key != "in":
             pattern = self.expression(node.expression)
             escape = self.expression(args["escape"]) if "escape" in args else None
             if self.source:
-                self.source.test(node, "~~" if node.key == "like" else "~~*", left, [pattern])
+                left, pattern = self.source.test(node, "~~" if node.key == "like" else "~~*", left, [pattern])
             return operators.like(left, node.key, pattern, escape)
         if "query" in args:
             operand, query = self._with_query(left, args["query"])
             return Node("in", node.start, this=operand, query=query)
         items = self.listed(node.expressions)
         if self.source:
-            self.source.test(node, "=", left, items)
+            left, *items = self.source.test(node, "=", left, items)
         return long_lists.among(left, items)
 
     def _with_query(
@@ -422,11 +425,15 @@ class ScalarBinder(ABC):
             for pair in zip(items, query.outputs, strict=True):
                 self.source.operator(symbol, *pair, written=written)
 
+        def comparable(*pair: Value) -> list[Value]:
+            operands = self.source.coerced(symbol, pair, written) if self.source else pair
+            return operators.comparable(operands, symbol)
+
         def compared(index: int, output: Value) -> Value:
-            return operators.comparable((items[index], scalar(output)), symbol)[1]
+            return comparable(items[index], scalar(output))[1]
 
         tree, pairs = query.converted(compared)[0], zip(items, map(scalar, query.outputs), strict=True)
-        tested = [operators.comparable((x, y.reference()), symbol)[0].node for x, y in pairs]
+        tested = [comparable(x, y.reference())[0].node for x, y in pairs]
         return tested[0] if len(tested) == 1 else Node("tuple", expressions=tested), Node(
             "subquery", this=tree
         )
@@ -436,7 +443,7 @@ class ScalarBinder(ABC):
         if other.unnest().key != "subquery":
             right = self.expression(other)
             if self.source:
-                self.source.operator(symbol, row, right, written=written)
+                row, right = self.source.operator(symbol, row, right, written=written)
             return operators.compared(row, symbol, right)
         tested, query = self._with_query(row, other.unnest(), symbol, written)
         if any(map(_has_effect, query.parts())):
@@ -515,9 +522,10 @@ class ScalarBinder(ABC):
         subject = scalar(self.expression(node.this)) if node.this else None
 
         def as_test(value: Value) -> Value:
-            if self.source and subject:
-                self.source.operator("=", subject, value)
-            return operators.compared(subject, "=", value) if subject else required(value, BOOL, "CASE")
+            if not subject:
+                return required(value, BOOL, "CASE")
+            a, b = self.source.operator("=", subject, value) if self.source else (subject, value)
+            return operators.compared(a, "=", b)
 
         conditions, outcomes = [], []
         for each in node.args["ifs"]:

@@ -123,19 +123,12 @@ class SourceCalls(ScalarBinder, ABC):
         wanted = [self._type_named(match.function.parameters[each].type_name) for each in match.positions]
         return [each.oid for each in wanted] == [each.type.oid for each in arguments]
 
-    def note_search_path(self) -> None:
-        """Record that a name depends on the path of a view's reader, for which the default one stands in."""
-        if not (self.source and self.source.is_view):
-            return
-        if "search_path" not in self.source.setters or "$user" in CLOCK.get().path.items:
-            self.source.caveats.settings.add("search_path")
-
     def configured_value(self, node: Node) -> Value | None:
         """Bind a call whose value a SET clause determines, or check one that the clause does not reach."""
         assert self.source
         setters = self.source.setters
         if node.this == "current_schema" and not node.expressions and "search_path" in setters:
-            self.note_search_path()
+            self.source.note_search_path()
             schemas = self.source.schemas_on(CLOCK.get().path)
             return replace(cast(literal(schemas[0]) if schemas else NULL.node, Type("name")), name=node.this)
         if node.this not in ("current_setting", "set_config") or not node.expressions:
@@ -177,8 +170,8 @@ class SourceCalls(ScalarBinder, ABC):
         schemas = [each.schema for each in CLOCK.get().path.listed(implicit=True)]
         if is_resolved:
             schemas = [BUILT_IN_SCHEMA]
-        elif len({each.schema for each in found}) > 1:
-            self.note_search_path()
+        elif self.source and len({each.schema for each in found}) > 1:
+            self.source.note_search_path()
         qualified = [each for each in found if each.name != name]
         return [qualified] if qualified else [[x for x in found if x.schema == each] for each in schemas]
 

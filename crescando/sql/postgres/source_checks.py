@@ -24,6 +24,7 @@ from crescando.sql.postgres.bound_values import Value
 from crescando.sql.postgres.overloads import is_implicit
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.resolver import Resolver
+from crescando.sql.postgres.source_citext import OVERLOADED, as_text, citext_schemas, has_citext
 from crescando.sql.postgres.source_domains import UNTRACKED, derived_domain
 from crescando.sql.postgres.source_overloads import POLYMORPHIC, best_overloads
 from crescando.sql.postgres.source_settings import (
@@ -37,7 +38,7 @@ from crescando.sql.postgres.source_settings import (
 from crescando.sql.postgres.types import RECORD, TEXT, UNKNOWN, Type, type_of
 from crescando.sql.reader_values import FUNCTIONS, UnexposedSettingError, settings_read
 from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
-from crescando.sql.tree import COMPARISON_SYMBOLS, Node
+from crescando.sql.tree import BUILT_IN, COMPARISON_SYMBOLS, Node
 
 _CAST_TO_TEXT = ("dpipe", "quote_literal", "quote_nullable", "text")
 """PostgreSQL defines these with a cast. Other functions use the output function of the type."""
@@ -107,6 +108,11 @@ class SourceChecks:
         """Return the schemas of a path that exist on the source."""
         existing = {*SYSTEM_SCHEMAS, *(name for each in self.objects for name in each.schemas)}
         return [each.schema for each in path.listed() if each.schema in existing]
+
+    def note_search_path(self) -> None:
+        """Record that a name depends on the path of a view's reader, for which the default one stands in."""
+        if self.is_view and ("search_path" not in self.setters or "$user" in CLOCK.get().path.items):
+            self.caveats.settings.add("search_path")
 
     def session_values(self, settings: Iterable[str], reader: str) -> None:
         """Check a part of a function's body that has the session's values of some settings."""
@@ -179,6 +185,28 @@ class SourceChecks:
 
     # Expressions
 
+    def coerced(self, name: str, operands: Sequence[Value], written: Node | None = None) -> list[Value]:
+        """Return the operands of an operator or a function as the overload on the source receives them."""
+        is_text = name in OVERLOADED and has_citext(operands) and self._hides_citext(written)
+        return list(map(as_text, operands) if is_text else operands)
+
+    def _hides_citext(self, written: Node | None) -> bool:
+        """Return whether an operation on ``citext`` is to be that of ``text``; see `source_citext`."""
+        if written is not None and _is_qualified(written):
+            return True
+        schemas = citext_schemas(self._domains)
+        if self.is_resolved or not schemas:
+            return False
+        self.note_search_path()
+        if any(each.schema in schemas for each in CLOCK.get().path.listed()):
+            return False
+        if "search_path" in self.setters:
+            return True
+        # The same client may have another path on the source, so a silent change could be wrong too.
+        problem = "with this search_path, the source would compare citext as text"
+        self.warn(problem, f'add the schema "{schemas[0]}" to the path, or cast the value to text')
+        return False
+
     def checked(self, node: Node, operands: Sequence[Value], value: Value) -> Value:
         """Check a built-in operation, and return its value with its domain."""
         name = node.this if node.key == "function" else node.key
@@ -245,18 +273,19 @@ class SourceChecks:
             if self._contains(values, each.type_name):
                 self.caveats.warnings.add(replacement_warning("operator class", each.name))
 
-    def test(self, node: Node, symbol: str, left: Value, others: Sequence[Value]) -> None:
-        """Check the operator for which IN, LIKE or one half of BETWEEN stands."""
+    def test(self, node: Node, symbol: str, left: Value, others: Sequence[Value]) -> list[Value]:
+        """Like `operator`, for the one that IN, LIKE or one half of BETWEEN stands for."""
         symbol = _NEGATIONS[symbol] if node in self.negated else symbol
         if self._classes or any(symbol in each.operators for each in self.objects):
             for other in others:
                 self.operator(symbol, left, other)
+        return self.coerced(symbol, [left, *others])
 
-    def operator(self, symbol: str, *operands: Value, written: Node | None = None) -> None:
-        """Check an operator, whether it is written or implied."""
+    def operator(self, symbol: str, *operands: Value, written: Node | None = None) -> list[Value]:
+        """Check an operator, whether it is written or implied, and return its `coerced` operands."""
         if self._classes and symbol in (*COMPARISON_SYMBOLS, "@>", "<@", "&&"):
             self.keys([each for each in operands if each.type.category in ("array", "record")])
-        is_qualified = written is not None and written.args.get("is_qualified")
+        is_qualified = written is not None and _is_qualified(written)
         for objects in () if self.is_resolved or is_qualified else self.objects:
             if overloads := objects.operators.get(symbol):
                 for each in self._own_operators(overloads, operands):
@@ -264,6 +293,7 @@ class SourceChecks:
                 if all(each.type == RECORD for each in operands):
                     for fields in zip(*(each.items for each in operands), strict=False):
                         self.operator(symbol, *fields)
+        return self.coerced(symbol, operands, written)
 
     def _own_operators(
         self, overloads: Sequence[SourceFunction], operands: Sequence[Value]
@@ -366,6 +396,13 @@ def check_settings_read(
                 raise PostgresError("42704", message, hint=f'The view "{entry.name}" reads it. Set it first.')
             if warning := SessionDefaults.of(source_settings(schemas, path.alias)).doubt_about(each.name):
                 yield warning
+
+
+def _is_qualified(node: Node) -> bool:
+    """Return whether an operator or a function is written with ``pg_catalog``. NULLIF stands for ``=``."""
+    if node.key == "function":
+        return bool(node.value == BUILT_IN and node.this != "nullif")
+    return bool(node.args.get("is_qualified"))
 
 
 def _mentioned(columns: set[str], statement: Node) -> set[str]:

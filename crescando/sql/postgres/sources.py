@@ -136,10 +136,9 @@ class Sources(CallBinder, ABC):
         pairs = [[self._using_column(name, each) for each in (left, right)] for name in names]
         if twice := next((each for each in names if names.count(each) > 1), None):
             raise PostgresError("42701", f'column name "{twice}" appears more than once in USING clause')
-        if self.source:
-            for pair in pairs:
-                self.source.operator("=", *pair)
         merged = [_merged(pair, args["side"]) for pair in pairs]
+        if self.source:
+            pairs = [self.source.operator("=", *pair) for pair in pairs]
         self.collations_used |= meanings.collations_needed(merged)
         join.args.pop("using", None)
         join.args.update(
@@ -245,7 +244,7 @@ class Sources(CallBinder, ABC):
                 self.source.relation(table, self.body)
                 columns = self.source.with_domains(table, columns)
                 if self.frame and not name.schema and names.source_schemas("relation", name.local):
-                    self.note_search_path()
+                    self.source.note_search_path()
             return label, item, columns
         is_listed = information_schema.NAME in names.path.items
         is_declared = self.system and f"pg_catalog.{name.local}" in self.system.relations

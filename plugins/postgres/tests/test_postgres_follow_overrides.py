@@ -445,3 +445,60 @@ def test_encoding_is_named_where_it_changes_a_result(source_server, pair):
             both.name("server_encoding", "SELECT length(s) FROM t", "SELECT md5(s) FROM t")
             both.agree("SELECT s || v FROM t ORDER BY id")
         pair.stop()
+
+
+_CITEXT_EXPRESSIONS = (
+    *("a = 'ROOT'", "'ROOT' <> a", "a = b", "a < b", "a = $1", "a = 'ROOT'::ext.citext", "m = 'ROOT'"),
+    *("a IN ('ROOT', 'ZOE')", "a NOT IN (b, 'x')", "'ROOT' IN (a, b)", "a BETWEEN 'ROOT' AND 'ROOT'"),
+    *("a = ANY ('{ROOT}')", "a <> ALL (SELECT b FROM public.users)", "a IS DISTINCT FROM b"),
+    *("'ROOT' IN (SELECT a FROM public.users)", "(a, id) IN (SELECT b, id FROM public.users)"),
+    *("(a, 1) = (b, 1)", "(a, 1) <= (b, 1)", "(a, 1) IN ((b, 1), (b, 2))", "(a, 1) IS DISTINCT FROM (b, 1)"),
+    *("a LIKE 'R%'", "a NOT LIKE 'R%' ESCAPE '!'", "a ILIKE 'R%'", "a ~~ 'R%'", "a LIKE ANY (ARRAY['R%'])"),
+    *("a ~ '^R'", "a !~ b", "a ~* '^R'", "a SIMILAR TO 'R%'", "a ~~ like_escape('R%', '!')"),
+    *("CASE a WHEN 'ROOT' THEN 1 WHEN b THEN 2 END", "nullif(a, b)", "coalesce(a, b) = 'ROOT'"),
+    *("strpos(a, 'O')", "replace(a, 'R', '.')", "split_part(a, 'O', 1)", "translate(a, 'R', 'x')"),
+    *("regexp_replace(a, 'R', '')", "regexp_match(a, 'R')", "regexp_split_to_array(a, 'T')"),
+    *("regexp_matches(a, 'R')", "regexp_split_to_table(a, 'T')", "position('O' IN a)"),
+    *("lower(max(a))", "lower(min(b) OVER ())", "lower(greatest(a, 'S'))", "count(DISTINCT a)"),
+    *("rank() OVER (ORDER BY a)", "a OPERATOR(pg_catalog.=) b", "pg_catalog.strpos(a, 'O')"),
+    *("public.is_root(a)", "rank() OVER (ORDER BY nullif(a, 'x'))"),
+)
+_CITEXT_QUERIES = (
+    *(f"SELECT {each} FROM public.users" for each in _CITEXT_EXPRESSIONS),
+    "SELECT count(*) FROM public.users GROUP BY a",
+    "SELECT count(*) FROM public.users x JOIN public.users y USING (a) GROUP BY a",
+    "SELECT count(*) FROM (SELECT a FROM public.users UNION SELECT b FROM public.users) u",
+    "SELECT x = y FROM (SELECT a FROM public.users) x, (SELECT b FROM public.users) y",
+    "SELECT id FROM public.roots",
+)
+_CITEXT_SCRIPT = """
+    CREATE SCHEMA ext; CREATE EXTENSION citext SCHEMA ext; CREATE DOMAIN mail AS ext.citext;
+    ALTER DATABASE $DATABASE SET search_path = public, ext; SET search_path = public, ext;
+    CREATE TABLE users (id int PRIMARY KEY, a citext COLLATE "C", b citext COLLATE "C", m mail);
+    INSERT INTO users VALUES (1, 'Root', 'ROOT', 'root'), (2, 'root', 'ann', 'ROOT'), (3, 'Zoe', 'zoe', 'x');
+    CREATE VIEW roots AS SELECT id FROM users WHERE a = 'ROOT';
+    CREATE FUNCTION is_root(citext) RETURNS bool LANGUAGE sql AS $$SELECT $1 = 'ROOT'$$;"""
+
+
+@pytest.mark.parametrize("path", ["''", "ext"])
+def test_path_of_a_function_decides_how_citext_compares(pair, path):
+    functions = [
+        f"""CREATE FUNCTION f{n}(citext) RETURNS SETOF text LANGUAGE sql SET search_path = {path}
+            AS $$SELECT v::text FROM ({query}) q (v)$$;"""
+        for n, query in enumerate(_CITEXT_QUERIES)
+    ]
+    view = "CREATE VIEW called AS SELECT v FROM users, f4(b) v"
+    start(pair, " ".join((_CITEXT_SCRIPT, *functions, view)))
+    with Sessions(pair) as both:
+        calls = [f"SELECT * FROM f{n}('ROOT') ORDER BY 1 -- {x}" for n, x in enumerate(_CITEXT_QUERIES)]
+        both.agree(*calls, "TABLE called ORDER BY 1")
+
+
+def test_session_without_the_schema_of_citext_is_warned(pair):
+    start(pair, f"{_CITEXT_SCRIPT} CREATE VIEW called AS SELECT is_root(a) FROM users ORDER BY id")
+    dependent = "SELECT is_root('root')", "SELECT count(*) FROM users WHERE a = b", "TABLE called"
+    with Sessions(pair) as both:
+        both.agree(*dependent)
+        both.run("SET search_path = public")
+        both.name("search_path", *dependent)
+        both.agree("TABLE roots ORDER BY 1", "SELECT count(DISTINCT a || b), count(DISTINCT a) FROM users")

@@ -21,6 +21,7 @@ from crescando.errors import PostgresError
 from crescando.mirror import Mirror
 from crescando.sql.clock import Clock
 from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
+from crescando.sql.postgres.source_citext import citext_schemas
 from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.reader_values import UnexposedSettingError
 from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
@@ -81,7 +82,9 @@ class Functions:
         if (current := [each.function for each in procedures]) != self._functions or objects != self.objects:
             self._functions, self.objects, self._trials = current, objects, {}
         self._mirror.entries.set_definitions(self._functions, objects)
-        context = digest(self.search_path, replace(objects, schemas=()).encode())
+        # Earlier releases ignored the schema of citext, so this part also replaces the views that they bound.
+        citext = citext_schemas(objects.parameter_domains)
+        context = digest(self.search_path, replace(objects, schemas=()).encode(), *citext)
         self._by_name = {}
         called: dict[int, list[str]] = {}
         for function, views in procedures:
