@@ -580,14 +580,14 @@ class CountUnknownError(OperationError):
 
 
 class ReturnedLostError(OperationError):
-    """A write is durable, but its ``returning`` rows exceeded the limit and were discarded.
+    """A write is durable, but its ``returning`` rows were lost in transit, and replicas had no room for them.
 
     Parameters
     ----------
     affected : int
         The number of rows written.
     limit : int
-        The maximum number of returned rows per key range.
+        The bytes of returned rows that a replica retains for one client.
     """
 
     applied: Applied = "yes"
@@ -601,8 +601,8 @@ class ReturnedLostError(OperationError):
     def __str__(self) -> str:
         return (
             f"the write is durable and affected {counted(self.affected, 'row')}, but its returned rows "
-            f"exceed the limit of {self.limit} per key range and were discarded; "
-            "write in smaller parts, or read the rows instead"
+            f"were lost with a connection, and replicas retain only {self.limit >> 20} MiB per client; "
+            "keep fewer such writes in flight"
         )
 
 

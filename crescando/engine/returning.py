@@ -19,12 +19,6 @@ from crescando.engine.expressions.frame import RowSource
 from crescando.engine.expressions.values import Value, concatenate, to_column
 from crescando.engine.statement.shape import Column, Returned
 
-RETURNED_MAX = 1 << 16
-"""Maximum rows that one write returns per key range, since every replica retains them for the client.
-
-A larger write is still applied, and the client is notified that its rows were not returned.
-"""
-
 
 class ReturnedRows:
     """The RETURNING rows of the writes of one shape.
@@ -61,7 +55,7 @@ class ReturnedRows:
         self._parts.append([outputs[index] for index in range(len(self._outputs))])
 
     def by_cell(self) -> dict[int, tuple[Column, ...]]:
-        """Return the rows of each cell in no particular order, omitting cells above `RETURNED_MAX`."""
+        """Return the rows of each cell in no particular order."""
         if not any(map(len, self._cells)):
             return {}
         lengths = [len(cells) for cells in self._cells]
@@ -87,5 +81,4 @@ class ReturnedRows:
         return {
             int(ordered[start]): cell(start, stop)
             for start, stop in zip(starts.tolist(), stops.tolist(), strict=True)
-            if stop - start <= RETURNED_MAX
         }

@@ -276,6 +276,13 @@ def load_digest(payload: bytes) -> bytes:
     return hashlib.blake2b(payload, digest_size=DIGEST_BYTES).digest()
 
 
+RETURNED_BYTES_MAX = 256 << 20
+"""Limit on the RETURNING rows that a storage process caches per client.
+
+Above it, only the counts are cached. The first report is never truncated. A client misses rows only if the
+reporter fails, and is notified of it.
+"""
+
 REQUEST_BYTES_MAX = 64 << 20
 """Default size limit of a request, such as an insert or a write batch. A request is one log message, for
 which every process that accepts client messages needs room.

@@ -5,9 +5,11 @@ The analysis is conservative and cached per shape. Only expressions without colu
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.catalog.constraints import Unique
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.engine.expressions.casts import domain_errors
@@ -46,6 +48,21 @@ def is_total(term: Term, constants: list[tuple[Term, ColumnDef | None]] | None =
     return True
 
 
+def _key_lists(terms: Sequence[Term], schema: TableSchema) -> list[int] | None:
+    """If ``=`` and ``IN`` restrict all columns of a unique key, return the parameters of the IN lists."""
+    constants: dict[int, Parameter] = {}
+    for term in terms:
+        match term:
+            case Apply(op="=" | "in", args=(ColumnRef(column=column), Parameter() as constant)):
+                constants[column] = constant
+    others = (x.columns for x in schema.enforced_beyond_key if isinstance(x, Unique) and x.is_on_columns)
+    for key in (schema.declared_key, *others):
+        ids = [schema.column(name).id for name in key]
+        if ids and all(each in constants for each in ids):
+            return [constants[each].index for each in ids if constants[each].many]
+    return None
+
+
 class _Analysis:
     """What the shape of an update or delete implies about the rows that it can reject."""
 
@@ -56,6 +73,7 @@ class _Analysis:
         terms = conjuncts(shape.where)
         fixed = {self._columns[each].name for each in fixed_columns(shape.where)}
         self.is_by_key = bool(schema.declared_key) and fixed.issuperset(schema.declared_key)
+        self.key_lists = _key_lists(terms, schema) if shape.returning else None
         self._is_safe = all(is_total(term, self._constants) for term in terms) and all(
             self._fits(each.term, self._columns[each.column]) for each in shape.assignments
         )
@@ -100,6 +118,17 @@ def may_reject(dispatcher: Dispatcher, write: Request) -> bool:
 def is_by_key(dispatcher: Dispatcher, write: Request) -> bool:
     """Return whether an update or delete names one row by its primary key."""
     return _analysis(dispatcher, write.shape, write.schema).is_by_key
+
+
+def returns_one_row(dispatcher: Dispatcher, write: Request) -> bool:
+    """Return whether an update or delete with RETURNING names one row, whatever its parameters are."""
+    return _analysis(dispatcher, write.shape, write.schema).key_lists == []
+
+
+def rows_named(dispatcher: Dispatcher, write: Request) -> int | None:
+    """Return how many keys an update or delete with RETURNING names; None if any number of rows can match."""
+    lists = _analysis(dispatcher, write.shape, write.schema).key_lists
+    return None if lists is None else math.prod(len(write.parameters[index]) for index in lists)
 
 
 def has_invalid_values(insert: Request | BatchStep) -> bool:

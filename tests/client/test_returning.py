@@ -6,8 +6,7 @@ import pytest
 
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.table import Table
-from crescando.engine import returning
-from crescando.errors import PredicateError, ReturnedLostError, RowsRejectedError, UnknownColumnError
+from crescando.errors import PredicateError, RowsRejectedError, UnknownColumnError
 from crescando.expressions.expression import col
 from crescando.session.store import Session
 from tests.client.backend import EngineBackend
@@ -82,16 +81,6 @@ def test_prepared_writes_return_rows(flights: Table) -> None:
     bump = flights.prepare_update("id = ?", "delay = ?", returning=["old.delay", "delay"])
     results = [handle.result() for handle in bump.many([(7, 1), (8, 1), (9, 2)])]
     assert [each.returned.rows() for each in results if each.returned] == [[(1, 7)], [(7, 8)], [(2, 9)]]
-
-
-def test_rows_beyond_the_limit_are_lost_and_the_write_is_not(
-    flights: Table, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(returning, "RETURNED_MAX", 1)
-    handle = flights.update(None, {"origin": "EWR"}, returning="id")
-    with pytest.raises(ReturnedLostError, match="affected 10 rows"):
-        handle.result()
-    assert flights.count("origin = 'EWR'") == 10
 
 
 def test_mistakes_are_told_before_anything_is_sent(flights: Table) -> None:

@@ -98,6 +98,9 @@ class WriteOrder(Protocol):
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write in the session's order."""
 
+    def may_return_much(self, request: Request) -> bool:
+        """Return whether a write with RETURNING may return several stored rows."""
+
     def barrier(self) -> Future[None]:
         """Return a future that completes when the writes submitted so far need no further attempt."""
 
@@ -413,7 +416,8 @@ class Dispatcher:
     def _send_all(
         self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
     ) -> Sequence[OperationFuture]:
-        if any(map(_has_rules, [requests[0]] if isinstance(requests, RequestBatch) else requests)):
+        distinct = [requests[0]] if isinstance(requests, RequestBatch) else requests
+        if any(map(_has_rules, distinct, repeat(self))):
             return self._send_with_rules(requests, sources, inputs)
         if not self.reuse.is_on:
             requests = without_reuse(requests)
@@ -446,7 +450,7 @@ class Dispatcher:
         """Pass one operation to the backend, or to `order` if it may have to observe rules."""
         if not self.reuse.is_on:
             (request,) = without_reuse((request,))
-        if _has_rules(request):
+        if _has_rules(request, self):
             self.order.submit(request, pending)
         else:
             self.backend.submit_batch((request,), (pending,), may_defer=True)
@@ -469,7 +473,7 @@ class Dispatcher:
                 return sent
             if not self.reuse.is_on:
                 (request,) = without_reuse((request,))
-        elif _has_rules(request):
+        elif _has_rules(request, self):
             sent.shape = request.shape
             self.order.submit(request, sent)
             return sent
@@ -595,7 +599,7 @@ def _resume_soon(loop: AbstractEventLoop, steps: Steps[None], _: object = None) 
 _READ = Kind.READ
 
 
-def _has_rules(request: Request) -> bool:
+def _has_rules(request: Request, dispatcher: Dispatcher) -> bool:
     """Return whether a request is a write that may need more than to be sent."""
     if request.shape.kind is _READ or (schema := request.schema) is None:
         return False
@@ -603,11 +607,13 @@ def _has_rules(request: Request) -> bool:
         schema.has_rules
         or request.is_atomic
         or (request.shape.assignments and _has_checked_strings(request.shape))
+        or (request.shape.returning and dispatcher.order.may_return_much(request))
     ):
         return True
     steps = request.steps
     return bool(steps) and any(
-        (x.schema is not None and x.schema.has_rules) or _has_checked_strings(x.shape) for x in steps
+        (x.schema is not None and x.schema.has_rules) or x.shape.returning or _has_checked_strings(x.shape)
+        for x in steps
     )
 
 

@@ -17,7 +17,7 @@ from crescando.engine.statement.shape import Column, Returned
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ReturnedLostError
 from crescando.expressions.values.columns import concatenate
-from crescando.protocol.requests import WriteOutcome
+from crescando.protocol.requests import RETURNED_BYTES_MAX, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.types import Position
 
@@ -73,7 +73,7 @@ def summarise(
 ) -> WriteResult:
     """Combine the outcomes of one write's operations.
 
-    Raises `ReturnedLostError` if RETURNING produced more rows than storage processes retain.
+    Raises `ReturnedLostError` if the first report was lost, and no replica has retained the returned rows.
     """
     # A write by key has one count. This path takes 0.3 µs and the general one 2.5 µs (AMD EPYC, Python 3.11).
     if len(outcomes) == 1 and len(outcomes[0].counts) == 1:
@@ -96,11 +96,9 @@ def summarise(
 
 
 def _returned(position: int, counts: Sequence[Count], returning: Sequence[Returned]) -> Answer:
-    from crescando.engine.returning import RETURNED_MAX
-
     parts = [count.returned for count in counts if count.affected]
     if not all(parts):
-        raise ReturnedLostError(sum(count.affected for count in counts), RETURNED_MAX)
+        raise ReturnedLostError(sum(count.affected for count in counts), RETURNED_BYTES_MAX)
     columns = [
         concatenate([part[index] for part in parts])
         if parts

@@ -21,7 +21,6 @@ from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.rows import Heap, Key, KvRow
 from crescando.engine.plan import ShapePlan
 from crescando.engine.position_samples import PositionSample, RowChooser
-from crescando.engine.returning import RETURNED_MAX
 from crescando.engine.scalar.operators import canonical, is_nan
 from crescando.engine.scalar.terms import Compiled, cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
@@ -103,7 +102,7 @@ class KvWriteResult:
 
     def _count(self, range_index: int) -> Count:
         failures, affected = self._failures[range_index], self._affected[range_index]
-        returned = self._columns(range_index) if 0 < affected <= RETURNED_MAX else ()
+        returned = self._columns(range_index) if affected else ()
         if not failures:
             return Count(self._ranges[range_index], affected, 0, None, returned)
         _, cause, key = min(failures, key=lambda failure: failure[:2])

@@ -28,19 +28,13 @@ from crescando.engine.statement.operations import Operations
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Written, split_written
 from crescando.protocol.messages import Inquire, InquiryReply, Queued
+from crescando.protocol.requests import RETURNED_BYTES_MAX
 from crescando.roles.storage.scheduler.batches import OperationBatch
 from crescando.types import FULL_RING, ProcessId, Scope
 
 _READ = Kind.READ
 _WHOLE: Scope = (FULL_RING,)
 _NOTHING: tuple[Scope, bool] = ((), True)
-
-RETURNED_BYTES_MAX = 64 << 20
-"""Limit on the cached RETURNING rows per client.
-
-Above it, only the counts are cached. The first report is never truncated. A client misses rows only if the
-reporter fails, and is notified of it.
-"""
 
 CANCELLED_MAX = 4096
 """Limit on the cancellations per client that wait for their read's delivery. Losing one only wastes work."""

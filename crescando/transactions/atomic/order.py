@@ -29,6 +29,7 @@ from crescando.client.execution.generation import Generation
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps, block_all
+from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.transactions.atomic.write import (
@@ -40,6 +41,8 @@ from crescando.transactions.atomic.write import (
     send_unless_locked,
 )
 from crescando.transactions.growth import may_lengthen
+from crescando.transactions.infallible import returns_one_row
+from crescando.transactions.returned_size import needs_measuring
 from crescando.transactions.table_locks import await_sequence
 
 _ORDERED = frozenset(
@@ -118,12 +121,20 @@ class SessionOrder:
                 generation.is_needed or Claims(self._backend, supplied_keys(writes_of(request))).keys
             )
             is_measured = any(may_lengthen(self._session, each) for each in writes_of(request))
+            if request.steps or (request.shape.returning and self.may_return_much(request)):
+                is_measured = is_measured or needs_measuring(self._session, writes_of(request))
             if not (is_claiming or is_measured) and is_plain(self._session, request):
                 return request
             return AtomicWrite(self._unordered, request, pending, generation)
         except Exception:
             generation.settle()
             raise
+
+    def may_return_much(self, request: Request) -> bool:
+        """Return whether a write with RETURNING may return several stored rows."""
+        if request.shape.columns:
+            return request.shape.kind is Kind.UPSERT and type(request.parameters) is not Row
+        return not returns_one_row(self._session, request)
 
     def barrier(self) -> Future[None]:
         """Return a future that completes when the writes submitted so far are decided."""

@@ -4,7 +4,8 @@ A guarded write that aborts does not report why. Only then does the client look 
 the write again if there is none any longer.
 
 A plain write runs here too if it supplies identity keys, because its outcome decides whether they count, or
-if its `growth` must be measured first. So does one that is plain except for a global key; see `_is_partial`.
+if its `growth` or `returned_size` must be measured first. So does one that is plain except for a global key;
+see `_is_partial`.
 """
 
 from __future__ import annotations
@@ -40,15 +41,17 @@ from crescando.errors import (
     CountUnknownError,
     OperationError,
     ReadCancelledError,
+    ReadFailedError,
     ReadLostError,
     RefusedError,
     RowsRejectedError,
+    TransactionTooLargeError,
 )
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
-from crescando.transactions import growth
+from crescando.transactions import growth, returned_size
 from crescando.transactions.conflicts import depends_on_rows
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import is_all_or_nothing, may_reject
@@ -189,6 +192,9 @@ class AtomicWrite:
         self.is_plain = is_plain(dispatcher, request)
         self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
+        self._may_return_much = bool(request.steps or request.shape.returning) and (
+            returned_size.needs_measuring(dispatcher, writes)
+        )
         if self.has_claims and (self.is_plain or self._skips_duplicates):
             writes = self._claims.reporting(writes)
         self._sent_writes = writes
@@ -208,7 +214,8 @@ class AtomicWrite:
 
     def first_attempt(self) -> Request | None:
         """Return the request with which the write can begin at once, if there is one."""
-        is_ready = self._direct is not None and not (self.is_withdrawn or self._lengthening or self._replaces)
+        is_measured = self._lengthening or self._may_return_much
+        is_ready = self._direct is not None and not (self.is_withdrawn or is_measured or self._replaces)
         if self._is_partial and sum(map(rows_of, self._writes)) > 1:
             return None  # No later write may overtake it: if it aborts, its valid rows must still be written.
         return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
@@ -385,12 +392,32 @@ class AtomicWrite:
         request = self._direct
         if request is None or self._needs_validation():
             return (yield from self._in_transaction(commits=True))
+        if self._may_return_much and not (yield from returned_size.fits(self._dispatcher, self._writes)):
+            return (yield from self._reading_first())
         with (yield from growth.admit(self._dispatcher, self._lengthening, pause)):
             yield from self._claims.take_steps()
             sent = Pending()
             self.send(request, sent)
             self.pending.number = sent.number
             return (yield from self._outcome(sent))
+
+    def _reading_first(self) -> Steps[WriteOutcome]:
+        """Run a write whose returned rows storage might not be able to send."""
+        from crescando.engine.scan.read.paging import RESULT_TOO_LARGE
+
+        if self.is_plain and not self._request.is_atomic:
+            self._is_partial = not any(
+                _schema(x).is_constrained or x.shape.checks_length for x in self._writes
+            )
+        try:
+            return (yield from self._in_transaction(commits=True))
+        except (ReadFailedError, TransactionTooLargeError) as error:
+            if isinstance(error, ReadFailedError) and RESULT_TOO_LARGE not in str(error):
+                raise
+            raise TransactionTooLargeError(
+                f"the write to table {_schema(self._request).name!r} would return too much data, and was "
+                "refused; write fewer rows at a time, or return fewer columns"
+            ) from error
 
     def _needs_validation(self) -> bool:
         """Return whether to find out if the rows are accepted before claiming their keys.

@@ -1,0 +1,125 @@
+"""Measure the rows that a write would return, before it is sent.
+
+Storage applies a write before it sends the returned rows, in one message. Rows that did not fit would be
+lost, so a write that may return more than the size of a request runs as a transaction instead. That reads
+the rows first, and changes nothing if they exceed a limit. Storage can send and retain several times that
+size, which leaves room for the rows that other writes add after the measurement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from crescando.client.execution.batches import rows_of
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.merge import merged_groups
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.functions import can_cast
+from crescando.engine.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
+from crescando.engine.validate import columns_of
+from crescando.errors import ReadFailedError
+from crescando.protocol.requests import Request
+from crescando.schema import DataType
+from crescando.transactions.guarded import Guard
+from crescando.transactions.infallible import conjuncts, is_total, rows_named
+
+UNMEASURED_ROWS = 64
+"""A request that names at most this many rows by their keys is sent without the round trip."""
+
+_VALUE_BYTES = 9
+"""The size of a number or of a string's code, with its validity."""
+
+_OPAQUE_BYTES = 256
+"""The assumed size of a value whose length storage cannot compute."""
+
+
+def needs_measuring(dispatcher: Dispatcher, writes: Sequence[Request]) -> bool:
+    """Return whether the writes of a request may return much more than it contains."""
+    n_rows = 0
+    for write in writes:
+        shape = write.shape
+        if not shape.returning or shape.kind is Kind.INSERT:
+            continue
+        n_named = rows_of(write) if shape.columns else rows_named(dispatcher, write)
+        if n_named is None:
+            return True
+        if (n_named > 1 or len(writes) > 1) and _stored_strings(shape):
+            n_rows += n_named
+    return n_rows > UNMEASURED_ROWS
+
+
+def fits(dispatcher: Dispatcher, writes: Sequence[Request]) -> Steps[bool]:
+    """Return whether storage can send the rows that the writes of a request return."""
+    measured = [(rows, shape, _send(dispatcher, rows, shape)) for rows, shape in _targets(dispatcher, writes)]
+    n_bytes = 0
+    for rows, shape, sent in measured:
+        dispatcher.backend.flush()
+        yield sent
+        reply = sent
+        if isinstance(sent.exception(), ReadFailedError):
+            reply = _send(dispatcher, _without_failures(rows, shape), shape)
+            dispatcher.backend.flush()
+            yield reply
+            if isinstance(reply.exception(), ReadFailedError):
+                return False
+        n_rows, *lengths = (each.to_list()[0] or 0 for each in merged_groups(reply.result()))
+        n_opaque = len(_stored_strings(shape)) - len(lengths)
+        n_bytes += n_rows * (_VALUE_BYTES * len(shape.returning) + _OPAQUE_BYTES * n_opaque) + sum(lengths)
+    return n_bytes <= dispatcher.backend.request_bytes_max
+
+
+def _targets(dispatcher: Dispatcher, writes: Sequence[Request]) -> Iterator[tuple[Guard, Shape]]:
+    """Yield the stored rows that each write may return."""
+    from crescando.transactions.layout import conjunction, layout_of
+
+    changed: dict[int, set[int]] = {}
+    for write in writes:
+        assert write.schema is not None
+        shape, layout = write.shape, layout_of(dispatcher, write.schema)
+        earlier = changed.setdefault(shape.table, set())
+        if shape.returning and not shape.columns:
+            # An earlier write of the batch can make further rows match.
+            where = conjunction(x for x in conjuncts(shape.where) if earlier.isdisjoint(columns_of(x)))
+            yield Guard(layout, where, write.parameters, write.ranges), shape
+        elif shape.kind is Kind.UPSERT and _stored_strings(shape) and rows_of(write):
+            keys = dict.fromkeys(map(layout.key_of, layout.inserted_rows(write)))
+            yield Guard(layout, *layout.key_predicate(keys, 0), write.ranges), shape
+        earlier.update(each.column for each in shape.assignments)
+        if shape.kind is Kind.UPSERT:
+            earlier.update(set(shape.columns) - {layout.ids[index] for index in layout.key_indices})
+
+
+def _stored_strings(shape: Shape) -> list[Term]:
+    """Return the outputs of variable size that the request does not contain, as terms over the old row."""
+    assigned = {each.column: each.term for each in shape.assignments}
+    terms = [
+        each.column if each.is_before else assigned.get(each.column.column, each.column)
+        for each in shape.returning
+        if each.is_before or each.column.column not in shape.columns
+    ]
+    return [each for each in terms if each.type.is_textual and columns_of(each)]
+
+
+def _without_failures(rows: Guard, shape: Shape) -> Guard:
+    """Exclude the rows that the write will reject. ``ERROR OR NULL`` is NULL."""
+    from crescando.transactions.layout import condition, conjunction
+
+    null = Parameter(len(rows.parameters), DataType.BOOL)
+    is_null = [condition("is_null", each) for each in _stored_strings(shape) if not is_total(each)]
+    tests = *conjuncts(rows.where), *(condition("or", each, condition("not", each)) for each in is_null)
+    where = conjunction(each if is_total(each) else condition("or", each, null) for each in tests)
+    return Guard(rows.layout, where, (*rows.parameters, None), rows.ranges)
+
+
+def _send(dispatcher: Dispatcher, rows: Guard, shape: Shape) -> Pending:
+    """Start to count the rows, and the bytes of each of their strings."""
+    aggregates = [Aggregate("count", None, "n")]
+    for index, term in enumerate(_stored_strings(shape)):
+        is_plain = term.type in (DataType.BYTES, DataType.STRING)
+        if is_plain or can_cast(term.type, DataType.STRING):
+            string = term if is_plain else Apply("cast", (term,), DataType.STRING)
+            aggregates.append(Aggregate("sum", Apply("octet_length", (string,), DataType.INT64), str(index)))
+    sent = Pending(sessions=dispatcher.sessions)
+    dispatcher.backend.submit_batch([rows.read(aggregates=tuple(aggregates))], [sent], may_defer=True)
+    return sent
