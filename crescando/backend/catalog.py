@@ -12,7 +12,9 @@ from typing import Any
 
 from crescando._threads import Future
 from crescando.backend.config import ConfigRequests, PollCheck
+from crescando.backend.lost_objects import LostObjects
 from crescando.catalog.hidden import without_hidden_columns
+from crescando.catalog.names import Namespace
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import (
@@ -34,6 +36,7 @@ from crescando.routing.control import (
     CreateTable,
     DropColumn,
     DropTable,
+    Publish,
     Redefine,
     RenameColumn,
 )
@@ -42,6 +45,7 @@ from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
 from crescando.transport.base import Transport
+from crescando.types import ProcessId
 
 LOCK_POLL_S = 0.05
 """Pause before DDL is resent to a locked table."""
@@ -56,6 +60,7 @@ class CatalogRequests(ConfigRequests):
         self.catalog_changes: set[Future[Any]] = set()  # DDL requests that have not completed.
         self._tables: Catalog = {}
         self._stored = EMPTY_CATALOG
+        self._lost = LostObjects()
         self.sole_config: Callable[[], tuple[int, StoreConfig] | None] = lambda: None
         """Returns the log position and configuration of the only router, if that runs in this process."""
         self._cached_config: StoreConfig | None = None
@@ -85,6 +90,14 @@ class CatalogRequests(ConfigRequests):
 
         self._schedule(partial(self._poll_catalog, done, accept), done)
         return done
+
+    def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
+        """See `Backend.note_published`."""
+        self._loop.call_threadsafe(partial(self._lost.expect, tables, sender))
+
+    def forget_lost(self, namespace: Namespace) -> None:
+        """Forget the lost temporary objects of a closed session, at the next change of the catalog."""
+        self.call_later(0, partial(self._lost.forget, namespace))
 
     def _has_current_catalog(self) -> bool:
         """Return whether the leader would send the cached catalog, even after the pending requests."""
@@ -180,10 +193,14 @@ class CatalogRequests(ConfigRequests):
         """
         agenda = self._loop.scheduler
         end_s = agenda.now_s() + self.timeout_s
+        senders = [self.core.me]  # A reconnecting session resends the message as another process.
+
+        def start() -> None:
+            self._configure(message, on_decided, lambda _: senders.append(self.core.me))
 
         def send() -> None:
             try:
-                self._schedule(partial(self._configure, message, on_decided), done)
+                self._schedule(start, done)
             except ClosedError as error:
                 fail(done, error)
 
@@ -197,10 +214,12 @@ class CatalogRequests(ConfigRequests):
                 on_refused(completion.error)
             elif completion.error is not None:
                 fail(done, completion.error)
-            elif not (self._adopt_sole_config() and check(self._tables, is_last=False)):
-                self._poll_catalog(_lookup_after_change(done), check)
+            else:
+                self._lost.expect(_defined_by(message), senders[-1])
+                if not (self._adopt_sole_config() and check(self._tables, is_last=False)):
+                    self._poll_catalog(_lookup_after_change(done), check)
 
-        self._schedule(partial(self._configure, message, on_decided), done)
+        self._schedule(start, done)
         self.catalog_changes.add(done)
         done.add_done_callback(self.catalog_changes.discard)
 
@@ -227,10 +246,12 @@ class CatalogRequests(ConfigRequests):
 
     def _set_catalog(self, config: StoreConfig) -> None:
         before, self._stored = self._stored, config.catalog
-        if before.tables == config.tables:
+        has_lost = self._lost.update(config, self.core.me)
+        if before.tables == config.tables and not has_lost:
             return
         # An unchanged schema keeps its identity, by which plans are cached.
         old, tables = self._tables, [without_hidden_columns(x) if x.locked_by else x for x in config.tables]
+        tables += self._lost.tombstones.values()
         self._tables = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
         fetched: Future[Catalog] = Future()
         fetched.set_result(self._tables)
@@ -251,6 +272,12 @@ class CatalogRequests(ConfigRequests):
         """Schedule a request that names a table by id; it fails if the table is replaced while it waits."""
         error = RefusedError("the table was dropped or recreated; retry", sqlstate="40001")
         self._schedule(lambda: start() if self._is_current(schema) else fail(done, error), done)
+
+
+def _defined_by(message: ConfigMessage) -> Sequence[TableSchema]:
+    if isinstance(message, CreateTable):
+        return (message.schema,)
+    return message.tables if isinstance(message, Redefine | Publish) else ()
 
 
 def _name_error(message: ColumnMessage, catalog: Catalog) -> Exception | None:

@@ -39,7 +39,10 @@ SEQUENCE_ENTRY = "crescando$sequence$"
 SCHEMA_ENTRY = "crescando$schema$"
 DATABASE_ENTRY = "crescando$database$"
 TOMBSTONE_ENTRY = "crescando$dropped$"
-"""Records that a database has no schema ``public``, which otherwise exists without an entry."""
+"""Records that a database has no schema ``public``, which otherwise exists without an entry.
+
+In a client's cached catalog, it also precedes the name of a lost temporary object.
+"""
 
 ROLES_ENTRY = "crescando$roles$"
 """The one entry with the roles of the PostgreSQL server. It belongs to no database."""
@@ -154,6 +157,9 @@ class Namespace(Struct, frozen=True, array_like=True, order=True):
 
 
 PUBLIC = Namespace()
+
+LOST = Namespace(schema=f"pg_temp_{0:015}")
+"""The schema of the tombstones of lost temporary objects. It belongs to no session, so no DDL reaches it."""
 
 
 @lru_cache(maxsize=4 * SCHEMAS_MAX)

@@ -73,7 +73,8 @@ def publish_steps(
         _check_shapes(writes, tables)
         yield from _lock(sender, owner, others)
         yield from _validate(sender, reads, locks)
-        return (yield from _send(sender, backend.publication(owner, tables, dropped, writes), on_sent))
+        request = backend.publication(owner, tables, dropped, writes)
+        return (yield from _send(sender, request, tables, on_sent))
     else:
         current_tables(sender, others)
         yield from _validate(sender, reads, locks)
@@ -135,12 +136,18 @@ def _certify(
     return position_of(pending)
 
 
-def _send(sender: Sender, request: Request, on_sent: Callable[[], None]) -> Steps[int | None]:
+def _send(
+    sender: Sender, request: Request, tables: Sequence[TableSchema], on_sent: Callable[[], None]
+) -> Steps[int | None]:
+    backend = sender.home.backend
+    process = backend.process
     (pending,) = sender.send([request])
     on_sent()
     yield pending
     # Unlike a certified commit, this one has taken effect once it is in the log.
     position = None if isinstance(pending.exception(), CountUnknownError) else position_of(pending)
     with suppress(ClosedError):
-        yield sender.home.backend.refresh_catalog()
+        if process is not None:
+            backend.note_published(tables, process)
+        yield backend.refresh_catalog()
     return position

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from crescando._threads import Future
+from crescando.catalog.names import Namespace
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.futures.pending import Pending
@@ -293,6 +294,14 @@ class Backend(Protocol):
 
     def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
         """Fetch the current catalog from the leader and cache it."""
+        ...
+
+    def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
+        """Record the definitions of a committed `publication`, in case the temporary ones are lost."""
+        ...
+
+    def forget_lost(self, namespace: Namespace) -> None:
+        """Forget the lost temporary objects of a closed session."""
         ...
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:

@@ -44,4 +44,5 @@ def _drop(backend: Backend, namespace: Namespace) -> None:
             _drop_later(backend, namespace)
 
     with suppress(ClosedError):
+        backend.forget_lost(namespace)
         backend.refresh_catalog().add_done_callback(proceed)

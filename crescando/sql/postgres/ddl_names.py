@@ -61,8 +61,10 @@ def resolve_names(node: Node, names: Resolver) -> None:
 
 def _stored(name: Name, role: str, names: Resolver, new: str) -> str:
     """Return the stored name of an object, which may be `new`. That of a missing one is not in use."""
-    found = {"relation": names.relation, "type": names.type, "index": names.index}[role](name)
     searched = names.searched(name)
+    if searched and searched[0].is_temporary and searched[0].prefix + name.local == new:
+        return new  # The lookup would fail if it replaces a lost object.
+    found = {"relation": names.relation, "type": names.type, "index": names.index}[role](name)
     for namespace in searched:
         if (stored := namespace.prefix + name.local) == new or (found and found.namespace == namespace):
             return stored

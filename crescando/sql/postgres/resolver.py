@@ -10,6 +10,7 @@ from crescando.catalog.names import (
     SCHEMA,
     SEQUENCE_ENTRY,
     TEMPORARY_MAX,
+    TOMBSTONE_ENTRY,
     Namespace,
     marker_of,
     namespace_of,
@@ -99,7 +100,27 @@ class Resolver:
         return None
 
     def _find(self, name: Name, *markers: str) -> TableSchema | None:
-        return next(filter(None, (self.entry(x, name.local, *markers) for x in self.searched(name))), None)
+        found = next(filter(None, (self.entry(x, name.local, *markers) for x in self.searched(name))), None)
+        if found:
+            self.check_lost(name, found.namespace.schema)
+        return found
+
+    def check_lost(self, name: Name, schema: str) -> None:
+        """Raise if a name reaches a schema only because the session has lost a temporary object."""
+        if name.schema or not self.path.temporary:
+            return
+        own = self.path.namespace(TEMPORARY)
+        if schema == own.schema or self.first_listed({own.schema, schema}) != own.schema:
+            return
+        key = TOMBSTONE_ENTRY + own.prefix + name.local
+        self.used[key] = self.schemas.get(key)
+        if key in self.schemas:
+            raise PostgresError(
+                "42P01",
+                f'temporary relation "{name}" was lost when the session reconnected to the store',
+                hint=f"Create it again, or write {schema}.{name} for the permanent one.",
+                position=name.position,
+            )
 
     def relation(self, name: Name) -> TableSchema | None:
         """Return a table, a view or the entry of a sequence."""
@@ -152,6 +173,7 @@ class Resolver:
             for table in (each for each in self.schemas.values() if each.namespace == namespace):
                 keys = (each.name for each in table.constraints if isinstance(each, Unique))
                 if name.local in (table.key_name, *keys, *(each.name for each in table.indexes)):
+                    self.check_lost(name, namespace.schema)
                     return table
         return None
 

@@ -15,7 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey
-from crescando.catalog.names import DATABASE_ENTRY
+from crescando.catalog.names import DATABASE_ENTRY, LOST
 from crescando.catalog.sequences import sequences_in
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog
@@ -82,7 +82,7 @@ class PrivateCatalog:
             subjects = list(arguments)
         elif method == "redefine":
             subjects = list(chain(*arguments))
-        current = {each.id: each for each in _involved(self.current(), subjects)}
+        current = {each.id: each for each in _involved(self.current(), subjects) if each.namespace != LOST}
         own = self.definitions.tables
         old = {key: _unlocked(x) for key, x in sorted(current.items()) if key in own or not x.is_hidden}
         after, successors = self._backend.preview(list(old.values()), method, *arguments)

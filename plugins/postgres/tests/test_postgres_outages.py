@@ -298,3 +298,25 @@ def test_the_keys_of_a_copy_are_freed_with_its_session(host, monkeypatch, job, i
         time.sleep(0.3)
         assert host.store.cluster.config().loads.find(load.ticket.load)
     host.store.drop_table(table.name)
+
+
+def test_a_lost_temporary_table_does_not_uncover_the_permanent_one(tmp_path):
+    with (
+        crescando.open(tmp_path, shared=True) as holder,
+        crescando.open(tmp_path, shared=True) as store,
+        ServerThread(store) as running,
+        psycopg.connect(running.conninfo, autocommit=True, prepare_threshold=0) as connection,
+    ):
+        connection.execute("CREATE TABLE t AS SELECT 1 AS id")
+        connection.execute("CREATE TEMP TABLE other (id int) ON COMMIT DELETE ROWS")
+        connection.execute("PREPARE early AS DELETE FROM t")
+        connection.execute("CREATE TEMP TABLE t (id int)")
+        connection.execute("DELETE FROM t")
+        holder.close()
+        actions = ["DELETE FROM t", "EXECUTE early", copying(1), "DROP TABLE t", "GRANT ALL ON t TO PUBLIC"]
+        actions.append("SELECT 't'::regclass")
+        assert [sqlstate(connection, each) for each in actions] == ["42P01"] * len(actions)
+        listing = "SELECT relname FROM pg_class WHERE relname IN ('t', 'other')"
+        assert connection.execute(listing).fetchall() == [("t",)]
+        connection.execute("DISCARD TEMP")
+        assert connection.execute("SELECT * FROM t").fetchall() == [(1,)]

@@ -11,6 +11,7 @@ from time import monotonic, time
 from typing import Any
 
 import crescando
+from crescando.catalog.names import TOMBSTONE_ENTRY
 from crescando.errors import ConstraintError, CrescandoError, TableChangedError
 from crescando.sql.bound import Bound
 from crescando.sql.clock import Clock
@@ -575,6 +576,11 @@ class Executor:
         schema = self.settings.path.temporary
         if schema and any(each.namespace.schema == schema for each in self._store.schemas().values()):
             await self.run(await self.plan_alone(f"DROP SCHEMA {schema} CASCADE"), (), is_last)
+        lost = TOMBSTONE_ENTRY + self.settings.path.namespace(schema).prefix
+        if not schema or self.transaction.is_open:  # A rollback would bring back the old schema's objects.
+            return
+        if any(name.startswith(lost) for name in self._store.schemas()):
+            self.settings.use(self.settings.path.with_temporary())
 
     async def _prepare(self, command: commands.Prepare, text: str) -> None:
         declared: tuple[int, ...] = ()
