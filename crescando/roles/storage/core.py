@@ -54,6 +54,7 @@ from crescando.protocol.migration import (
     TransferUnknown,
 )
 from crescando.protocol.requests import Explanation
+from crescando.protocol.samples import SampleRequest
 from crescando.roles.limits import StorageLimits
 from crescando.roles.membership import ConfigFollower, Retirement, submit_config
 from crescando.roles.storage.activity import Activity
@@ -73,6 +74,7 @@ from crescando.roles.storage.maintenance import MaintenancePacer, MaintenanceWor
 from crescando.roles.storage.persistence import POLL_S, Journal, LogConfig, Persistence
 from crescando.roles.storage.publication import published_writes
 from crescando.roles.storage.reporting import Reporter
+from crescando.roles.storage.samples import SAMPLES_MAX, SampleJob
 from crescando.roles.storage.scheduler.admission import Admitted
 from crescando.roles.storage.scheduler.backpressure import Backpressure, MemoryGauge
 from crescando.roles.storage.scheduler.budget import CycleBudget, CycleStats
@@ -202,6 +204,7 @@ class Storage:
         self._explains: list[ExplainJob] = []
         self._size_requests: list[SizeJob] = []
         self._digests: list[DigestJob] = []
+        self._samples: list[SampleJob] = []
         self.host = ""
         self.usage: Callable[[], Usage] = Usage
         """A node sets both before the start."""
@@ -373,6 +376,11 @@ class Storage:
                 self._out.send += self._retirement.on_request(peer, message)
             case Explain():
                 self._on_explain(peer, message)
+            case SampleRequest():
+                if sum(job.client == peer for job in self._samples) < SAMPLES_MAX:
+                    self._samples.append(SampleJob(peer, message, self.multicast.delivered))
+                else:
+                    self._out.reset.append(peer)
             case SizeRequest():
                 self._on_size_request(peer, message)
             case ChunkData() | FetchChunk() | ChunkUnknown() | StagingRequest():
@@ -461,6 +469,8 @@ class Storage:
             if job.is_done:
                 self._out.send.append((job.client, SizeReply(job.request, tuple(job.sizes))))
         self._size_requests = [job for job in self._size_requests if not job.is_done]
+        self._out.send += [(job.client, job.reply) for job in self._samples if job.reply is not None]
+        self._samples = [job for job in self._samples if job.reply is None]
         while self._digests and (report := self._digests[0].report) is not None:
             self._digests.pop(0)
             self._submit(report)
@@ -642,7 +652,7 @@ class Storage:
     def _has_maintenance(self) -> bool:
         if self._size_requests or self._transfer_worker.wants_tidying:
             return True
-        if self._digests and self._digests[0].has_begun:
+        if (self._digests and self._digests[0].has_begun) or self._samples:
             return True
         if self._is_checkpointing and self._journal is not None and not self._journal.is_waiting:
             return True
@@ -901,6 +911,7 @@ class Storage:
             imports,
             tuple(self._size_requests),
             tuple(self._digests),
+            tuple(job for job in self._samples if job.after <= self.executed or not self._has_operations),
         )
         self._cycle_budget = None
         measures = self.memory.begin_cycle(0, now_s, is_forced=bool(self.transfers.receiving))

@@ -13,6 +13,9 @@ from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.schema import DataType
 from crescando.types import ProcessId
 
+SAMPLES_MAX = 256
+"""A client with more unanswered requests is disconnected."""
+
 KEY_BYTES = 128
 """A sample of longer strings is thinned, which bounds the size of the reply."""
 
