@@ -87,6 +87,12 @@ def register(commands: Any) -> None:
         help="with data_dir: recover without these nodes, whose host is permanently lost; refused unless "
         "the other nodes cover every key range",
     )
+    up.add_argument(
+        "--accept-loss",
+        action="store_true",
+        help="with data_dir: recover although directories that are empty, damaged or rolled back may have "
+        "held later writes",
+    )
     up.set_defaults(run=_up)
 
     down = commands.add_parser(
@@ -206,7 +212,7 @@ def _up(args: argparse.Namespace) -> int:
     from crescando.nodes.launch.launcher import Launcher
     from crescando.nodes.server.lifecycle import READY_S
 
-    file = read_cluster_file(args.file).giving_up(args.without)
+    file = read_cluster_file(args.file).giving_up(args.without, accepts_loss=args.accept_loss)
     default_s = math.inf if file.host else READY_S
     timeout_s = default_s if args.timeout is None else args.timeout
     if args.node is not None:

@@ -206,13 +206,13 @@ class DataDirectory:
         """Return the journal of a process that starts empty."""
         return DiskJournal(self.disk, generation_path(self._generation), me, self._settings)
 
-    def prepare(self, recovery: Recovery, start: str = "") -> None:
-        """Record that the new generation is complete, and which one it replaces."""
+    def prepare(self, recovery: Recovery, start: str = "", *, keeps_old: bool = False) -> None:
+        """Record that the new generation is complete. With `keeps_old`, the old one will be set aside."""
         # An invalid last record is usually an interrupted write, but it may be a damaged, acknowledged one.
         for segment in recovery.torn_segments(self.disk):
             set_aside_segment(self.disk, segment)
         self._remove_replaced()
-        replaced = recovery.generation if self.disk in recovery.sources else 0
+        replaced = recovery.generation if self.disk in recovery.sources and not keeps_old else 0
         self._write_marker(replace(self.marker, format=VERSION, prepared=start, replaced=replaced))
 
     def commit(self, store: str, generation: int, start: str = "") -> None:

@@ -84,6 +84,8 @@ class Layout(Struct, frozen=True):
     group_number: int
     min_replicas: int = 1
     written: int | None = None
+    has_moved: bool = True
+    contradicted: tuple[str, ...] = ()
 
 
 class RosterContent(Struct, frozen=True):
@@ -91,6 +93,13 @@ class RosterContent(Struct, frozen=True):
 
     roster: Roster
     layout: Layout | None
+
+
+class LogEnds(Struct, frozen=True):
+    """``log-ends.json``, which is optional: the incarnation and log position of each storage node."""
+
+    start: str
+    ends: dict[str, tuple[int, int]]
 
 
 class Identity(Struct, frozen=True, omit_defaults=True):

@@ -23,6 +23,8 @@ class Gap:
     description: str
     blocker: str = ""
     """The other directory that lacks the entries. If it has lost them, the replica may only have lagged."""
+    is_short: bool = False
+    """Whether the replica must have logged more, if it was still a member."""
 
 
 def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | None:
@@ -37,10 +39,25 @@ def find_gap(replica: StoredReplica, found: Sequence[StoredReplica]) -> Gap | No
         if other.damage is not None:
             return Gap(f"{end}, before a gap in another log ({other.damage})", folder)
         if replica.logs_progress and other.logs_progress:
-            return Gap(f"{end}, but {other.first_segment} continues only from {other.horizon}", folder)
+            description = f"{end}, but {other.first_segment} continues only from {other.horizon}"
+            return Gap(description, folder, is_short=not other.damaged_segment)
     if replica.logs_progress and may_lack_chunks(replica, found):
-        return Gap(f"{end}, before the last rows of a committed load")
+        return Gap(f"{end}, before the last rows of a committed load", is_short=True)
     return None
+
+
+def is_continued(replica: StoredReplica, found: Sequence[StoredReplica]) -> bool:
+    """Return whether the other logs have every change of the catalog after that of a former member.
+
+    The log of a process that joined later does not have those before its join.
+    """
+    linked = set(replica.state.members)
+    for other in sorted(found, key=lambda each: each.position):
+        if other.position > replica.position:
+            if other.name not in linked or other.horizon > replica.position:
+                return False
+            linked.update(other.state.members)
+    return not may_lack_chunks(replica, found)
 
 
 def may_lack_chunks(replica: StoredReplica, found: Sequence[StoredReplica]) -> bool:

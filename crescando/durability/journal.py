@@ -84,6 +84,8 @@ class DiskJournal:
         self._schemas: tuple[TableSchema, ...] = ()  # The catalog's tables, from which `_state` was made.
         self._keeps: Scope = ()  # The ranges whose writes this process receives.
         self._position = -1
+        self.durable_position = -1
+        """The log reaches this position even after a power failure. Any thread may read it."""
         self._complete_loads: tuple[str, ...] = ()
         self._is_progress_due = False
         self._record = stored.Record([], [])
@@ -237,12 +239,17 @@ class DiskJournal:
             return 0
         self._record, self._shapes = stored.Record([], []), {}
         # A chunk whose bytes arrived late has an earlier position than its neighbours.
-        self._position = max((self._position, *map(_POSITION, record.entries)))
+        last = max((self.durable_position, *map(_POSITION, record.entries)))
+        if last > self._position:
+            self._position = last
         if self._is_progress_due:
-            self._is_progress_due = False
+            self._is_progress_due, last = False, self._position
             record = replace(record, progress=stored.Progress(self._position, self._complete_loads))
         # Other processes act on the progress, so it is durable under either setting.
-        n_bytes = self._log.append(record, sync=self._settings.sync == "fsync" or record.progress is not None)
+        is_synced = self._settings.sync == "fsync" or record.progress is not None
+        n_bytes = self._log.append(record, sync=is_synced)
+        if is_synced:
+            self.durable_position = last
         if not record.entries:
             return 0  # Otherwise each checkpoint would cause another one.
         self._logged_bytes += n_bytes

@@ -6,9 +6,9 @@ applied to all of them or none, even if the crash came before every owner had lo
 
 Invariants:
 
-- A replica is used only if the other logs continue it without a gap (`gaps`).
+- The other logs are applied to a replica only if they continue it without a gap (`gaps`).
 - The rows of a range do not depend on the process that restores it.
-- A process that had left counts only if nothing was written after its log ends.
+- A former member, or one with a gap, is used only by a cluster, and only for rows that no other member has.
 - Recovery only reads.
 """
 
@@ -24,7 +24,7 @@ from crescando.durability.catalog import directory_of, schemas_of, settled
 from crescando.durability.checkpoint import CheckpointReader, copy_rows, load_records
 from crescando.durability.disk import TEMP_SUFFIX, ReadableDisk, damaged
 from crescando.durability.entries import step_of
-from crescando.durability.gaps import describe_gaps, find_gap, may_lack_chunks
+from crescando.durability.gaps import describe_gaps, find_gap, is_continued, may_lack_chunks
 from crescando.durability.log import segment_path, segments
 from crescando.durability.manifest import MANIFEST
 from crescando.durability.progress import Progress, Report
@@ -46,23 +46,13 @@ def generation_path(generation: int) -> str:
 
 
 class MissingReplicaError(DiskError):
-    """No up-to-date replica holds some rows; `nodes` are the members whose directories were not found."""
-
-    nodes: tuple[str, ...] = ()
-    damage: tuple[DiskError, ...] = ()
+    """No up-to-date replica holds some rows."""
 
 
 class DamagedCheckpointError(DiskError):
     """The rows of a `replica` cannot be read, although its manifest and its log can."""
 
     replica: StoredReplica
-
-
-class Quiet(NamedTuple):
-    """The routers' evidence that nothing was written from `position` on, once only `members` remained."""
-
-    position: int
-    members: tuple[str, ...]
 
 
 class Reusable(NamedTuple):
@@ -76,8 +66,9 @@ class Recovery:
     """The content of one generation, across one or more data directories; generation 0 is empty.
 
     With `partial`, a key range without a replica is empty instead of an error. `report` receives progress.
-    With `skips_damaged`, a directory with a damaged manifest or log counts as missing; the caller must then
-    prove that it has no acknowledged write that the others lack.
+    With `is_tolerant`, a directory with a damaged manifest or log counts as missing, and rows without a
+    complete replica come from the most advanced one. The caller must then decide from `findings` whether an
+    acknowledged write may be missing.
 
     Attributes
     ----------
@@ -85,10 +76,12 @@ class Recovery:
         The highest recovered log position.
     state : State
         The configuration at that position, without the locks and hidden tables of unfinished DDL.
-    missing : tuple of str
-        The nodes that were members at that position and whose directories were not found.
-    damage : list of DiskError
-        Why the directories of some members were skipped.
+    replicas : list of StoredReplica
+        The directories, the most advanced one first.
+    gaps : dict of StoredReplica to Gap
+        The members that the other logs do not continue.
+    damage : dict of str to DiskError
+        The names of the skipped directories, with the causes.
 
     Raises
     ------
@@ -103,15 +96,14 @@ class Recovery:
         *,
         partial: bool = False,
         report: Report | None = None,
-        skips_damaged: bool = False,
-        quiet: Quiet | None = None,
+        is_tolerant: bool = False,
     ) -> None:
         self.sources, self.generation = sources, generation
         root = generation_path(generation)
         self.progress = Progress(f"recovering {sources[0].describe(root) if sources else root}", report)
         folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
         skipped: dict[str, DiskError] = {}
-        if skips_damaged:
+        if is_tolerant:
             found = list(_read_intact(folders, skipped))
             for replica in [each for each in found if _strands_others(each, found)]:
                 found.remove(replica)
@@ -119,17 +111,21 @@ class Recovery:
         else:
             found = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
         found.sort(key=lambda each: (-each.position, each.name))  # The same order on every node.
-        self._replicas = [each for each in found if not _has_joined_unseen(each, found)]
-        self.position = max((each.position for each in self._replicas), default=-1)
-        self.state = settled(_final_state(self._replicas))
-        members = [each for each in self._replicas if each.name in self.state.members]
+        self.replicas = [each for each in found if not _has_joined_unseen(each, found)]
+        self.position = max((each.position for each in self.replicas), default=-1)
+        self.state = settled(_final_state(self.replicas))
+        members = [each for each in self.replicas if each.name in self.state.members]
+        self.damage = skipped
+        self.gaps = {each: gap for each in members if (gap := find_gap(each, found))}
+        self._complete = [each for each in members if each not in self.gaps]
+        self._fallbacks = [each for each in self.replicas if is_tolerant and each not in self._complete]
+        if not is_tolerant:
+            self._check_coverage([path for _, path in folders], partial=partial)
+
+    def _check_coverage(self, folders: Sequence[str], *, partial: bool) -> None:
+        sources, gaps, root = self.sources, self.gaps, generation_path(self.generation)
+        members = [each for each in self.replicas if each.name in self.state.members]
         absent = [name for name in self.state.members if all(name != x.name for x in members)]
-        self.missing = tuple(sorted({name.rpartition(".")[0] for name in absent}))
-        self.damage = [error for name, error in skipped.items() if name in absent or not found]
-        gaps = {each: gap for each in members if (gap := find_gap(each, found))}
-        self._complete = [each for each in members if each not in gaps]
-        if quiet is not None and self.state.routing is None:
-            self._complete += [x for x in self._unchanged(quiet) if common(self._lost_ranges(), x.scope)]
         lost_ranges = self._lost_ranges()
         present = {replica.name for replica in self._complete if replica.scope}
         lost_holders = {
@@ -139,8 +135,8 @@ class Recovery:
             gap for x, gap in gaps.items() if x.name in lost_holders or common(lost_ranges, x.scope)
         ]:
             raise DiskError(sources[0].describe(root), describe_gaps(fatal))
-        if generation and not partial and (lost_holders or lost_ranges):
-            names = absent if self.state.members else [x.rpartition("/")[2] for _, x in folders] or ["*"]
+        if self.generation and not partial and (lost_holders or lost_ranges):
+            names = absent if self.state.members else [x.rpartition("/")[2] for x in folders] or ["*"]
             causes = [f"missing: {', '.join(f'{name}/{MANIFEST}' for name in names)}"] if names else []
             # A directory from a snapshot lacks the ranges that its process has received since.
             if behind := [f"{x.name}/{MANIFEST}" for x in members if x.position < self.position]:
@@ -148,41 +144,44 @@ class Recovery:
             cause = damaged(sources[0], root, f"some rows have no replica left ({'; '.join(causes)})")
             if not names:
                 raise cause
-            error = MissingReplicaError(cause.path, cause.problem)
-            error.nodes, error.damage = self.missing, tuple(self.damage)
-            raise error
+            raise MissingReplicaError(cause.path, cause.problem)
         for replica, gap in gaps.items():
             if replica.scope:
                 _log.warning("%s; recovering its rows from other replicas", gap.description)
-        for cause in skipped.values():
-            _log.warning("%s is damaged; recovering its rows from other replicas", cause.path)
 
     def _lost_ranges(self) -> list[KeyRange]:
         return subtract([FULL_RING], merged(x for replica in self._complete for x in replica.scope))
 
-    def _unchanged(self, quiet: Quiet) -> list[StoredReplica]:
-        """Return the former members whose logs reach the position from which nothing was written."""
-        return [
-            each
-            for each in self._replicas
-            if each.name not in (*self.state.members, *quiet.members)
-            and each.position >= quiet.position
-            and all(entry is None or isinstance(entry, stored.Change) for entry in self._tail(each))
-        ]
+    def holds(self, replica: StoredReplica, table: int) -> bool:
+        """Return whether a replica has the rows of a table that a routing plug-in has placed."""
+        state = self.state if replica in self._complete else replica.state
+        return bool(replica.scope) and replica.name in state.holders.get(table, ())
+
+    def falls_back_on(self, source: ReadableDisk) -> bool:
+        """Return whether a source has outdated rows that no complete replica has."""
+        lost_ranges = self._lost_ranges()
+        lost_tables = [x for x in self.state.holders if not any(self.holds(y, x) for y in self._complete)]
+        return any(
+            common(lost_ranges, each.scope) or any(self.holds(each, table) for table in lost_tables)
+            for each in self._fallbacks
+            if each.source is source
+        )
 
     def exclude(self, error: DamagedCheckpointError) -> None:
         """Do without a replica's checkpoint, or raise the error if no other has those rows."""
+        if error.replica not in self._complete:
+            raise error
         self._complete.remove(error.replica)
         present = {each.name for each in self._complete}
         if common(self._lost_ranges(), error.replica.scope):
             raise error
-        if any(map(present.isdisjoint, self.state.holders.values())):
+        if any(error.replica.name in x and present.isdisjoint(x) for x in self.state.holders.values()):
             raise error
         _log.warning("%s is damaged; recovering its rows from other replicas", error.path)
 
     def torn_segments(self, source: ReadableDisk) -> list[str]:
         """Return the log segments in one source whose last record was skipped."""
-        return [x.torn_segment for x in self._replicas if x.source is source and x.torn_segment]
+        return [x.torn_segment for x in self.replicas if x.source is source and x.torn_segment]
 
     def restore(
         self, me: ProcessId, ranges: Scope, engine: Engine, scratch: Callable[[], Engine]
@@ -212,8 +211,9 @@ class Recovery:
     ) -> Reusable | None:
         """Fill an empty engine with some tables of a store whose routing plug-in places whole tables."""
         reusable, schemas = None, schemas_of(self.state)
-        for replica in sorted(self._complete, key=lambda each: (-each.position, not _is_local(each, me))):
-            held = {table for table in tables if replica.name in self.state.holders[table]}
+        complete = sorted(self._complete, key=lambda each: (-each.position, not _is_local(each, me)))
+        for replica in (*complete, *self._fallbacks):
+            held = {table for table in tables if self.holds(replica, table)}
             if not held:
                 continue
             tables, target = tables - held, engine if reusable is None else scratch()
@@ -238,10 +238,10 @@ class Recovery:
 
     def _parts(self, me: ProcessId, ranges: Scope) -> dict[StoredReplica, Scope]:
         """Assign each range to its most advanced replica, or to a local one that yields the same rows."""
-        local = [x for x in self._complete if _is_local(x, me) and not may_lack_chunks(x, self._replicas)]
+        local = [x for x in self._complete if _is_local(x, me) and not may_lack_chunks(x, self.replicas)]
         parts: dict[StoredReplica, Scope] = {}
         missing = list(ranges)
-        for best in self._complete:
+        for best in (*self._complete, *self._fallbacks):
             # From its checkpoint on, the log of `best` has every write to its ranges.
             equivalent = [each for each in local if each.position >= best.manifest.position]
             for replica in (*equivalent, best):
@@ -251,10 +251,10 @@ class Recovery:
         return parts
 
     def _tail(self, replica: StoredReplica) -> Stream:
-        """Return what other processes logged after the end of a replica's log."""
-        return merge_logs(
-            [x.after(replica.position) for x in self._replicas if x.position > replica.position]
-        )
+        """Return what other processes logged after the end of a replica's log, if it can be applied."""
+        if replica in self._fallbacks and not is_continued(replica, self.replicas):
+            return ()
+        return merge_logs([x.after(replica.position) for x in self.replicas if x.position > replica.position])
 
 
 def _is_local(replica: StoredReplica, me: ProcessId) -> bool:

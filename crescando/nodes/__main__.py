@@ -30,13 +30,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--replace", action="store_true", help="take the name of a replaced or removed node")
     parser.add_argument("--certificate", required=True, help="PEM file with the node's key and certificate")
     parser.add_argument("--without", nargs="*", default=(), help="nodes that recovery does not wait for")
+    parser.add_argument("--accept-loss", action="store_true", help="recover although writes may be missing")
     parsed = parser.parse_args(arguments)
     logging.basicConfig(
         level=logging.WARNING, stream=sys.stderr, format=f"{parsed.name}: %(levelname)s %(name)s: %(message)s"
     )
     try:
         node = make_node(
-            read_cluster_file(parsed.file).giving_up(parsed.without),
+            read_cluster_file(parsed.file).giving_up(parsed.without, accepts_loss=parsed.accept_loss),
             parsed.name,
             founds=parsed.found,
             replaces=parsed.replace,

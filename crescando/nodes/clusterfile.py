@@ -154,6 +154,8 @@ class ClusterFile:
         Nodes that are gone for good: recovery does not wait for them, and the launcher does not start them.
     given_up : tuple of str
         Those of them that the command line has named.
+    accepts_loss : bool
+        The option ``--accept-loss``.
     host : str
         The host whose nodes the launcher runs. If empty, it runs the whole cluster.
     unused : tuple of str
@@ -177,6 +179,7 @@ class ClusterFile:
     host: str = ""
     unused: tuple[str, ...] = ()
     has_scan_threads: bool = False
+    accepts_loss: bool = False
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -217,12 +220,16 @@ class ClusterFile:
                 )
         return file
 
-    def giving_up(self, nodes: Iterable[str]) -> ClusterFile:
+    def giving_up(self, nodes: Iterable[str], *, accepts_loss: bool = False) -> ClusterFile:
         """Like `leaving_out`, for the command line, which may name nodes that the file lacks."""
+        if accepts_loss and self.data_dir is None:
+            raise SpecError(
+                "--accept-loss needs cluster.data_dir; use: crescando recover --from-storages --force"
+            )
         names = [x if role_of(x) else self.entry(x).node for x in nodes]
         listed = {entry.node for entry in self.entries}
         file = self.leaving_out(x for x in names if x in listed or self.data_dir is None)
-        return replace(file, given_up=tuple(sorted({*self.given_up, *names})))
+        return replace(file, given_up=tuple(sorted({*self.given_up, *names})), accepts_loss=accepts_loss)
 
     def updated(self, roster: Roster | None) -> ClusterFile:
         """Return this file with the nodes and addresses of a roster, and without the removed nodes."""

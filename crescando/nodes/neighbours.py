@@ -1,7 +1,8 @@
 """What a node knows of the others: the cluster's roster once it has joined, and possible addresses before.
 
 Only member routers learn the roster from the log. They exchange it with every other node periodically, in
-both directions, so a node that has missed changes is found even if all routers have moved since.
+both directions, so a node that has missed changes is found even if all routers have moved since. In these
+exchanges, routers also record how far each storage node has logged.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
+from crescando.durability.log_ends_file import LogEndsFile
 from crescando.durability.roster_file import RosterFile
 from crescando.nodes.discovery import NodeClient
 from crescando.process import LEFT
@@ -34,9 +36,12 @@ class Neighbours:
         The latest known roster of the start in which this node takes part.
     """
 
-    def __init__(self, own: NodeRecord, stored: RosterFile, stop: Callable[[str], None]) -> None:
+    def __init__(
+        self, own: NodeRecord, stored: RosterFile, log_ends: LogEndsFile, stop: Callable[[str], None]
+    ) -> None:
         self.roster: Roster | None = None
-        self.stored = stored
+        self.stored, self.log_ends = stored, log_ends
+        self._saving = asyncio.Lock()
         self.on_move: Callable[[ProcessId], None] = lambda _: None
         self._own, self._stop = own, stop
         self._candidates: defaultdict[str, deque[Address]] = defaultdict(deque)
@@ -113,9 +118,15 @@ class Neighbours:
         assert self.roster is not None
         others = [x.node for x in nodes if x.node != self._own.node and x.standing != "removed"]
         requests = (rpc.request(node_of(each), ShareRoster(self.roster), REPLY_S) for each in others)
-        for reply in await asyncio.gather(*requests):
+        start, log_ends = self.roster.start, {}
+        for node, reply in zip(others, await asyncio.gather(*requests), strict=True):
             if isinstance(reply, RosterReply):
                 self.learn(reply.roster)
+                if reply.log_end and reply.roster and reply.roster.start == start:
+                    log_ends[node] = reply.log_end
+        if self.log_ends.advance(start, log_ends):
+            async with self._saving:
+                await asyncio.to_thread(self.log_ends.save)
 
     async def keep_exchanging(self, rpc: NodeClient) -> None:
         """Run until cancelled."""

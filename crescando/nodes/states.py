@@ -1,14 +1,24 @@
-"""The life cycle of a node. This module performs no I/O; ``docs/guides/failures.md`` has the diagram.
-
-`LifeCycle` holds the states that only the node knows. Those of a running process follow from the Config and
-the router group, and are not stored again: `monitor.readiness` derives them.
-"""
+"""The life cycle of a node. This module performs no I/O; ``docs/guides/failures.md`` has the diagram."""
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Callable, Mapping, Set
 from typing import NamedTuple
 
 from crescando.protocol.discovery import NodeState
+
+_MEMBER = {NodeState.STANDBY, NodeState.CATCHING_UP, NodeState.SERVING}
+_ENDING = {NodeState.DRAINING, NodeState.OUT}
+
+TRANSITIONS: Mapping[NodeState, Set[NodeState]] = {
+    NodeState.STARTING: {NodeState.RECOVERING, *_MEMBER, *_ENDING},
+    NodeState.RECOVERING: {NodeState.STARTING, *_ENDING},
+    **{each: {NodeState.RECOVERING, *_MEMBER, *_ENDING} - {each} for each in _MEMBER},
+    NodeState.DRAINING: {NodeState.OUT},
+    NodeState.OUT: {NodeState.STARTING},
+}
+"""The states that may follow each state."""
 
 
 class Condition(NamedTuple):
@@ -19,45 +29,73 @@ class Condition(NamedTuple):
 
 
 class LifeCycle:
-    """The transitions of one node. Any thread may read `condition`."""
+    """The state of one node. Any thread may use it.
+
+    A change that `TRANSITIONS` lacks raises `RuntimeError`. After `drain` or `exit`, the reports of a start
+    that is still in progress are ignored.
+    """
 
     def __init__(self) -> None:
         self.exit_reason = ""
-        self._is_draining = False
-        self._waiting: Condition | None = Condition(NodeState.STARTING, "it is starting")
+        self._condition = Condition(NodeState.STARTING, "it is starting")
+        self._observe: Callable[[], Condition] | None = None
+        self._is_ending = False
+        self._lock = threading.RLock()
 
     @property
-    def condition(self) -> Condition | None:
-        """None while the node's process runs. No transition undoes `drain` or `exit`."""
-        if self._is_draining:
-            return Condition(NodeState.DRAINING, "stopping")
-        if self.exit_reason:
-            return Condition(NodeState.OUT, f"stopped: {self.exit_reason}")
-        return self._waiting
-
-    @property
-    def is_recovering(self) -> bool:
-        return self._waiting is not None and self._waiting.state is NodeState.RECOVERING
+    def condition(self) -> Condition:
+        with self._lock:
+            if self._observe is not None:
+                self._enter(self._observe())
+            return self._condition
 
     def wait(self, reason: str) -> None:
         """Wait for other nodes, or for an operator."""
-        self._waiting = Condition(NodeState.STARTING, reason)
+        self._report(Condition(NodeState.STARTING, reason))
 
     def recover(self, progress: str) -> None:
         """Read stored rows, alone or with the whole cluster."""
-        self._waiting = Condition(NodeState.RECOVERING, progress)
+        self._report(Condition(NodeState.RECOVERING, progress))
 
     def stay_out(self, reason: str) -> None:
         """Stay away from a running cluster, for a fault of this node."""
-        self._waiting = Condition(NodeState.OUT, reason)
+        self._report(Condition(NodeState.OUT, reason))
 
-    def run(self) -> None:
-        self._waiting = None
+    def retry(self) -> None:
+        """Begin another attempt to start, if the node has stayed out."""
+        with self._lock:
+            if self.condition.state is NodeState.OUT:
+                self.wait("it is starting")
+
+    def run(self, observe: Callable[[], Condition]) -> None:
+        """Follow a new process, whose state depends on the Config and the router group."""
+        with self._lock:
+            self.wait("it is starting")
+            if not self._is_ending:
+                self._observe = observe
 
     def drain(self) -> None:
         """Begin an orderly stop."""
-        self._is_draining = True
+        with self._lock:
+            if self.condition.state is not NodeState.OUT:
+                self._report(Condition(NodeState.DRAINING, "stopping"))
+            self._is_ending = True
 
     def exit(self, reason: str) -> None:
         """End by itself; the first reason is kept."""
-        self.exit_reason = self.exit_reason or reason
+        with self._lock:
+            self.exit_reason = self.exit_reason or reason
+            self._enter(Condition(NodeState.OUT, f"stopped: {self.exit_reason}"))
+            self._observe, self._is_ending = None, True
+
+    def _report(self, condition: Condition) -> None:
+        with self._lock:
+            if not self._is_ending:
+                self._enter(condition)
+                self._observe = None
+
+    def _enter(self, condition: Condition) -> None:
+        old, new = self._condition.state, condition.state
+        if new is not old and new not in TRANSITIONS[old]:
+            raise RuntimeError(f"a node cannot change from {old} to {new}")
+        self._condition = condition

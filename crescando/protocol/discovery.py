@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from crescando.process import Output
+from crescando.protocol.findings import Findings, LogEnd
 from crescando.registry import Plugin
 from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster, Standing
 from crescando.types import Number, ProcessId
@@ -129,6 +130,10 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
         The node's own name, address and labels.
     client_limits
         The settings of `ClientLimits` that differ from their defaults.
+    start_verdict
+        Why the cluster does not start, and the remedy.
+    possible_loss
+        What the cluster's start may have lost, with an operator's consent.
     """
 
     version: str
@@ -150,6 +155,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     record: NodeRecord | None = None
     client_limits: dict[str, int | float] = {}
     vitals: Vitals = Vitals()
+    start_verdict: tuple[str, str] | None = None
+    possible_loss: str = ""
 
 
 NO_LEADER = "no router leads"
@@ -210,6 +217,8 @@ class RosterReply(msgspec.Struct, frozen=True, array_like=True, tag="roster"):
 
     roster: Roster | None
     fault: str = ""
+    log_end: LogEnd | None = None
+    """How much of its log is durable, if it owns rows."""
 
 
 class Layout(msgspec.Struct, frozen=True, array_like=True):
@@ -225,6 +234,10 @@ class Layout(msgspec.Struct, frozen=True, array_like=True):
     """The fewest disks that any acknowledged write may be on."""
     written: int | None = None
     """The instance of the last write under earlier owners, or of the first under these."""
+    has_moved: bool = True
+    """Whether a move has affected the owners since every range was last writable."""
+    contradicted: tuple[str, ...] = ()
+    """The former members that were expelled for wrong rows."""
 
 
 class StartupRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-startup"):
@@ -241,11 +254,15 @@ class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
     ----------
     settings, listed, without
         From its cluster file.
-    given_up
-        The nodes of its option ``--without``.
-    needs
-        The nodes that the logs name, but that did not take part in the last attempt to recover.
-    roster, layout
+    given_up, accepts_loss
+        Its options ``--without`` and ``--accept-loss``.
+    boot
+        The random name of its operating-system process.
+    overdue
+        The absent nodes for which it has waited long enough.
+    findings, findings_source
+        Why the logs did not permit the last attempt to start, and the `Census.source` of that attempt.
+    roster, layout, log_ends
         As stored; a running node reports its present roster.
     store, generation, start, prepared
         From its ``store.json``.
@@ -258,9 +275,14 @@ class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
     listed: dict[str, NodeRecord] = {}
     without: tuple[str, ...] = ()
     given_up: tuple[str, ...] = ()
-    needs: tuple[str, ...] = ()
+    accepts_loss: bool = False
+    boot: str = ""
+    overdue: tuple[str, ...] = ()
+    findings: Findings | None = None
+    findings_source: str = ""
     roster: Roster | None = None
     layout: Layout | None = None
+    log_ends: dict[str, LogEnd] = {}
     phase: Phase = Phase.WAITING
     view: str = ""
     store: str = ""

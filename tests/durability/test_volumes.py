@@ -27,7 +27,7 @@ def test_cluster_starts_without_a_host_and_keeps_its_files_when_it_returns(tmp_p
         hosts.kill()
 
         assert hosts.start(without=["s2"]) is None
-        assert "recovering without the files of s2" in hosts.output("s1")
+        assert "s2 is absent; acknowledged writes may be lost" in hosts.output("s1")
         health = hosts.health()
         assert [problem.kind for problem in health.problems] == ["under_replicated"]
         assert [node.entry.node for node in health.nodes if node.is_removed] == ["s2"]
@@ -62,7 +62,7 @@ def test_missing_log_prevents_a_start_only_if_the_other_replica_may_be_outdated(
         delete_logs()
         refusal = hosts.start()
         assert "this log segment is missing" in refusal
-        assert "--without" in refusal
+        assert "--accept-loss" in refusal
 
 
 @full_only

@@ -12,11 +12,12 @@ from crescando.engine.scan.former_rows import ScanFormerRows
 from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.metrics import exposition
 from crescando.nodes.recovery import polling, startup
-from crescando.nodes.recovery.census import Census
+from crescando.nodes.recovery.proof import Proof
 from crescando.nodes.server.handover import drain
 from crescando.protocol.discovery import NodeState, Vitals
 from crescando.protocol.migration import TransferPart
 from crescando.routing.control import SetMinReplicas
+from crescando.testing.harness.disk import SimulatedDisk
 from tests.nodes.simulation import machines
 from tests.nodes.simulation.bad_hosts import KEYS, SLOW, BadHosts
 from tests.nodes.simulation.machines import Speed
@@ -39,12 +40,7 @@ def found(monkeypatch):
     with ExitStack() as stack:
 
         def start(n_hosts=3, **settings):
-            class Configured(BadHosts):
-                def draw_file(self):
-                    tables = super().draw_file()
-                    return tables | {name: tables.get(name, {}) | keys for name, keys in settings.items()}
-
-            site = Configured(1, n_hosts)
+            site = BadHosts(1, n_hosts, settings)
             stack.enter_context(site.network.simulating())
             stack.callback(site.stop, *site.hosts)
             site.found()
@@ -215,7 +211,7 @@ def test_start_waits_for_a_host_that_has_written_alone(found, monkeypatch, is_pl
     assert site.write()
     wait(site, 0.5)
     if is_planted:
-        monkeypatch.setattr(Census, "outnumbers", lambda *_: True)
+        monkeypatch.setattr(Proof, "_min_replicas", 2)
     site.stop(*site.hosts)
     site.start("db1", "db2")
     assert bool(site.until(site.leader, 4)) == is_planted
@@ -235,9 +231,7 @@ def test_node_that_stopped_in_order_counts_unless_a_write_followed(found, is_wri
         assert site.write(KEYS)
     wait(site, 0.5)
     site.stop(*site.hosts)
-    for machine in site.on("db3"):
-        del site.machines[machine.name]
-    site.machines["r1"].file = site.file.giving_up(["r3", "s3", "u3"])
+    site.machines["s3"].disk = SimulatedDisk()
     site.start(*site.hosts)
     assert bool(site.until(site.is_healthy, 5)) != is_written_later
     if not is_written_later:

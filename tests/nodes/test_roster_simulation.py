@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from crescando.nodes.recovery.census import Census
+from crescando.nodes.recovery.proof import Proof
 from crescando.routing.control import CreateTable
 from crescando.routing.roster import Roster
 from crescando.testing.checks.workload import SCHEMA
@@ -60,7 +61,7 @@ def _nodes_that_no_file_lists(census):
 
 PLANTS = {
     "only the files are asked": (Census, "given_up", property(_nodes_that_no_file_lists), "durability"),
-    "a late volume is given up": (Census, "confirms", lambda *_: True, "durability"),
+    "a late volume is given up": (Proof, "is_complete", lambda *_: True, "durability"),
     "a former host is accepted": (Roster, "refusal", lambda *_: "", "identity"),
     "the clock numbers incarnations": (Roster, "next_incarnation", lambda *_: int(time.time()), "liveness"),
 }

@@ -199,6 +199,8 @@ class Launcher:
             command.append("--found")
         if is_first and self._replaces:
             command.append("--replace")
+        if is_first and self.file.accepts_loss:
+            command.append("--accept-loss")
         if is_first and self.file.given_up:
             command += ["--without", *self.file.given_up]
         with nullcontext() if self.file.host else (self.folder / f"{entry.node}.log").open("ab") as log:
@@ -440,6 +442,8 @@ def launcher_command(
     options = [f"--file={file.path}", *(f"--without={node}" for node in file.given_up)]
     if timeout_s is not None:
         options.append(f"--timeout={timeout_s}")
+    if file.accepts_loss:
+        options.append("--accept-loss")
     if founds:
         options.append("--found")
     if replaces:

@@ -44,6 +44,9 @@ class Causes:
             yield from self._differences(self._config)
 
     def warnings(self) -> Iterator[Problem]:
+        for loss in sorted({each.possible_loss for each in self._replies.values()} - {""}):
+            hint = "check and repeat those writes; this warning remains until the whole cluster restarts"
+            yield Problem("possible_loss", f"the cluster has started although {loss}", hint)
         if self._config is not None:
             yield from self._dismissals(self._config)
             yield from self._placement(self._config)
@@ -52,6 +55,13 @@ class Causes:
         yield from self._certificates()
 
     def _refused_writes(self, config: StoreConfig) -> Iterator[Problem]:
+        for process in config.membership.stalled():
+            yield Problem(
+                "read_only",
+                f"WRITES REFUSED: {self._located(process.node)} responds but confirms no writes, and too few "
+                "replicas would remain without it",
+                "check its disk and its link to the lead router; if it hangs, restart it",
+            )
         n_required = config.membership.min_replicas
         counts = [
             len(x.owners) for x in config.replica_sets() if len(x.owners) < min(n_required, x.replication)

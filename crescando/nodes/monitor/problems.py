@@ -23,6 +23,7 @@ Kind = Literal[
     "data_lost",
     "data_unavailable",
     "no_router_majority",
+    "not_started",
     "consensus",
     "under_replicated",
     "memory_short",
@@ -31,6 +32,7 @@ Kind = Literal[
     "replicas_differ",
     # These are only warnings.
     "node_silent",
+    "possible_loss",
     "slow_host",
     "wrong_rows",
     "shared_host",
@@ -79,7 +81,7 @@ class Diagnosis:
             return (Problem("unreachable", "no node is responding", hint),)
         routers = tuple(self._routers())
         missing = self._missing_data(has_majority=not routers)
-        return *missing, *routers, *self._replication(), *self._memory()
+        return *missing, *routers, *self._start_verdict(), *self._replication(), *self._memory()
 
     def min_replicas(self) -> int | None:
         """Return the number of responding replicas of the least replicated range; None if unknown."""
@@ -169,6 +171,11 @@ class Diagnosis:
             "cannot process requests",
             hint,
         )
+
+    def _start_verdict(self) -> Iterator[Problem]:
+        if verdicts := [each.start_verdict for each in self._replies.values() if each.start_verdict]:
+            reason, remedy = verdicts[0]
+            yield Problem("not_started", f"NOT STARTED: {reason}", remedy)
 
     def _is_empty(self, node: str) -> bool:
         """Return whether a node responds but runs no process, and so holds no rows in memory."""

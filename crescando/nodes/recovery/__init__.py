@@ -2,5 +2,5 @@
 
 Entry points: `startup.NodeStartup` and `coordinator.recover` (from memory).
 
-Reading order: startup, remote_disk, coordinator, participant.
+Reading order: verdict, proof, startup, from_disk, coordinator, participant.
 """

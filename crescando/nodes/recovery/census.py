@@ -1,6 +1,6 @@
-"""Decide from the nodes' replies whom a recovery from disk must wait for. This module performs no I/O.
+"""Turn the nodes' replies into the evidence for a `verdict`. This module performs no I/O.
 
-A node is *required* if the latest stored roster has it as a member, or if a log names it. The cluster files
+A node is *required* if the latest stored roster has it as a member. The cluster files
 decide only when they found the cluster, or when all of them have the same new settings. Nodes about which the
 files and the roster disagree are merely *expected*: they get a few seconds to appear.
 
@@ -11,17 +11,18 @@ acknowledged write. It keeps its ring position as a failed member, and returns l
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 
 from msgspec.structs import asdict, replace
 
-from crescando.durability.format import State
-from crescando.durability.recovery import Quiet
+from crescando.nodes.recovery.evidence import Evidence, Running, layouts_of
 from crescando.nodes.recovery.genesis import renewed
-from crescando.protocol.discovery import Layout, Phase, Startup
+from crescando.protocol.discovery import Layout, NodeStatus, Phase, Startup
+from crescando.protocol.findings import Findings
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order, newest
-from crescando.types import position as position_at
+from crescando.routing.store import decode_config
+from crescando.types import ProcessId
 
 _KEYS = {
     "routers": "routers.count",
@@ -72,6 +73,12 @@ class Census:
         """The name of a recovery by these nodes; it changes whenever one of them starts over."""
         tokens = [(node, each.token) for node, each in self.states.items()]
         return hashlib.sha256(repr(tokens).encode()).hexdigest()[:32]
+
+    @cached_property
+    def source(self) -> str:
+        """The name of what a recovery reads and spares; it changes if a volume may have been replaced."""
+        disks = [(node, x.boot, x.generation, x.start, x.disk_fault) for node, x in self.storages.items()]
+        return hashlib.sha256(repr((disks, self.required)).encode()).hexdigest()[:32]
 
     # Settings.
 
@@ -125,9 +132,8 @@ class Census:
 
     @property
     def required(self) -> list[str]:
-        """The nodes that have not responded, and without which the cluster must not recover."""
+        """The nodes that have not responded, and that a recovery needs unless it can spare them."""
         nodes = {each.node for each in self._records}
-        nodes.update(node for each in self.states.values() for node in each.needs)
         if self.roster is None or self.settings != self.roster.settings:
             nodes |= self._listed
         return self._silent(nodes - self.excused)
@@ -138,6 +144,11 @@ class Census:
         nodes = self._listed | {each.node for each in self._records}
         gone = {each.node for each in self._records if each.standing in ("left", "removed")}
         return self._silent(nodes - gone - self.given_up)
+
+    @property
+    def overdue(self) -> list[str]:
+        """The nodes that have not responded, and for which some node has waited long enough."""
+        return self._silent({node for each in self.states.values() for node in each.overdue})
 
     def _silent(self, nodes: Iterable[str]) -> list[str]:
         return sorted((node for node in nodes if node not in self.states), key=name_order)
@@ -152,43 +163,58 @@ class Census:
         """
         routers = [x.node for x in self._records if x.role == "router" and x.incarnation]
         removed = {each.node for each in self._records if each.standing == "removed"}
-        layouts = self._layouts()
+        layouts = layouts_of(self.states, self.roster)
         if not layouts.keys() >= set(routers) - removed:
             return None
         return max(layouts.values(), key=lambda each: each.position, default=None)
 
-    def _layouts(self) -> dict[str, Layout]:
-        return {
-            node: each.layout
-            for node, each in self.states.items()
-            if each.layout and each.roster and self.roster and each.roster.start == self.roster.start
-        }
+    # The evidence.
 
-    def confirms(self, start: str, state: State, position: int) -> bool:
-        """Return whether the owners in a recovered state provably remained the owners until the end."""
-        if self.layout is None or self.roster is None or self.roster.start != start:
-            return False
-        last = self.layout.members, self.layout.ring, self.layout.replication
-        return self.layout.position <= position or last == (state.members, state.ring, state.replication)
+    def evidence(self, *, router: NodeStatus | None = None, findings: Findings | None = None) -> Evidence:
+        """Return the evidence, with the status of the most advanced running router, or fresh findings."""
+        states = self.states.values()
+        if findings is None and not self.running:
+            findings = next((each.findings for each in states if each.findings_source == self.source), None)
+        is_unchanged = self.roster is not None and self.settings == self.roster.settings
+        return Evidence(
+            is_durable=any(each.settings.is_durable for each in states),
+            roster=self.roster,
+            states=self.states,
+            required=self.required,
+            excused=self.excused,
+            given_up=self.given_up,
+            accepts_loss=any(each.accepts_loss for each in states if each.phase != Phase.RUNNING),
+            last_routers=self.last_routers if is_unchanged else (),
+            running=self._running(router) if self.running else None,
+            findings=findings,
+        )
 
-    def outnumbers(self, start: str, storages: Collection[str]) -> bool:
-        """Return whether some storage nodes are too few to have acknowledged a write on their own."""
-        n_disks = min((each.min_replicas for each in self._layouts().values()), default=1)
-        return self.roster is not None and self.roster.start == start and len(storages) < n_disks
+    def _running(self, router: NodeStatus | None) -> Running:
+        assert self.roster is not None
+        has_leader = any(each.routers for each in self.states.values())
+        if router is None:  # It is unknown which of the routers were standbys.
+            members = [each for each in self._records if each.incarnation and each.standing == "member"]
+            started = [each.process for each in members if each.role == "router"]
+            return Running(started, 1, set(filter(self._has_ended, started)), has_leader)
+        config, is_durable = decode_config(router.config), self.roster.settings.is_durable
+        return Running(
+            routers=router.routers,
+            quorum=len(router.routers) // 2 + 1,
+            ended=set(filter(self._has_ended, (*router.routers, *config.storages))),
+            has_leader=has_leader,
+            knows_leader=router.hosts[0].lead is not None,
+            replica_sets=[each.owners for each in config.replica_sets() if each.owners and is_durable],
+            pending=config.pending,
+        )
 
-    def quiet(self, start: str) -> Quiet | None:
-        """Return from where on nothing was written, as far as the routers that count know."""
-        layouts = self._layouts()
-        routers = {each.node for each in self._records if each.role == "router" and each.incarnation}
-        written = [each.written for each in layouts.values() if each.written is not None]
-        if self.roster is None or self.roster.start != start or not written:
-            return None
-        if routers - layouts.keys() - self.excused - self.spared:
-            return None
-        latest = max(layouts.values(), key=lambda each: each.position)
-        return Quiet(position_at(max(written) + 1, 0), latest.members)
+    def _has_ended(self, process: ProcessId) -> bool:
+        if self.roster is not None and self.roster.has_successor(process):
+            return True
+        if process.node in self.states:
+            return self.states[process.node].phase == Phase.WAITING
+        return process.node in self.given_up
 
-    # Doing without some nodes.
+    # The next start.
 
     @property
     def spared(self) -> set[str]:
@@ -196,31 +222,12 @@ class Census:
         return {*self.required, *(node for node, each in self.states.items() if each.disk_fault)}
 
     @property
-    def may_spare(self) -> bool:
-        """Whether the required nodes cannot be serving, and the logs may prove that they are not needed."""
-        absent, roster = set(self.required), self.roster
-        members = [each for each in self._records if each.standing == "member"]
-        if roster is None or self.settings != roster.settings or not absent <= {x.node for x in members}:
-            return False
-        if any(absent.intersection(each.needs) for each in self.states.values()):
-            return False
-        if {x.role for x in members} != {x.role for x in members if x.node in self.states}:
-            return False
-        routers, group = {each.node for each in members if each.role == "router"}, set(self.last_routers)
-        if 2 * len(routers - self.states.keys()) >= len(routers) or 2 * len(group & absent) > len(group):
-            return False
-        storages = [each.node for each in members if each.role == "storage" and each.node in absent]
-        return bool(group) and (self.layout is not None or self.outnumbers(roster.start, storages))
-
-    # The next start.
-
-    @property
     def last_routers(self) -> tuple[str, ...]:
         """The router group to restore; empty if none is recorded, or the files have changed its size."""
         assert self.settings is not None
         if self.roster is None or self.roster.settings.routers != self.settings.routers:
             return ()
-        groups = ((each.group_number, each.routers) for each in self._layouts().values())
+        groups = ((each.group_number, each.routers) for each in layouts_of(self.states, self.roster).values())
         return max(groups, default=(0, ()))[1]
 
     def next_roster(self) -> Roster:

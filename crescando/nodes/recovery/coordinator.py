@@ -16,12 +16,16 @@ import msgspec
 
 from crescando.composition.assembly import Assembly
 from crescando.durability.catalog import state_of
+from crescando.durability.findings import parts_of, replica_of
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.discovery import NodeClient, as_client, survey
+from crescando.nodes.recovery.evidence import Evidence, Running
 from crescando.nodes.recovery.genesis import founding_genesis, renewed, resumed_genesis
 from crescando.nodes.recovery.participant import RecoveryPlan, StorageHolding
+from crescando.nodes.recovery.verdict import Action, decide
 from crescando.protocol.discovery import NodeStatus, Phase, Recover, Recovering, node_of
+from crescando.protocol.findings import Findings
 from crescando.routing.roster import Roster
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported
@@ -121,12 +125,11 @@ class _Coordinator:
         if not holdings:
             raise CrescandoError("no storage node holds any rows; start a new cluster and restore a backup")
         state = max(holdings.values(), key=lambda each: each.position).state
-        self._require(node for node, _ in state.ring if node in nodes)
+        scopes = {replica_of(each.name, each.position): each.held for each in holdings.values()}
+        parts = tuple(parts_of(state, scopes))
+        findings = Findings(position, members, state.ring, state.replication, tuple(scopes), parts)
+        self._check((node for node, _ in state.ring if node in nodes), findings=findings, force=force)
         report = assess(holdings)
-        if report.lost and not force:
-            raise CrescandoError(
-                f"no storage node holds {', '.join(report.lost)}; use --force to recover the rest"
-            )
         roster = renewed(self._roster, (x.record for x in self._present.values() if x.record), self._attempt)
         group = {each.node for each in router.routers} if router else set()
         genesis = resumed_genesis(self._file.spec, roster, state, position, group)
@@ -152,26 +155,47 @@ class _Coordinator:
 
     def _check_majority_is_lost(self, router: NodeStatus | None) -> None:
         running = {host.process for each in self._present.values() for host in each.hosts if host.is_running}
-        if router is not None and 2 * len(running.intersection(router.routers)) > len(router.routers):
-            raise SpecError(
-                "a majority of the routers is running, so there is nothing to recover; see 'crescando status'"
-            )
+        group = router.routers if router else ()
         # An unreachable router may still be serving.
         members = [each for each in self._roster.nodes if each.standing == "member"]
         founders = {entry.node for entry in self._file.entries if entry.role == "super" and entry.is_founding}
-        self._require(each.node for each in members if each.role == "router" or each.node in founders)
+        needed = [each.node for each in members if each.role == "router" or each.node in founders]
+        self._check(needed, running=Running(group, len(group) // 2 + 1, set(group) - running))
 
     def _nodes_of(self, role: str) -> tuple[str, ...]:
         return tuple(
             entry.node for entry in self._file.entries if entry.role == role and entry.node in self._present
         )
 
-    def _require(self, nodes: Iterable[str]) -> None:
-        absent = [node for node in nodes if node not in self._present]
-        if absent:
-            raise CrescandoError(
-                f"cannot reach {', '.join(absent)}; start each with 'crescando up --node NAME' and retry"
+    def _check(
+        self,
+        needed: Iterable[str],
+        *,
+        running: Running | None = None,
+        findings: Findings | None = None,
+        force: bool = False,
+    ) -> None:
+        """Raise an error unless the verdict permits the next step."""
+        evidence = Evidence(
+            is_durable=False,
+            roster=self._roster,
+            required=[node for node in needed if node not in self._present],
+            accepts_loss=force,
+            running=running,
+            findings=findings,
+        )
+        verdict = decide(evidence)
+        if verdict.action is Action.JOIN:
+            raise SpecError(
+                "a majority of the routers is running, so there is nothing to recover; see 'crescando status'"
             )
+        if verdict.action is Action.WAIT:
+            absent = ", ".join(verdict.absent)
+            raise CrescandoError(
+                f"cannot reach {absent}; start each with 'crescando up --node NAME' and retry"
+            )
+        if verdict.action is Action.REFUSE:
+            raise CrescandoError(str(verdict))
 
     async def _start(self, nodes: Iterable[str]) -> None:
         # Routers start last, so that nothing is ordered while a storage node is still frozen.

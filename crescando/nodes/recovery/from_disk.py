@@ -1,4 +1,4 @@
-"""Recover a cluster from its data directories, once `census` finds that enough nodes are present.
+"""Recover a cluster from its data directories, once the `verdict` permits an attempt.
 
 The nodes poll each other through three barriers:
 
@@ -13,7 +13,7 @@ written since one start of the cluster; see `durability.directory`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 import msgspec
 from msgspec.structs import replace
@@ -21,24 +21,34 @@ from msgspec.structs import replace
 from crescando._logs import get_logger
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import ReadableDisk
+from crescando.durability.findings import findings_of
 from crescando.durability.format import State
-from crescando.durability.recovery import MissingReplicaError, Recovery
+from crescando.durability.recovery import Recovery
 from crescando.durability.roster_file import RosterFile
 from crescando.engine.base import Engine
-from crescando.errors import DiskError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.recovery.census import Census
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart, resumed_genesis
 from crescando.nodes.recovery.polling import ABSENCE_S, POLL_S, Poller
 from crescando.nodes.recovery.remote_disk import PeerLostError, RemoteSource
+from crescando.nodes.recovery.verdict import Action, Verdict, decide
 from crescando.nodes.states import LifeCycle
 from crescando.protocol.discovery import Phase, Startup
+from crescando.protocol.findings import Findings
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config
 
 _RECOVERING = "the cluster is recovering from disk"
 
 _log = get_logger(__name__)
+
+
+class UnprovenError(Exception):
+    """The logs do not permit a start."""
+
+    def __init__(self, findings: Findings) -> None:
+        super().__init__()
+        self.findings = findings
 
 
 class DiskRecovery:
@@ -56,12 +66,15 @@ class DiskRecovery:
         self._file, self._poller, self._census, self._directory = file, poller, census, directory
         self._entry, self._storages = file.entry(poller.node), census.storages
         self._roster = census.next_roster()
-        self._absent = [x.node for x in self._roster.nodes if x.role == "storage" and x.standing == "absent"]
-        self._generation = max(each.generation for each in self._storages.values())
-        self._store, self._start = self._stored_store(), self._stored_start()
+        evidence = census.evidence()
+        self._generation, self._start = evidence.generation, evidence.start
+        self._store = next((each.store for each in self._storages.values() if each.store), census.view)
 
     async def run(self, stored: RosterFile, make_engine: Callable[[], Engine]) -> ProcessStart | None:
-        """Return this node's initial process, if any; raises `PeerLostError` if all must start over."""
+        """Return this node's initial process, if any.
+
+        Raises `PeerLostError` or `UnprovenError` if all must start over.
+        """
         poller, view, directory = self._poller, self._census.view, self._directory
         poller.state = replace(poller.state, view=view)
         await self._barrier(Phase.AGREED)
@@ -104,36 +117,6 @@ class DiskRecovery:
                 raise PeerLostError
             await asyncio.sleep(POLL_S)
 
-    def _stored_store(self) -> str:
-        stores = {each.store: node for node, each in self._storages.items() if each.store}
-        if len(stores) > 1:
-            raise self._refusal(
-                f"{' and '.join(stores.values())} hold data of different stores; check data_dir on each host"
-            )
-        return next(iter(stores), self._census.view)
-
-    def _stored_start(self) -> str:
-        """Return the cluster start that began the generation to recover; empty if none is recorded."""
-        if not self._generation and self._absent:
-            raise self._refusal(
-                f"cannot start without {', '.join(self._absent)}: no other node has stored data; check "
-                "data_dir on each host, or start every node"
-            )
-        recorders = [node for node, each in self._census.states.items() if each.layout is not None]
-        if not self._generation and recorders:
-            raise self._refusal(
-                f"{', '.join(recorders)} took part in an earlier start, but no storage node has data; mount "
-                f"the data directory of {', '.join(self._storages)}, or, to found an empty cluster, delete "
-                f"that of {', '.join(recorders)} too"
-            )
-        starts = {x.start: node for node, x in self._storages.items() if x.generation == self._generation}
-        if len(starts) > 1:
-            raise self._refusal(
-                f"{' and '.join(starts.values())} were started separately and may hold different writes; "
-                "stop one and start the cluster --without it; its files are set aside when it rejoins"
-            )
-        return next(iter(starts), "")
-
     async def _restore(
         self, directory: DataDirectory, make_engine: Callable[[], Engine]
     ) -> ProcessStart | None:
@@ -143,6 +126,8 @@ class DiskRecovery:
         if was_interrupted and not poller.state.disk_fault:
             await asyncio.to_thread(directory.commit, self._store, self._generation, self._start)
         recovery = await self._read(directory)
+        findings = findings_of(recovery)
+        verdict = self._permission(findings)
         genesis = resumed_genesis(
             self._file.spec,
             self._roster,
@@ -151,11 +136,12 @@ class DiskRecovery:
             census.last_routers,
             census.spared,
         )
-        genesis = replace(genesis, previous_start=self._start)
-        if needed := [each.node for each in genesis.initial("storage") if each.node in census.spared]:
-            self._require(needed)
-            fault = census.states[needed[0]].disk_fault
-            raise self._refusal(f"{needed[0]} has the last replica of some rows, but {fault}")
+        if needed := tuple(each.node for each in genesis.initial("storage") if each.node in census.spared):
+            verdict = self._permission(replace(findings, indispensable=needed))
+        if verdict.reason:
+            _log.warning("recovering, although %s", verdict)
+        loss = verdict.reason if verdict.may_lose else ""
+        genesis = replace(genesis, previous_start=self._start, possible_loss=loss)
         poller.state = replace(poller.state, genesis=msgspec.msgpack.encode(genesis))
         config = decode_config(genesis.config)
         _report_replicas(recovery.state, config)
@@ -166,11 +152,13 @@ class DiskRecovery:
             start.engine, start.journal = await asyncio.to_thread(
                 directory.recover, start.me, config, recovery, make_engine
             )
-        await asyncio.to_thread(directory.prepare, recovery, census.view)
+        # An outdated replica can have rows that the start drops, such as those of a table rewritten since.
+        keeps_old = verdict.may_lose and recovery.falls_back_on(directory.disk)
+        await asyncio.to_thread(directory.prepare, recovery, census.view, keeps_old=keeps_old)
         return start
 
     async def _read(self, directory: DataDirectory) -> Recovery:
-        """Read the generation, unless a missing directory may hold later writes."""
+        """Read the logs of the generation on all nodes."""
         loop, own, census = asyncio.get_running_loop(), self._entry.node, self._census
         # Files of another start have their own history, so their logs must not be merged with these.
         holders = [
@@ -182,73 +170,15 @@ class DiskRecovery:
             directory.disk if node == own else RemoteSource(self._poller.rpc, loop, node, census.view)
             for node in sorted(holders, key=lambda node: node != own)
         ]
-        absent = [x.node for x in self._roster.nodes if x.role == "storage" and x.node in census.required]
-        try:
-            recovery = await asyncio.to_thread(
-                Recovery,
-                sources,
-                self._generation,
-                report=self._life.recover,
-                skips_damaged=True,
-                quiet=census.quiet(self._start),
-            )
-        except MissingReplicaError as error:
-            self._require((*error.nodes, *absent))
-            if error.damage:
-                raise self._refusal(
-                    f"some rows have no complete replica: {'; '.join(map(str, error.damage))}; put the "
-                    "complete files back, or restore a backup"
-                ) from error
-            raise self._refusal(self._uncovered(error.nodes)) from error
-        unread = {*recovery.missing, *absent}
-        is_confirmed = census.confirms(self._start, recovery.state, recovery.position)
-        is_proven = is_confirmed or census.outnumbers(self._start, unread)
-        self._require(sorted(unread.difference(absent) if is_proven else unread))
-        intact = {node for node in holders if self._storages[node].store or self._storages[node].prepared}
-        lost = [node for node in recovery.missing if node not in intact and node not in census.given_up]
-        if lost and not is_proven:
-            raise self._refusal(
-                f"the files of {', '.join(lost)} are missing, and may hold later writes; mount every data "
-                f"directory and start again, or give those writes up: crescando up --without {','.join(lost)}"
-            )
-        # A damaged log may have been the only record that the other replicas were expelled.
-        if recovery.damage and not is_proven:
-            raise self._refusal(
-                f"{'; '.join(map(str, recovery.damage))}; the other replicas may lack later writes; put the "
-                "complete files back, or give those writes up: start the cluster --without that node"
-            )
-        if recovery.missing:
-            _log.warning(
-                "recovering without the files of %s; %s",
-                ", ".join(recovery.missing),
-                "the others hold every acknowledged write"
-                if is_proven
-                else "any write that only those files hold is missing",
-            )
-        return recovery
-
-    def _require(self, nodes: Collection[str]) -> None:
-        """Start over if the logs name nodes that no roster has, and make all wait for them."""
-        census, poller = self._census, self._poller
-        if needs := [node for node in nodes if node not in census.states and node not in census.excused]:
-            poller.state = replace(poller.state, needs=tuple(needs))
-            raise PeerLostError
-
-    def _uncovered(self, missing: Collection[str]) -> str:
-        if absent := [node for node in missing or self._absent if node not in self._storages]:
-            return (
-                f"cannot start without {', '.join(absent)}: the other nodes do not cover every key range; "
-                f"start {' or '.join(missing or absent)} with its data directory, on any host, or restore a "
-                "backup into a new cluster"
-            )
-        return (
-            f"some rows have no replica left; mount the data directory of "
-            f"{', '.join(missing or self._storages)} and start again, or, if it is lost, restore a backup "
-            "into a new cluster"
+        return await asyncio.to_thread(
+            Recovery, sources, self._generation, report=self._life.recover, is_tolerant=True
         )
 
-    def _refusal(self, problem: str) -> DiskError:
-        return DiskError(str(self._file.data_dir), problem)
+    def _permission(self, findings: Findings) -> Verdict:
+        verdict = decide(self._census.evidence(findings=findings))
+        if verdict.action is not Action.START:
+            raise UnprovenError(findings)
+        return verdict
 
 
 def _report_replicas(state: State, config: StoreConfig) -> None:

@@ -17,10 +17,10 @@ from crescando.composition.assembly import InitialProcesses
 from crescando.composition.components import Components
 from crescando.composition.durable import resume_assembly
 from crescando.durability.format import State
+from crescando.durability.journal import DiskJournal
 from crescando.engine.base import Engine, FormerRows
 from crescando.errors import SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-from crescando.roles.storage.persistence import Journal
 from crescando.routing.batch import Message
 from crescando.routing.control import Depart, encode_message
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster
@@ -37,6 +37,8 @@ class Genesis(msgspec.Struct, frozen=True, array_like=True):
     spared: tuple[str, ...] = ()
     previous_start: str = ""
     """That of the recovered files. Those of the spared nodes have no further acknowledged write."""
+    possible_loss: str = ""
+    """What this start may have lost, with an operator's consent."""
 
     def initial(self, role: str) -> tuple[ProcessId, ...]:
         """Return the initial processes of a role."""
@@ -58,7 +60,7 @@ class ProcessStart:
     roster: Roster
     routers: tuple[ProcessId, ...]
     engine: Engine | None = None
-    journal: Journal | None = None
+    journal: DiskJournal | None = None
     former: FormerRows | None = None
 
 

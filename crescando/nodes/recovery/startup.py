@@ -1,6 +1,7 @@
 """How a node starts: it founds a cluster, joins the running one, or recovers it with the others from disk.
 
-To join, a node has the leader grant it an incarnation in the roster. Recovery is in `from_disk`.
+To join, a node has the leader grant it an incarnation in the roster. `verdict` decides whether the cluster
+may recover, and `from_disk` does it.
 """
 
 from __future__ import annotations
@@ -8,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
-from contextlib import suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -25,11 +25,12 @@ from crescando.nodes.clusterfile import ClusterFile, NodeEntry, role_of
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.census import Census, settings_difference
-from crescando.nodes.recovery.from_disk import DiskRecovery
+from crescando.nodes.recovery.from_disk import DiskRecovery, UnprovenError
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart, founding_genesis, record_of, settings_of
 from crescando.nodes.recovery.polling import ABSENCE_S, POLL_S, Poller
 from crescando.nodes.recovery.remote_disk import PeerLostError, serve_file
 from crescando.nodes.recovery.returning import Returning
+from crescando.nodes.recovery.verdict import Action, Verdict, decide
 from crescando.nodes.states import LifeCycle
 from crescando.protocol.discovery import (
     Enrol,
@@ -54,6 +55,9 @@ GRANT_POLL_S, GRANT_POLLS = 0.03, 30
 REFUSED_S = 1.0
 """The pause after the leader has refused this node, or its disk a write."""
 
+LINGER_S = 1.0
+"""How long a storage node responds after a refused start, so that the others reach the verdict too."""
+
 DISK_CHECKS_MAX = 25
 """The node then exits, since only a restart would open a replaced or remounted disk."""
 
@@ -68,6 +72,11 @@ class NodeStartup:
     """The start of one node.
 
     `directory` is None unless it is a storage node with ``data_dir``. `replaces` is the option ``--replace``.
+
+    Attributes
+    ----------
+    obstacle : tuple of str, or None
+        Why the cluster does not start, and the remedy.
     """
 
     def __init__(
@@ -89,10 +98,14 @@ class NodeStartup:
         self._former: FormerFiles | None = None
         self._absent_since_s: float | None = None
         self._n_disk_checks = 0
+        self._boot = os.urandom(16).hex()
+        self._refusal: Verdict | None = None
+        self._refused: set[str] = set()  # The storage nodes that exit because of it.
+        self.obstacle: tuple[str, str] | None = None
         self.disk_fault = ""
         self.poller = Poller(self._waiting(), neighbours, rpc)
 
-    def _waiting(self, needs: tuple[str, ...] = ()) -> Startup:
+    def _waiting(self) -> Startup:
         file, stored = self._file, self._neighbours.stored
         record = replace(record_of(file, self._entry), token=os.urandom(16).hex())
         former = None if stored.roster is None else stored.roster.get(record.node)
@@ -102,9 +115,11 @@ class NodeStartup:
             listed={each.node: record_of(file, each) for each in file.entries},
             without=file.without,
             given_up=file.given_up,
-            needs=needs,
+            accepts_loss=file.accepts_loss,
+            boot=self._boot,
             roster=stored.roster,
             layout=stored.layout,
+            log_ends={} if stored.roster is None else self._neighbours.log_ends.of(stored.roster.start),
             disk_fault=self.disk_fault,
         )
         if self._directory is None:
@@ -122,7 +137,8 @@ class NodeStartup:
         """Answer a poll. `routers` is the router group if this node leads it."""
         state = self.poller.state
         if state.phase == Phase.RUNNING:
-            return replace(state, roster=self._neighbours.roster, routers=routers)
+            neighbours = self._neighbours
+            return replace(state, roster=neighbours.roster, layout=neighbours.stored.layout, routers=routers)
         self.poller.on_request(request.applicant)
         return state
 
@@ -138,7 +154,8 @@ class NodeStartup:
         """Report this node as running from now on."""
         self._neighbours.begin(start.roster)
         genesis = msgspec.msgpack.encode(start.genesis)
-        self.poller.state = replace(self.poller.state, phase=Phase.RUNNING, genesis=genesis)
+        self.poller.state = replace(self.poller.state, phase=Phase.RUNNING, genesis=genesis, overdue=())
+        self.obstacle = None
 
     def end(self) -> None:
         """Report this node as waiting again, after its process was stopped for a recovery from memory."""
@@ -174,9 +191,7 @@ class NodeStartup:
                     x.phase == Phase.WAITING for node, x in census.states.items() if node in self._recovering
                 ):
                     poller.state = self._waiting()
-            elif obstacle := self._obstacle(census):
-                self._life.wait(obstacle)
-            else:
+            elif await self._may_recover(census):
                 start = await self._recover(census)
             if start is not None:
                 return start
@@ -184,23 +199,71 @@ class NodeStartup:
 
     # Recovery from disk.
 
-    def _obstacle(self, census: Census) -> str:
-        """Return why the nodes cannot recover the cluster yet, none of which is running."""
+    async def _may_recover(self, census: Census) -> bool:
+        """Return whether the nodes, none of which is running, can attempt a recovery now."""
+        if problem := self._file_problem(census):
+            self._life.wait(problem)
+            return False
+        verdict = decide(census.evidence())
+        if not self._is_due(verdict, census):
+            if self._refusal and self._refused.issuperset(verdict.absent):
+                self._explain(self._refusal.reason, self._refusal.remedy)
+            return False
+        if delay := self._delay(census):
+            self._life.wait(delay)
+            return False
+        if verdict.action is not Action.REFUSE:
+            return True
+        self._refusal, self._refused = verdict, set(census.storages)
+        self._explain(verdict.reason, verdict.remedy)
+        if self._directory is not None:
+            # Only a new process would open a volume that the operator mounts.
+            await asyncio.sleep(LINGER_S)
+            raise DiskError(str(self._file.data_dir), str(verdict))
+        return False
+
+    def _file_problem(self, census: Census) -> str:
         if census.settings is None:
             return f"{census.disagreement}; correct one and restart its nodes"
         if self._file.data_dir is None:
             silent = f"; no response from {self.poller.describe(census.expected)}" if census.expected else ""
             return f"no router is running{silent}; to start a new cluster, use --found"
-        if census.required and not census.may_spare:
+        return ""
+
+    def _is_due(self, verdict: Verdict, census: Census) -> bool:
+        """Return whether the wait for absent nodes is over. Dispensable ones get `ABSENCE_S` to appear."""
+        poller, now_s = self.poller, asyncio.get_running_loop().time()
+        absent = poller.describe(verdict.absent)
+        poller.state = replace(poller.state, overdue=tuple(census.overdue))
+        if verdict.action is Action.WAIT:
             self._absent_since_s = None
-            return self._awaiting(census.required)
-        if census.required and (remaining_s := self._patience_s()):
-            return (
-                f"recovery waits another {remaining_s:.0f} s for {self.poller.describe(census.required)}, "
-                "and then tries to start from the other disks"
-            )
-        if census.expected and self.poller.is_patient:
-            return f"recovery allows {', '.join(census.expected)} a few seconds to start"
+            self._explain(f"{verdict.reason}; no response from {absent}", verdict.remedy)
+            return False
+        if not set(verdict.absent).issubset(census.overdue):
+            if self._absent_since_s is None:
+                self._absent_since_s = now_s
+            if (remaining_s := self._absent_since_s + ABSENCE_S - now_s) > 0:
+                cause = f"{verdict.reason}; " if verdict.reason else ""
+                self._explain(
+                    f"{cause}recovery waits another {remaining_s:.0f} s for {absent}",
+                    "it then tries to start from the other disks",
+                )
+                return False
+            poller.state = replace(poller.state, overdue=verdict.absent)
+        self._absent_since_s = None
+        # A refusal is reported until the logs permit a start.
+        self.obstacle = None if self._refusal is None else (self._refusal.reason, self._refusal.remedy)
+        return True
+
+    def _explain(self, reason: str, remedy: str) -> None:
+        self.obstacle = reason, remedy
+        self._life.wait(f"{reason}; {remedy}" if remedy else reason)
+
+    def _delay(self, census: Census) -> str:
+        """Return why the nodes that have responded do not begin yet."""
+        expected = [node for node in census.expected if node not in self.poller.state.overdue]
+        if expected and self.poller.is_patient:
+            return f"recovery allows {', '.join(expected)} a few seconds to start"
         if busy := [
             node for node, x in census.states.items() if x.phase != Phase.WAITING and x.view != census.view
         ]:
@@ -210,31 +273,25 @@ class NodeStartup:
             )
         return ""
 
-    def _patience_s(self) -> float:
-        now_s = asyncio.get_running_loop().time()
-        if self._absent_since_s is None:
-            self._absent_since_s = now_s
-        return max(self._absent_since_s + ABSENCE_S - now_s, 0.0)
-
-    def _awaiting(self, nodes: list[str]) -> str:
-        return (
-            f"recovery needs {self.poller.describe(nodes)}; start {', '.join(nodes)}, or, if a host is gone "
-            "for good, give up any writes that only it has: stop this node, and start it with "
-            f"--without {','.join(nodes)}"
-        )
-
     async def _recover(self, census: Census) -> ProcessStart | None:
         if census.disagreement:
             _log.warning("%s, so the cluster keeps its stored settings", census.disagreement)
         self._recovering = set(census.states)
+        self._life.retry()
+        findings, source = None, ""
         try:
-            with suppress(PeerLostError):
-                recovery = DiskRecovery(self._file, self.poller, census, self._directory, self._life)
-                return await recovery.run(self._neighbours.stored, self._make_engine)
+            recovery = DiskRecovery(self._file, self.poller, census, self._directory, self._life)
+            return await recovery.run(self._neighbours.stored, self._make_engine)
+        except PeerLostError:
+            pass
+        except UnprovenError as error:
+            findings, source = error.findings, census.source
         except UnwritableError as error:
             _log.warning("the cluster must recover without the disk of %s: %s", self._entry.node, error)
             self.disk_fault = str(error)
-        self.poller.state = self._waiting(self.poller.state.needs)
+        self.poller.state = replace(
+            self._waiting(), overdue=self.poller.state.overdue, findings=findings, findings_source=source
+        )
         return None
 
     # Joining.
@@ -247,9 +304,14 @@ class NodeStartup:
             difference = settings_difference(poller.state.settings, roster.settings)
             raise SpecError(f"{self._file.path} and the running cluster differ in {difference}; correct it")
         await self._check_name_is_free(roster)
-        if loss := await self._loss(census):
-            await self._on_loss(census, loss)
+        routers = [
+            each.node for each in roster.nodes if each.role == "router" and each.node in census.running
+        ]
+        verdict = decide(census.evidence(router=await self._newest_router(routers)))
+        if verdict.action is not Action.JOIN:
+            await self._restart_cluster(verdict, census)
             return None
+        self._absent_since_s, self.obstacle = None, None
         leaders = {node: each for node, each in census.states.items() if each.routers}
         if not leaders:
             self._life.wait(self._leaderless(census))
@@ -344,6 +406,7 @@ class NodeStartup:
     def _read_former(self) -> FormerFiles:
         assert self._directory is not None
         if self._former is None:
+            self._life.retry()
             self._life.recover("it is reading its files")
             bytes_max = min(self._file.spec.storage.memory_bytes, default_bytes())
             self._former = read_former_files(
@@ -351,45 +414,17 @@ class NodeStartup:
             )
         return self._former
 
-    async def _loss(self, census: Census) -> str:
-        """Return what the running cluster has lost for good. An unreachable node may still be alive."""
-        roster, states = census.roster, census.states
-        assert roster is not None
-
-        def is_gone(process: ProcessId) -> bool:
-            if roster.has_successor(process):
-                return True
-            if process.node in states:
-                return states[process.node].phase == Phase.WAITING
-            return process.node in census.given_up
-
-        started = [each for each in roster.nodes if each.incarnation and each.standing == "member"]
-        routers = [each.process for each in started if each.role == "router"]
-        status = await self._newest_router([each.node for each in routers if each.node in census.running])
-        members = status.routers if status else routers
-        n_gone = sum(map(is_gone, members))
-        # Without a router's report, it is unknown which of the routers were standbys.
-        lacks_majority = 2 * n_gone >= len(members) if status else n_gone == len(members)
-        if lacks_majority and not any(each.routers for each in states.values()):
-            return "a majority of the routers has restarted"
-        if status is not None and roster.settings.is_durable:
-            config = decode_config(status.config)
-            if any(all(map(is_gone, each.owners)) for each in config.replica_sets() if each.owners):
-                return "every replica of a key range has restarted"
-        return ""
-
     async def _newest_router(self, nodes: list[str]) -> NodeStatus | None:
         replies = await asyncio.gather(*(self._rpc.ask(node_of(node)) for node in nodes))
         routers = [each for each in replies if each is not None and each.config]
         return max(routers, key=lambda each: each.hosts[0].position, default=None)
 
-    async def _on_loss(self, census: Census, loss: str) -> None:
+    async def _restart_cluster(self, verdict: Verdict, census: Census) -> None:
+        """Stop the nodes of a cluster that cannot continue, once they can recover from disk."""
         if self._file.data_dir is None:
             remedy = "keep the storage nodes running and run: crescando recover --from-storages"
-        elif required := census.required:
-            remedy = self._awaiting(required)
-        else:
-            remedy = "restart every node to recover from disk"
+            self._life.wait(f"{verdict.reason}; {remedy}")
+        elif self._is_due(verdict, census):
+            self._explain(verdict.reason, "restart every node to recover from disk")
             if self._file.restart:
-                await self.poller.poll(census.running, loss)
-        self._life.wait(f"{loss}; {remedy}")
+                await self.poller.poll(census.running, verdict.reason)

@@ -30,6 +30,8 @@ from crescando.cgroups import usable_cores
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
 from crescando.durability.directory import DataDirectory, locked
+from crescando.durability.journal import DiskJournal
+from crescando.durability.log_ends_file import LogEndsFile
 from crescando.durability.node_disk import NodeDisk
 from crescando.durability.roster_file import ROSTER, RosterFile
 from crescando.durability.set_aside import set_aside_paths
@@ -69,6 +71,7 @@ from crescando.protocol.discovery import (
     StartupRequest,
     node_of,
 )
+from crescando.protocol.findings import LogEnd
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
@@ -142,12 +145,15 @@ class Node:
         self._life = LifeCycle()
         self._is_reachable = asyncio.Event()  # Set once a running node has connected to this one.
         self._set_aside: tuple[str, ...] = ()
+        self._possible_loss = ""
+        self._journal: DiskJournal | None = None
         self._routers = InitialProcesses.of(file.spec).routers if self._founds else ()
         with ExitStack() as stack:
             directory = _open_directory(file, entry, stack)
             self._directory = directory if entry.role == "storage" else None
-            stored = RosterFile(None if directory is None else directory.disk)
-            self._neighbours = Neighbours(record_of(file, entry), stored, self._restart)
+            disk = None if directory is None else directory.disk
+            log_ends = LogEndsFile(disk if entry.role == "router" else None)
+            self._neighbours = Neighbours(record_of(file, entry), RosterFile(disk), log_ends, self._restart)
             self._loop = LoopThread(f"crescando-{entry.node}", new_event_loop())
             try:
                 self._transport = self._loop.call(lambda: self._make_transport(credentials))
@@ -229,6 +235,7 @@ class Node:
             self._routers = ()
             start = await self._startup.run()
         self.me, self._routers = start.me, start.routers
+        self._journal, self._possible_loss = start.journal, start.genesis.possible_loss
         self._startup.begin(start)
         if self._directory is not None:
             self._set_aside = await asyncio.to_thread(set_aside_paths, self._directory.disk)
@@ -257,6 +264,7 @@ class Node:
             self._launch_task.cancel()
             await asyncio.wait([self._launch_task])
         self._startup.end()
+        self._life.retry()
         self._life.recover("stopped for a recovery; complete it with 'crescando recover --from-storages'")
         if self._processes is None:
             return None
@@ -324,7 +332,7 @@ class Node:
         processes.run(core, engine, ended=self.ended.set, n_local=self._n_local_storages())
         # Assigned last, because other threads look the process up.
         self._processes = processes
-        self._life.run()
+        self._life.run(self._observe)
 
     def wait_ready(self, timeout_s: float, is_cancelled: Callable[[], bool] = lambda: False) -> bool:
         """Wait until the process has reached the routers; return False if `is_cancelled` ends the wait.
@@ -371,12 +379,13 @@ class Node:
     @property
     def _is_frozen(self) -> bool:
         """Whether a recovery from memory has stopped the process."""
-        return self._life.is_recovering and self.file.data_dir is None
+        return self.file.data_dir is None and self.condition().state is NodeState.RECOVERING
 
     def condition(self) -> Condition:
         """Return the node's place in its life cycle. Any thread may call it."""
-        if (condition := self._life.condition) is not None:
-            return condition
+        return self._life.condition
+
+    def _observe(self) -> Condition:
         core = self._core
         return Condition(NodeState.OUT, f"stopped: {self.reason}") if core is None else condition_of(core)
 
@@ -386,8 +395,9 @@ class Node:
 
     def hand_over(self, is_cancelled: Callable[[], bool]) -> str:
         """Move rows that exist nowhere else to other nodes; return the obstacle, or an empty string."""
+        is_frozen = self._is_frozen
         self._life.drain()
-        if self._is_frozen and self.me.role == "storage":
+        if is_frozen and self.me.role == "storage":
             return "a recovery is in progress"
         if self._processes is None or self.me.role != "storage" or self.file.data_dir:
             return ""
@@ -404,11 +414,18 @@ class Node:
         """Leave the cluster through the log, so that no client waits for a failure detector."""
         if self._processes is None:
             return
-        outcome = self._run(drain(self._processes[self.me]))
+        outcome = self._run(self._drain(self._processes))
         while not wait([outcome], POLL_S).done:
             if is_cancelled() and outcome.cancel():
                 return
         outcome.result()
+
+    async def _drain(self, processes: Processes) -> None:
+        roster = self._neighbours.roster
+        if self.me.role == "router" and self.file.data_dir and roster is not None:
+            # The last record of the storage nodes' logs exposes a rollback up to this moment.
+            await self._neighbours.exchange(self._rpc, [x for x in roster.nodes if x.role == "storage"])
+        await drain(processes[self.me])
 
     @property
     def reason(self) -> str:
@@ -500,12 +517,23 @@ class Node:
                 self._neighbours.learn(request.roster)
                 if isinstance(leader, Registrar) and (standby := leader.missing_voter(peer.node)):
                     self._change_routers(ChangeRouters(add=standby))
-                return RosterReply(self._neighbours.roster)
+                return RosterReply(self._neighbours.roster, log_end=self._log_end())
         fault = NO_LEADER
         if isinstance(leader, Registrar) and self._processes and (pump := self._processes[self.me].pump):
             fault = leader.request(request)
             pump.schedule_turn()
         return RosterReply(self._neighbours.roster, fault)
+
+    def _log_end(self) -> LogEnd | None:
+        core = self._core
+        if self._journal is None or not isinstance(core, Storage) or not core.follower.is_joined:
+            return None
+        position = self._journal.durable_position
+        return (
+            LogEnd(self.me.incarnation, position)
+            if position >= 0 and core.config.owned_arcs(self.me)
+            else None
+        )
 
     def describe(self) -> NodeStatus:
         """Return this node's reply to a `Describe` request."""
@@ -521,6 +549,8 @@ class Node:
             vitals=self._gauges.vitals(self._core, self._neighbours.roster, self._startup.disk_fault),
             plugins=self._components.plugins,
             set_aside=self._set_aside,
+            start_verdict=self._startup.obstacle,
+            possible_loss=self._possible_loss,
             roster=self._neighbours.roster or self._startup.poller.roster,
             record=record_of(self.file, self._entry),
             client_limits=changed_limits(self.file.spec.client),

@@ -8,11 +8,13 @@ from msgspec.structs import replace
 
 from crescando.consensus.base import Reconfiguration
 from crescando.consensus.plugin import refusal
-from crescando.durability.catalog import state_of
+from crescando.durability.catalog import directory_of, state_of
 from crescando.nodes.neighbours import Neighbours
 from crescando.process import Output
 from crescando.protocol.discovery import NO_LEADER, Enrol, Layout, RemoveNode
+from crescando.routing.base import Refusal
 from crescando.routing.ecast.messages import InstanceBatch
+from crescando.routing.ecast.mseq import LearnedBatch, MessageRun
 from crescando.routing.ecast.router import Router
 from crescando.routing.ecast.snapshot import RouterSnapshot
 from crescando.routing.membership import KEPT_MIN
@@ -45,25 +47,45 @@ class Registrar(Router[StoreConfig]):
             None  # `_written` of the stored layout, until a write has followed it.
         )
         self._min_replicas: int | None = None
+        self._has_moved = False
+        self._is_degraded = _is_degraded(self.mseq.config)
         self._probations = Probations(probation_s)
         self._now_s = 0.0
 
-    def _on_learned(self, instance: int, batch: InstanceBatch) -> None:
+    def _on_learned(self, instance: int, batch: InstanceBatch) -> LearnedBatch[StoreConfig]:
         before = self.mseq.config
-        super()._on_learned(instance, batch)
+        learned = super()._on_learned(instance, batch)
         config = self.mseq.config
         has_writes = any(MessageKind.WRITE in each.kind.tolist() for each in batch.submissions)
+        if config is not before:
+            self._on_config(before, config)
+        if has_writes and self._is_degraded:  # Otherwise a follower need not route them.
+            has_writes = any(map(_has_accepted_write, learned.runs))
         if has_writes or (
             config is not before and (config.catalog, config.loads) != (before.catalog, before.loads)
         ):
             self._on_written(instance)
+        return learned
+
+    def _on_config(self, before: StoreConfig, config: StoreConfig) -> None:
+        if not isinstance(before, Rubberband) or not isinstance(config, Rubberband):
+            return
+        is_same_ring = before.ring == config.ring
+        if is_same_ring and (before.storages, before.min_replicas) == (config.storages, config.min_replicas):
+            return
+        # The receiver of a move confirms writes in the place of an owner that fails meanwhile.
+        has_lost_member = bool(before.changes and before.storages - config.storages)
+        has_moved = self._has_moved or has_lost_member or _placement(before) != _placement(config)
+        self._is_degraded = _is_degraded(config)
+        self._has_moved = has_moved and self._is_degraded
 
     def _install(self, instance: int, snapshot: RouterSnapshot) -> None:
         super()._install(instance, snapshot)
         self._on_written(snapshot.written)
+        self._has_moved, self._is_degraded = snapshot.has_moved, _is_degraded(self.mseq.config)
 
     def _snapshot(self) -> RouterSnapshot:
-        return replace(super()._snapshot(), written=self._written)
+        return replace(super()._snapshot(), written=self._written, has_moved=self._has_moved)
 
     def _on_written(self, instance: int) -> None:
         self._written = instance
@@ -93,7 +115,7 @@ class Registrar(Router[StoreConfig]):
             return None
         self._quiet_after = None if owners == self._owners else self._written
         # A higher setting holds for the earlier writes only once they have been copied.
-        if any(len(each.owners) < n_disks for each in config.replica_sets()):
+        if self._is_degraded:
             n_disks = min(n_disks, self._min_replicas or 1)
         self._owners, self._min_replicas, state = owners, n_disks, state_of(config)
         routers = tuple(dict.fromkeys(each.node for each in group.members))
@@ -106,6 +128,8 @@ class Registrar(Router[StoreConfig]):
             group.number,
             n_disks,
             self._written,
+            self._has_moved,
+            tuple(sorted(directory_of(x) for x, cause in config.membership.dismissals if cause == "rows")),
         )
 
     def _probation_s(self, node: str) -> float:
@@ -173,3 +197,20 @@ class Registrar(Router[StoreConfig]):
         if held.standing not in (request.standing, "removed"):
             self.propose_roster(roster.changed(replace(held, standing=request.standing)))
         return ""
+
+
+def _is_degraded(config: StoreConfig) -> bool:
+    """Return whether some key range has too few replicas for a write."""
+    if not isinstance(config, Rubberband):
+        return False
+    return any(len(each.owners) < config.min_replicas for each in config.replica_sets())
+
+
+def _placement(config: Rubberband) -> object:
+    """Return what determines the nodes of each key range. The repair of a node does not change it."""
+    return config.ring.ids, [each.node for each in config.ring.processes], config.ring.replication
+
+
+def _has_accepted_write(run: MessageRun[StoreConfig]) -> bool:
+    groups = run.routes.group[run.submission.kind[run.start : run.stop] == MessageKind.WRITE]
+    return any(not isinstance(run.routes.routes[each], Refusal) for each in set(groups.tolist()))

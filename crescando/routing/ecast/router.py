@@ -521,7 +521,7 @@ class Router(Generic[C]):
         if result.snapshot_for:
             self._snapshot_for |= dict.fromkeys(result.snapshot_for)
 
-    def _on_learned(self, instance: int, batch: InstanceBatch) -> None:
+    def _on_learned(self, instance: int, batch: InstanceBatch) -> LearnedBatch[C]:
         before = self.log.mseq.config
         learned = self.log.learn(instance, batch, routes=self._lead_ballot is not None)
         if self.log.mseq.config is not before:
@@ -531,6 +531,7 @@ class Router(Generic[C]):
                 self.proposer.forget(process)
                 self.reads.on_disconnected(process)
             self._report_skipped(learned)
+        return learned
 
     def _report_skipped(self, learned: LearnedBatch[C]) -> None:
         for sender in sorted(learned.gaps):

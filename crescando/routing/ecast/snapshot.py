@@ -60,6 +60,8 @@ class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-s
     roster: Roster | None = None
     written: int = 0
     """The last instance that may have changed rows; only the router of a node tracks it."""
+    has_moved: bool = True
+    """As in `protocol.discovery.Layout`; likewise."""
 
 
 def take_snapshot(mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:

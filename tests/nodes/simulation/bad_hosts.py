@@ -31,8 +31,8 @@ KEYS = 200
 
 
 class BadHosts(Site):
-    def __init__(self, seed, n_hosts=None):
-        self._n_hosts = n_hosts
+    def __init__(self, seed, n_hosts=None, settings=None):
+        self._n_hosts, self._settings = n_hosts, settings or {}
         super().__init__(seed)
         self.hosts = self.file.hosts
         self.values, self.snapshots = {}, {}
@@ -41,12 +41,13 @@ class BadHosts(Site):
         hosts = [f"db{i + 1}" for i in range(self._n_hosts or self.rng.choice((3, 3, 3, 4)))]
         tables = tomllib.loads(founding_source(hosts, name="bad", replication=3, port=7401, is_durable=True))
         tables["storages"]["scan_threads"] = 1
-        return tables | {
+        tables |= {
             "consensus": {"heartbeat_s": 0.3},
             "ordering": {"pulse_s": 0.3},
             "healing": {"delay_s": 0.2, "probation_s": 1.0},
             "durability": {"checkpoint_bytes": self.rng.choice((1, 4_000, 1 << 30))},
         }
+        return tables | {name: tables.get(name, {}) | keys for name, keys in self._settings.items()}
 
     def on(self, host):
         return [each for each in self.machines.values() if each.address[0] == host]
