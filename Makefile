@@ -164,6 +164,9 @@ soak-%: kernels ## Run one of the soaks listed below; SEEDS sets its size
 exhaustive-scopes: $(READY) ## Explore every interleaving of small clusters (about 1.5 GB)
 	$(BIN)/python -m tests.testing.modelcheck.deeper_scopes
 
+exhaustive-starts: $(READY) ## Check every start after each history of five events on three and four hosts
+	for hosts in 3 4; do $(BIN)/python -m tests.nodes.starts.enumeration $$hosts 5 || exit; done
+
 fuzz: $(READY) ## Send malformed frames to a local node
 	$(BIN)/python -m fuzz.frames
 

@@ -31,6 +31,11 @@ SOAKS = {
         "{python} -m tests.nodes.simulation.bad_hosts 0 {seeds}",
         2_000,
     ),
+    "starts": Soak(
+        "Compare simulated starts after rollbacks and losses with a model",
+        "{python} -m tests.nodes.starts.replay 0 {seeds}",
+        500,
+    ),
     "outages": Soak(
         "Simulate outages, slow links, clock steps and outdated cluster files",
         SIMULATE + " outages && {python} -m tests.nodes.simulation.rosters 0 {seeds}",
