@@ -216,8 +216,6 @@ class Partitioner(Protocol):
     The optional method ``ranges(low, high)`` returns closed ``(first, last)`` pairs that cover the positions
     of all keys from `low` to `high` inclusive. A bound is a Python value, as in ``column.tolist()``, or None
     if that side is open. Without the method, range predicates visit the whole ring.
-
-    The optional attribute ``examples`` lists valid keys on whose positions all clients must agree.
     """
 
     def positions(self, column: NDArray[Any]) -> ArrayLike:
@@ -232,7 +230,7 @@ class Partitioner(Protocol):
 class CustomPartition(msgspec.Struct, frozen=True, array_like=True, tag="plugin"):
     """Distribute rows with a `Partitioner` plug-in. Created by `select_partition`.
 
-    ``create_table`` sets `fingerprint`, a hash of sample positions that every client must reproduce.
+    Only tables of earlier releases have a `fingerprint`, which shows how they pass wide decimals.
     """
 
     plugin: Plugin

@@ -10,6 +10,7 @@ from crescando._clock import time
 from crescando._threads import Future
 from crescando.backend.drafts import DraftRequests
 from crescando.backend.loads import LoadRequests
+from crescando.backend.partitioners import PartitionerChecks
 from crescando.backend.sequences import SequenceRequests
 from crescando.backend.snapshots import SnapshotRequests
 from crescando.client.futures.promise import resolve
@@ -17,7 +18,7 @@ from crescando.errors import ClosedError
 from crescando.routing.control import Leave
 
 
-class LoopBackend(DraftRequests, LoadRequests, SnapshotRequests, SequenceRequests):
+class LoopBackend(DraftRequests, LoadRequests, PartitionerChecks, SnapshotRequests, SequenceRequests):
     """One client process on a store's event loop. The base classes provide one kind of request each."""
 
     def close(self, timeout_s: float) -> None:

@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.row_hashes import HashedColumn, hash_values
 from crescando.engine.statement.shape import Column
 
 PositionSample = Iterator[tuple[Column, NDArray[np.uint64]]]
@@ -31,16 +32,18 @@ class RowChooser:
 
     def __init__(self, n_rows: int, seed: int, is_thorough: bool) -> None:
         self._share = (THOROUGH_ROWS if is_thorough else LIGHT_ROWS) / max(n_rows, 1)
-        self._random = np.random.default_rng(seed)
+        self._seed = seed
         self._seen_positions = np.zeros(1 << _RING_BITS, np.bool_)
         self._seen_keys = np.zeros(_KEY_BUCKETS, np.bool_)
 
     def spread(self, n_rows: int) -> I64:
-        """Return random rows of a part, and its last ones."""
+        """Return pseudorandom rows of a part, and its last ones."""
         if self._share >= 1:
             return np.arange(n_rows)
         latest = np.arange(max(n_rows - _LATEST_ROWS, 0), n_rows)
-        return np.union1d(self._random.integers(n_rows, size=int(self._share * n_rows)), latest)
+        n_drawn = int(self._share * n_rows)
+        drawn = hash_values([HashedColumn(np.arange(n_drawn), None)], n_drawn, self._seed)
+        return np.union1d((drawn % np.uint64(n_rows)).view(np.int64), latest)
 
     def rare_positions(self, positions: NDArray[np.uint64]) -> I64:
         """Return a row for each small interval of the ring in which no earlier part had one."""

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from crescando import registry
-from crescando.engine.statement.partitioner import load_partitioner
+from crescando.engine.statement.partitioner import CheckedPartitioner, load_partitioner
 
 
 class Stripes:
@@ -39,6 +39,22 @@ class Newer(Stripes):
 class Edited(Stripes):
     def positions(self, column):
         return super().positions(column + 30)
+
+
+def disable_checks(monkeypatch):
+    """Let a changed partitioner go unnoticed."""
+    monkeypatch.setattr(CheckedPartitioner, "require_positions", lambda *_: None)
+
+
+def defined(position, version=1):
+    """Define and select a class as a notebook's cell does, under the same name each time."""
+
+    def positions(self, column):
+        return [position(key) % 8 << 61 for key in column.tolist()]
+
+    slots = type("Slots", (), {"positions": positions, "version": version, "__module__": "notebook"})
+    registry.select("partitioner", slots)
+    return slots
 
 
 def distribution(folder, name, factory="Stripes"):

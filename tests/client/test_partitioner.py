@@ -13,7 +13,7 @@ from crescando import HashPartition, RangePartition, col, plugin
 from crescando.errors import PluginError, StatementError
 from crescando.schema import select_partition
 from crescando.testing.acceptance import check_flights, launched
-from tests.client.partitioners import Stripes, installed
+from tests.client.partitioners import Stripes, disable_checks, installed
 from tests.scale import full_only
 
 SMALL = {"routers": 1, "storages": 3, "supers": 1, "replication": 2, "timeout_s": 120}
@@ -105,8 +105,6 @@ def test_keys_arrive_as_ordinary_values(store, keys, dtype):
     plain = [key.replace(tzinfo=None) if isinstance(key, datetime) else key for key in keys]
 
     class Listed:
-        examples = plain
-
         def positions(self, column):
             assert column.dtype == dtype
             return [plain.index(key) * (2**63 - 1) for key in column.tolist()]
@@ -157,8 +155,11 @@ def test_failure_is_reported_and_nothing_is_written(store, positions, message):
 
     with pytest.raises(PluginError, match=named):
         table.insert(rows([500, 501]))
-    with pytest.raises(PluginError, match=named):
-        table.count("id = 5")
+    if message == "KeyError":  # A read takes an exception for a rejection, and visits the whole ring.
+        assert table.count("id = 5") == 1
+    else:
+        with pytest.raises(PluginError, match=named):
+            table.count("id = 5")
     with store.begin_load(table.name, job="faulty") as begun, store.stage(begun.ticket, 0, 0) as part:
         part.write(rows([500, 501]))
         with pytest.raises(PluginError, match=named):
@@ -169,7 +170,8 @@ def test_failure_is_reported_and_nothing_is_written(store, positions, message):
     assert table.count("id >= 0") == 100
 
 
-def test_undetected_faults_lose_no_rows_and_replicas_agree(store):
+def test_undetected_faults_lose_no_rows_and_replicas_agree(store, monkeypatch):
+    disable_checks(monkeypatch)
     faulty = SimpleNamespace(positions=Stripes().positions, ranges=lambda low, high: [(0, 0)])
     table = filled(store, lambda: faulty)
     faulty.positions = lambda column: Stripes().positions(column + 30)

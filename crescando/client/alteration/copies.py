@@ -19,6 +19,7 @@ from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.locks import result_steps
+from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import wait
 from crescando.client.integrity.generated import with_generated_page
 from crescando.engine.statement.shape import Column
@@ -32,7 +33,7 @@ from crescando.errors import (
 from crescando.expressions.binder.arguments import expression_of
 from crescando.expressions.expression import Expr, col
 from crescando.expressions.values.fitting import checked_column, normalised_column
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
 from crescando.sql.clock import current_time
 from crescando.types import HIDDEN, NAMELESS, KeyRange, ProcessId
 
@@ -133,6 +134,9 @@ def fill(
     new, pages = alteration.table, _converted(change, pinned, old, alteration)
     if (first := next(pages, None)) is None:
         return False
+    if isinstance(old.partition, CustomPartition) and new.partition == old.partition:
+        # Other code would place the copy consistently, and lock out the clients that have the original.
+        require_partitioner(change.dispatcher, old, is_fresh=True)
     load, part = begin_insertion(change.dispatcher, copy, None, change.left_s)
     names = copy.column_names
     with part:

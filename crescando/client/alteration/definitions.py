@@ -18,7 +18,6 @@ from crescando.catalog.constraints import (
 )
 from crescando.catalog.references import has_same_layout, linked, retargeted
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
 from crescando.schema import LENGTH_CHECK, ColumnDef, HashPartition, TableSchema
@@ -42,7 +41,7 @@ def prepared_schema(schema: TableSchema) -> TableSchema:
 
         schema = with_stored_formulas(schema)
     constraints = (_stored(x, schema) if expressions_of(x) else x for x in schema.constraints)
-    return with_fingerprint(replace(schema, constraints=tuple(constraints)).without_length_checks())
+    return replace(schema, constraints=tuple(constraints)).without_length_checks()
 
 
 def _stored(check: Constraint, schema: TableSchema) -> Constraint:

@@ -20,11 +20,12 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.inserts import place_rows
 from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.partition import with_positions
+from crescando.engine.statement.partitioner import partitioner_of
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.values.columns import RowSplit, null_column, split_column
-from crescando.schema import TableSchema
+from crescando.schema import CustomPartition, TableSchema
 from crescando.types import RING_MAX, Scope
 
 ROWS_MAX = 65_536
@@ -55,6 +56,7 @@ class ChunkBuffer:
         self.schema = schema
         self._definitions = tuple(schema.column(name) for name in columns)
         self._fills_missing = write in ("insert", "overwrite")
+        self._only_seeks = write in ("update", "delete")
         self._buffered: list[tuple[Column, ...]] = []
         self._n_rows = self._n_bytes = 0
         self.on_rows: Callable[[tuple[Column, ...]], None] | None = None
@@ -93,7 +95,7 @@ class ChunkBuffer:
         if not n_rows:
             return
         columns = tuple(Column.join(parts) for parts in zip(*buffered, strict=True))
-        positions = place_rows(self.schema, [each.name for each in self._definitions], columns)
+        positions = self._positions(columns)
         if not self.schema.partition_key:
             # Positions are random, so they can be reassigned in ascending order to make each chunk a slice.
             positions.sort()
@@ -103,6 +105,12 @@ class ChunkBuffer:
         size = min(ROWS_MAX, max(1, 3 * CHUNK_BYTES_MAX * n_rows // (4 * n_bytes)))
         for part in _split_rows(positions, np.array(sorted(boundaries), np.uint64), size):
             yield from self._chunks_of(columns, positions, part)
+
+    def _positions(self, columns: tuple[Column, ...]) -> NDArray[np.uint64]:
+        schema, names = self.schema, [each.name for each in self._definitions]
+        if self._only_seeks and isinstance(schema.partition, CustomPartition) and schema.primary_key:
+            return partitioner_of(schema).sought_positions(columns[names.index(schema.partition_key)])
+        return place_rows(schema, names, columns)
 
     def clear(self) -> None:
         """Discard the buffered rows."""

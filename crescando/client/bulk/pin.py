@@ -23,6 +23,7 @@ from crescando._threads import Future
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, wait
 from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -63,7 +64,7 @@ from crescando.protocol.pins import (
     parts_of,
 )
 from crescando.protocol.requests import Request
-from crescando.schema import TableSchema
+from crescando.schema import CustomPartition, TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
@@ -399,7 +400,10 @@ def bind_read(
     from crescando.expressions.binder.arguments import read_template
 
     template = read_template(columns, where, schema.column_names)
-    return Prepared(template, schema, dispatcher.backend.request_bytes_max).request(params)
+    request = Prepared(template, schema, dispatcher.backend.request_bytes_max).request(params)
+    if type(schema.partition) is CustomPartition and request.ranges != (FULL_RING,):
+        require_partitioner(dispatcher, schema, is_fresh=False)
+    return request
 
 
 def encode_read(request: Request) -> bytes:

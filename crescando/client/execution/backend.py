@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from crescando._threads import Future
+from crescando.catalog.jobs import JobWrite
 from crescando.catalog.names import Namespace
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.placement_advice import PlacementWatch
@@ -16,7 +17,6 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Shape
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
-from crescando.routing.jobs import JobWrite
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId, Scope
 
@@ -366,6 +366,13 @@ class Backend(Protocol):
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
+        ...
+
+    def check_partitioner(self, schema: TableSchema, *, is_fresh: bool) -> Future[None]:
+        """Compare a table's partitioner plug-in with its rows; the future fails with `PluginError`.
+
+        Unless it `is_fresh`, an earlier success on some rows suffices. Operations are checked in any case.
+        """
         ...
 
     def ask_room(self, process: ProcessId) -> Future[int | None]:

@@ -8,6 +8,7 @@ which the bounds of its zones depend. Single rows take a fast path, `RowPlan`.
 from __future__ import annotations
 
 import secrets
+from asyncio import _get_running_loop
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,6 +19,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from crescando._threads import cannot_wait
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.defaults import (
     check_not_supplied,
@@ -28,6 +30,7 @@ from crescando.client.execution.defaults import (
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.generated import nulls, with_generated_rows
 from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import wait
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.precisions import with_precision
@@ -118,6 +121,9 @@ def submit_rows(
     ):
         # The column names are now known to be valid.
         dispatcher.cache(key, RowPlan(source, shape, bytes_max))
+    is_checked = type(schema.partition) is CustomPartition and dispatcher.home is dispatcher
+    if is_checked and _get_running_loop() is None and not cannot_wait():
+        require_partitioner(dispatcher, schema, is_fresh=False)  # The caller may never ask for the result.
     operations = dispatcher.send(requests, [source] * len(requests), [each.parameters for each in requests])
     return dispatcher.track(WriteHandle(dispatcher.home, schema, shape.returning, operations))
 

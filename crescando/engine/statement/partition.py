@@ -28,7 +28,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import to_floats
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.kernels.strings import hash_slices, hash_words
-from crescando.engine.statement.partitioner import load_partitioner
+from crescando.engine.statement.partitioner import partitioner_of
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SpecError
 from crescando.schema import (
@@ -60,7 +60,7 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
     if partition.version != PARTITION_VERSION:
         raise SpecError(f"unknown partition function version {partition.version}")
     if isinstance(partition, CustomPartition):
-        return load_partitioner(partition, column.type).positions(column)
+        return partitioner_of(schema).positions(column)
     if isinstance(partition, ReferencePartition):
         return reference_positions(column.values)
     if column.type.is_textual:

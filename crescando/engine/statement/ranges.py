@@ -4,6 +4,7 @@ Clients attach these ranges to each operation for routing; engines still evaluat
 
 The result may be too wide but never too narrow. For a row outside it, the predicate must be FALSE or UNKNOWN,
 so that the row neither matches nor raises an error. An unrecognised predicate yields the whole ring.
+So does a key that a partitioner rejects: it then matches no row, and a failing plug-in hides none.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from numpy.typing import NDArray
 from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.partition import bound_position, position_function, positions_of
-from crescando.engine.statement.partitioner import load_partitioner
+from crescando.engine.statement.partitioner import RejectedKeyError, partitioner_of
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Scalar, Term
 from crescando.schema import CustomPartition, DataType, RangePartition, TableSchema
 from crescando.types import FULL_RING, REFERENCE_RANGE, RING_MAX, KeyRange
@@ -44,7 +45,12 @@ def key_ranges(schema: TableSchema, where: Term | None, parameters: tuple[Any, .
     """
     if schema.is_reference:
         return (REFERENCE_RANGE,)
-    found = _FULL if where is None or not schema.partition_key else _term_ranges(schema, where, parameters)
+    if where is None or not schema.partition_key:
+        return _FULL
+    try:
+        found = _term_ranges(schema, where, parameters)
+    except RejectedKeyError:
+        return _FULL
     return merge_neighbours(found) if found else (KeyRange(0, 0),)
 
 
@@ -220,7 +226,7 @@ def key_interval(schema: TableSchema, bounds: list[tuple[str, Any]]) -> Ranges:
     high = min((x for side, x in closed if side == "<"), default=None)
     if low is not None and high is not None and low > high:
         return ()
-    return union(load_partitioner(partition, kind).ranges(low, high), ())
+    return union(partitioner_of(schema).ranges(low, high), ())
 
 
 def _closed_bound(kind: DataType, op: str, constant: Any) -> Any:

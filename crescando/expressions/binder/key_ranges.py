@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.engine.statement.partition import position_function, positions_of
+from crescando.engine.statement.partitioner import RejectedKeyError
 from crescando.engine.statement.ranges import key_constant, key_ranges, number_of, ranges_of_table
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import TableSchema
@@ -57,7 +58,10 @@ class RangeResolver:
             key = key_constant(self._key.type, number_of(point.type, key))
         if key is None:
             return _NO_MATCH
-        position = self._position(key)
+        try:
+            position = self._position(key)
+        except RejectedKeyError:
+            return ranges_of_table(self._schema)
         return (KeyRange(position, position),)
 
     def ranges(self, parameters: Sequence[tuple[Any, ...]]) -> list[Ranges]:
@@ -72,7 +76,10 @@ class RangeResolver:
             keys = [key_constant(kind, number_of(point.type, key)) for key in keys]
         ranges = dict.fromkeys(keys, _NO_MATCH)
         if distinct := [key for key in ranges if key is not None]:
-            positions = positions_of(self._schema, distinct).tolist()
+            try:
+                positions = positions_of(self._schema, distinct).tolist()
+            except RejectedKeyError:
+                return list(map(self.ranges_of, parameters))
             ranges.update(zip(distinct, zip(map(KeyRange, positions, positions)), strict=True))
         return list(map(ranges.__getitem__, keys))
 

@@ -18,7 +18,6 @@ import numpy as np
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
 from crescando.engine.statement.partition import U64, ring_positions
-from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.engine.statement.ranges import key_interval, number_of
 from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import PluginError, SpecError
@@ -72,7 +71,7 @@ def check_partitioner(
 
     every = range(len(column))
     try:
-        positions = ring_positions(with_fingerprint(schema), column)
+        positions = ring_positions(schema, column)
         shuffled = [rng.sample(every, rng.randint(1, len(every))) for _ in range(10)]
         for batch in [*shuffled, *([row] for row in every)]:
             again = ring_positions(schema, take(column, np.array(batch)))
