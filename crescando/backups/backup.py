@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from graphlib import CycleError, TopologicalSorter
@@ -44,12 +44,22 @@ from crescando.durability.manifest import read_manifest
 from crescando.durability.parquet import read_chunks
 from crescando.durability.progress import Progress
 from crescando.durability.recovery import generation_path
+from crescando.engine.statement.partitioner import RejectedKeyError
 from crescando.engine.statement.shape import Column
-from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
+from crescando.errors import (
+    CrescandoError,
+    DiskError,
+    LoadConflictError,
+    LoadGoneError,
+    MemoryFullError,
+    PluginError,
+    SpecError,
+)
 from crescando.protocol.loads import RESTORE_JOB
+from crescando.registry import Configured, select
 from crescando.routing.control import Restore
 from crescando.routing.store import StoreConfig
-from crescando.schema import TableSchema
+from crescando.schema import CustomPartition, Partition, TableSchema
 from crescando.session.store import Session
 from crescando.types import FULL_RING
 
@@ -191,11 +201,14 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
     tables are dropped. If the process is killed first, the next call completes the restore. The backup is
     only read. A routing plug-in's state is restored too, or else a `UserWarning` gives the reason.
 
+    Rows are placed by the code and version that their partitioner plug-in has now. To choose another one,
+    create the table first.
+
     Raises
     ------
     SpecError
         If the store already has one of the tables, unless it is empty and has the same columns and keys, or
-        an interrupted restore of this backup has filled it.
+        an interrupted restore of this backup has filled it. Also if the backup has a key twice.
     ConstraintError
         If the rows violate a constraint of such an existing table.
     DiskError
@@ -225,7 +238,8 @@ def _restore(store: Session, disk: LocalSource, manifest: Manifest, routing: Rou
             created.append(schema.name)
         for schema in (x for x in new if not x.view):
             recorded = tuple(each for each in schema.constraints if not each.is_enforced)
-            store.create_table(replace(schema, constraints=recorded).with_references(()))
+            table = replace(schema, constraints=recorded, partition=_current(schema.partition))
+            store.create_table(table.with_references(()))
             created.append(schema.name)
         catalog = _catalog(store)
         targets = {x.id: catalog[x.name] for x in schemas if not x.view}
@@ -237,7 +251,8 @@ def _restore(store: Session, disk: LocalSource, manifest: Manifest, routing: Rou
                 for x in schema.columns
                 if x.id in counted or x.sequence_id >= 0
             }
-            _load(store, schema, saved, job, _rows(disk, manifest, schema, targets, progress))
+            with _partitioner_remedies(schema):
+                _load(store, schema, saved, job, _rows(disk, manifest, schema, targets, progress))
         _add_constraints(store, [x for x in schemas if not x.view], targets)
         for schema in (x for x in new if x.view and x.kind not in _BEFORE_TABLES):
             store.create_table(schema)
@@ -250,6 +265,14 @@ def _restore(store: Session, disk: LocalSource, manifest: Manifest, routing: Rou
             routing.undo()
         raise
     return summary
+
+
+def _current(partition: Partition) -> Partition:
+    """Return a partition function with the version of its plug-in that this process has."""
+    if not isinstance(partition, CustomPartition):
+        return partition
+    saved = partition.plugin
+    return replace(partition, plugin=select(saved.kind, Configured(saved.name, saved.options)))
 
 
 def _rank(entry: TableSchema) -> tuple[int, bool]:
@@ -319,7 +342,7 @@ def _with_constraints(saved: TableSchema, added: list[Constraint], table: TableS
 
 def _lacks_rows(store: Session, schema: TableSchema, job: str, summary: Backup) -> bool:
     """Return whether an existing table is still to be filled; raises `SpecError` if it is another table."""
-    if _definition(store._dispatcher.backend.catalog()[schema.name]) != _definition(schema):
+    if not _can_hold(store._dispatcher.backend.catalog()[schema.name], schema):
         raise _exists(schema.name)
     if schema.view:
         return False
@@ -329,6 +352,20 @@ def _lacks_rows(store: Session, schema: TableSchema, job: str, summary: Backup) 
     if store.table(schema.name).count():
         raise _exists(schema.name)
     return summary.rows[schema.name] > 0
+
+
+def _can_hold(table: TableSchema, saved: TableSchema) -> bool:
+    """Return whether an existing table can take the place of one in the backup."""
+    if isinstance(saved.partition, CustomPartition):
+        # The plug-in may be gone, or may have stored keys twice.
+        saved = replace(saved, partition_key=table.partition_key, partition=table.partition)
+        if not table.declared_key:
+            saved, table = _keyless(saved), _keyless(table)
+    return _definition(table) == _definition(saved)
+
+
+def _keyless(schema: TableSchema) -> TableSchema:
+    return replace(schema.keyed_by(()), columns=tuple(replace(x, nullable=True) for x in schema.columns))
 
 
 def _definition(schema: TableSchema) -> object:
@@ -365,6 +402,26 @@ def _rows(
         is_kept = np.isin(chunk.columns[0].values, list(targets))
         ids, keys = (column.keep(is_kept) for column in chunk.columns)
         yield Column(ids.type, np.array([targets[x].id for x in ids.values.tolist()], ids.values.dtype)), keys
+
+
+@contextmanager
+def _partitioner_remedies(schema: TableSchema) -> Iterator[None]:
+    """Explain how to restore rows that a changed partitioner has duplicated, or rejects."""
+    try:
+        yield
+    except LoadConflictError as error:
+        if not isinstance(schema.partition, CustomPartition):
+            raise
+        example = f", such as {error.keys[0]!r:.100}" if error.keys else ""
+        raise SpecError(
+            f"the backup stores keys of table {schema.name!r} twice{example}; create the table without a "
+            "primary key, restore again, delete the unwanted rows, and add the key"
+        ) from error
+    except RejectedKeyError as error:
+        raise PluginError(
+            f"table {schema.name!r} cannot be restored: {error}, "
+            "or first create the table with another partitioner"
+        ) from error
 
 
 def _load(
