@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from crescando._threads import Future
 from crescando.backend.catalog import CatalogRequests
+from crescando.catalog.jobs import JobWrite, difference
 from crescando.catalog.load_rules import LOAD_OUTDATED
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import LOAD_GONE, JobConflictError, LoadGoneError, RefusedError
 from crescando.protocol.requests import LoadBegin
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
-from crescando.routing.jobs import JobWrite, difference
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
 from crescando.types import LoadId

@@ -11,6 +11,7 @@ from urllib.parse import quote
 from msgspec.structs import asdict, replace
 
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
+from crescando.catalog.jobs import Fingerprint, JobWrite
 from crescando.catalog.namespaces import placed
 from crescando.catalog.references import linked
 from crescando.catalog.sequences import SERIALS, with_sequence_rules
@@ -19,7 +20,6 @@ from crescando.durability import format as stored
 from crescando.errors import PluginError
 from crescando.registry import Plugin
 from crescando.routing.catalog import Catalog
-from crescando.routing.jobs import Fingerprint, JobWrite
 from crescando.routing.loads import Loads
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.sequences import Counter

@@ -14,13 +14,13 @@ from typing import Any, Literal, overload
 import msgspec
 
 from crescando.catalog.constraints import Key
+from crescando.catalog.jobs import Fingerprint
 from crescando.engine.base import Explained
 from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count
 from crescando.errors import ReadLostError
 from crescando.protocol.pins import PinReplicas
 from crescando.protocol.result_block import GroupBlock, ResultBlock, ResultPage
-from crescando.routing.jobs import Fingerprint
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, LoadId, Position, ProcessId, Scope
 

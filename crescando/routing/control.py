@@ -10,8 +10,8 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from crescando.catalog.jobs import Fingerprint
 from crescando.routing.headroom import ReportHeadroom
-from crescando.routing.jobs import Fingerprint
 from crescando.routing.moves import Copy, Transformation
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange, LoadId, ProcessId

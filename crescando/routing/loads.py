@@ -32,6 +32,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from crescando.catalog.jobs import MODE_MAX, JobWrite, retained
 from crescando.catalog.load_rules import LOAD_LOCKED, LOAD_OUTDATED, LoadRules, load_rules
 from crescando.errors import LOAD_GONE, LOAD_PARTLY, Refused
 from crescando.routing.base import Refusal
@@ -48,7 +49,6 @@ from crescando.routing.control import (
     SealLoad,
     Winner,
 )
-from crescando.routing.jobs import MODE_MAX, JobWrite, retained
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import AT_COMMIT, NAMELESS, LoadId, ProcessId
 

@@ -63,7 +63,7 @@ def fits(dispatcher: Dispatcher, writes: Sequence[Request]) -> Steps[bool]:
             yield reply
             if isinstance(reply.exception(), ReadFailedError):
                 return False
-        n_rows, *lengths = (each.to_list()[0] or 0 for each in merged_groups(reply.result()))
+        n_rows, *lengths = (int(each.to_list()[0] or 0) for each in merged_groups(reply.result()))
         n_opaque = len(_stored_strings(shape)) - len(lengths)
         n_bytes += n_rows * (_VALUE_BYTES * len(shape.returning) + _OPAQUE_BYTES * n_opaque) + sum(lengths)
     return n_bytes <= dispatcher.backend.request_bytes_max

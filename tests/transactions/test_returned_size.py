@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.engine.scan.read import collector, paging
-from crescando.errors import TransactionTooLargeError
+from crescando.errors import ReadFailedError, TransactionTooLargeError
 from crescando.roles.limits import ClientLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions import overlay, returned_size
@@ -88,7 +88,7 @@ def test_a_large_result_is_returned_or_nothing_changes(store, monkeypatch, verdi
 def test_rows_beyond_the_limit_of_a_read_stay(store, monkeypatch):
     monkeypatch.setattr(paging, "PAGE_BYTES", 10_000)
     monkeypatch.setattr(collector, "RESULT_BYTES_MAX", 100_000)
-    with pytest.raises(TransactionTooLargeError):
+    with pytest.raises(ReadFailedError, match="narrow the predicate"):
         store.sql("DELETE FROM t RETURNING *")
     assert store.table("t").count() == N
 

@@ -25,6 +25,7 @@ import msgspec
 
 from crescando._arguments import former_arguments
 from crescando._threads import Future
+from crescando.catalog.jobs import Fingerprint
 from crescando.catalog.load_rules import LOAD_LOCKED
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.counters import LoadCounters
@@ -83,7 +84,6 @@ from crescando.protocol.requests import (
     WriteOutcome,
     load_digest,
 )
-from crescando.routing.jobs import Fingerprint
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 

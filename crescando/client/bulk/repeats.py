@@ -15,6 +15,7 @@ from typing import Literal
 import numpy as np
 
 from crescando._logs import get_logger
+from crescando.catalog.jobs import Fingerprint, JobWrite, difference
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.data.intake import TypedRows
 from crescando.engine.kernels.strings import mix
@@ -22,7 +23,6 @@ from crescando.engine.row_hashes import hash_columns
 from crescando.errors import JobConflictError, job_label
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.protocol.requests import load_digest
-from crescando.routing.jobs import Fingerprint, JobWrite, difference
 from crescando.schema import TableSchema
 from crescando.types import AT_COMMIT, NAMELESS, SESSION_JOBS
 

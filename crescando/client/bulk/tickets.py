@@ -11,12 +11,12 @@ from typing import Literal, get_args
 
 import msgspec
 
+from crescando.catalog.jobs import Fingerprint
 from crescando.client.bulk.validation import LoadPlan
 from crescando.client.data.sources import is_generated
 from crescando.engine.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
 from crescando.protocol.requests import DIGEST_BYTES, LoadBegin
-from crescando.routing.jobs import Fingerprint
 from crescando.schema import TableSchema
 from crescando.types import AT_COMMIT, LoadId
 

@@ -41,7 +41,6 @@ from crescando.errors import (
     CountUnknownError,
     OperationError,
     ReadCancelledError,
-    ReadFailedError,
     ReadLostError,
     RefusedError,
     RowsRejectedError,
@@ -403,17 +402,13 @@ class AtomicWrite:
 
     def _reading_first(self) -> Steps[WriteOutcome]:
         """Run a write whose returned rows storage might not be able to send."""
-        from crescando.engine.scan.read.paging import RESULT_TOO_LARGE
-
         if self.is_plain and not self._request.is_atomic:
             self._is_partial = not any(
                 _schema(x).is_constrained or x.shape.checks_length for x in self._writes
             )
         try:
             return (yield from self._in_transaction(commits=True))
-        except (ReadFailedError, TransactionTooLargeError) as error:
-            if isinstance(error, ReadFailedError) and RESULT_TOO_LARGE not in str(error):
-                raise
+        except TransactionTooLargeError as error:
             raise TransactionTooLargeError(
                 f"the write to table {_schema(self._request).name!r} would return too much data, and was "
                 "refused; write fewer rows at a time, or return fewer columns"

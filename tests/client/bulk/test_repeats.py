@@ -8,10 +8,10 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.catalog import jobs
 from crescando.client.bulk.repeats import digest_rows
 from crescando.client.data.intake import convert_rows
 from crescando.errors import JobConflictError, StatementError
-from crescando.routing import jobs
 from crescando.types import AT_COMMIT
 
 NOON, LATER = (datetime(2026, 1, 1, hour, tzinfo=UTC) for hour in (12, 13))

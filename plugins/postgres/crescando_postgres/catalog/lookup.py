@@ -46,8 +46,8 @@ class Lookup:
                 self._search(self._snapshot.relations, name),
                 Resolver(self._snapshot.schemas, path=self._path),
             )
-            for oid in found:
-                names.check_lost(name, self._snapshot.relations.names[oid][0])
+            for each in found:
+                names.check_lost(name, self._snapshot.relations.names[each][0])
             return [
                 oid
                 for oid in found
