@@ -768,7 +768,8 @@ def _saved(rules: object, expected: type[BaseConfig], previous: str = "") -> str
     encoded = msgspec.json.encode(checked, order="deterministic")
     if previous:
         defaulted = msgspec.json.encode(msgspec.json.decode(previous, type=expected), order="deterministic")
-        encoded = msgspec.json.encode(_updated(*map(msgspec.json.decode, (previous, defaulted, encoded))))
+        stored, before, after = (msgspec.json.decode(x) for x in (previous.encode(), defaulted, encoded))
+        encoded = msgspec.json.encode(_updated(stored, before, after))
     return encoded.decode()
 
 
