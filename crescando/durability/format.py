@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from crescando.segment_format import Layout as SegmentLayout
 
-VERSION = 8
+VERSION = 9
 
 MARKER = "store.json"
 

@@ -17,7 +17,7 @@ from crescando.registry import Plugin
 from crescando.transport.identity import Certificate, is_name
 from crescando.types import ProcessId
 
-PROTOCOL = 9
+PROTOCOL = 10
 """Version of the message protocol; peers with different versions refuse each other."""
 
 OTHER_PROTOCOL = "received protocol version"
