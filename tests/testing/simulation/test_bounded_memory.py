@@ -301,7 +301,7 @@ def test_one_whose_engine_is_stuck_is_voted_out_although_it_answers_and_the_othe
 
     stick(cluster, victim)
     for _ in range(20):
-        if not cluster.suspected():
+        if not cluster.nodes[victim].stopped:
             cluster.run(1.0)
 
     assert cluster.suspected() == {victim}
