@@ -25,7 +25,7 @@ from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
 from crescando.spark import versions
 from crescando.spark.arrow import arrow_schema
-from crescando.spark.catalog import declared_options, scan_options, store_options
+from crescando.spark.catalog import check_overwrite, declared_options, scan_options, store_options
 from crescando.spark.change_stream import ChangeStream, stream_schema
 from crescando.spark.environment import driver_defaults
 from crescando.spark.options import (
@@ -38,6 +38,7 @@ from crescando.spark.options import (
     write_options,
 )
 from crescando.spark.pushdown.scan_rule import warn_once
+from crescando.spark.replacing import encode_rows, replace_rows
 from crescando.spark.selection import Selection
 from crescando.spark.snapshots import Frame, fetch_schema, frame_snapshot
 from crescando.spark.sources import AnyPartition, source_of
@@ -50,7 +51,7 @@ from crescando.spark.streaming import (
     stage_epoch,
 )
 from crescando.spark.types import columns_of, spark_schema
-from crescando.spark.writing import TaskResult, abort, begin, commit, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit_batch, stage
 
 try:
     from pyspark.sql.datasource import DataSourceStreamArrowWriter
@@ -108,15 +109,24 @@ class DefaultSource(DataSource):
 
         return StreamReader(ChangeStream(options, schema))
 
-    def writer(self, schema: StructType, overwrite: bool) -> Writer:
+    def writer(self, schema: StructType, overwrite: bool) -> Writer | Replacer:
         """Begin a load of these columns and return its writer."""
-        return Writer(self._write_options(overwrite), schema)
+        options = self._write_options(overwrite)
+        check_overwrite(options, schema)
+        if options.replace_where is not None:
+            return Replacer(options, options.replace_where, schema)
+        return Writer(options, schema)
 
     def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:  # noqa: N802  # Spark's name.
         """Return a stream writer; in output mode ``complete``, each epoch overwrites the table."""
         options = self._write_options(overwrite)
         if options.epoch is not None:
             raise SpecError("option epoch does not apply to a stream, whose epochs Spark numbers: omit it")
+        if options.replace_where is not None:
+            raise SpecError(
+                f"a stream cannot overwrite only the rows of table {options.table!r} where "
+                f"{options.replace_where}: overwrite them in foreachBatch"
+            )
         if "url" in self.defaults:
             check_same_cluster(options)
         return StreamWriter(options, schema)
@@ -148,7 +158,7 @@ class Reader(DataSourceReader):
         snapshot = frame_snapshot(frame)
         warn_once("create the session with crescando.spark.configure, without Spark Connect")
         selection = Selection(columns=columns_of(snapshot.schema, frame.schema.fieldNames()))
-        return list(map(InputPartition, source_of(snapshot, frame.options.where).fixed_partitions(selection)))
+        return list(map(InputPartition, source_of(snapshot, frame.options.where).partitions(selection)))
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Read one task's part."""
@@ -177,11 +187,38 @@ class Writer(DataSourceArrowWriter):
 
     def commit(self, messages: list[Any]) -> None:
         """Commit the rows of the task attempts that Spark kept."""
-        commit(self.options, LoadTicket.decode(self.ticket), (each and each.staged for each in messages))
+        commit_batch(
+            self.options, LoadTicket.decode(self.ticket), (each and each.staged for each in messages)
+        )
 
     def abort(self, messages: list[Any]) -> None:
         """Abort the load of a failed job."""
         abort(self.options, LoadTicket.decode(self.ticket))
+
+
+@dataclass
+class RowsMessage(WriterCommitMessage):
+    """The encoded rows of one task."""
+
+    rows: bytes
+
+
+class Replacer(DataSourceArrowWriter):
+    """Overwrites the rows that match a predicate."""
+
+    def __init__(self, options: WriteOptions, where: str, schema: StructType) -> None:
+        self.options, self.where = options, where
+        ticket = begin(options, schema)  # This validates the write like any overwrite.
+        abort(options, ticket)
+        self.ticket = ticket.encode()
+
+    def write(self, iterator: Iterator[Any]) -> RowsMessage:
+        """Return one task's rows."""
+        return RowsMessage(encode_rows(LoadTicket.decode(self.ticket), iterator))
+
+    def commit(self, messages: list[Any]) -> None:
+        """Write the rows of the task attempts that Spark kept."""
+        replace_rows(self.options, self.where, [each.rows for each in messages])
 
 
 @dataclass

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
 from crescando.spark import versions
-from crescando.spark.options import names_source
+from crescando.spark.options import ReadOptions, WriteOptions, connection_options, names_source
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -24,9 +24,12 @@ if TYPE_CHECKING:
 _KEY = "__file_source_generated_metadata_col"
 # Written by earlier releases, and still present in persistent metastores.
 _OLD_KEY = "crescando.options"
+# Names a table that is declared in part. Without pushdown, only ordinary metadata reaches a write, and only
+# if Spark casts or renames a column.
+_PARTIAL_KEY = "crescando.part_of"
 _PREFIX = "option."
 _SELECT_ROWS = ("url", "table", "query", "where")
-_OF_WRITES = ("url", "tls", "client", "timeout_s", "table", "columns")
+_OF_READS = ("where", "rerun", "lease_s")
 
 
 def declared_options(properties: Mapping[str, str]) -> dict[str, str] | None:
@@ -41,6 +44,8 @@ def declared_options(properties: Mapping[str, str]) -> dict[str, str] | None:
 def store_options(schema: StructType, options: Mapping[str, str]) -> None:
     """Record a table's options in its schema."""
     schema.fields[0].metadata = {_KEY: json.dumps(dict(options))}
+    if "where" in options and "table" in options:
+        schema.fields[0].metadata[_PARTIAL_KEY] = options["table"]
 
 
 def scan_options(schema: StructType, given: Mapping[str, str], *, is_shared: bool = True) -> dict[str, str]:
@@ -57,7 +62,7 @@ def scan_options(schema: StructType, given: Mapping[str, str], *, is_shared: boo
         declared = _stored_options(schema) if versions.installed() >= versions.SCAN_OPTIONS_SINCE else {}
         options = dict(given)
     else:
-        declared = _stored_options(schema) or _old_options(schema)
+        declared = declaration_of(schema)
         options = {**declared, **given}
     if not names_source(options):
         raise SpecError(
@@ -72,16 +77,61 @@ def scan_options(schema: StructType, given: Mapping[str, str], *, is_shared: boo
 
 def check_shared(schema: StructType, given: Mapping[str, str]) -> None:
     """Raise `SpecError` if the options of a catalog table's scan select other rows than declared."""
-    if declared := _stored_options(schema) or _old_options(schema):
+    if declared := declaration_of(schema):
         _require_same_rows(declared, given if names_source(given) else {**declared, **given})
 
 
-def insert_options(schema: StructType, given: Mapping[str, str]) -> dict[str, str]:
-    """Return the options of a write to a catalog table, completed like those of a scan."""
-    declared = {} if names_source(given) else _stored_options(schema) or _old_options(schema)
-    if "query" in declared:
-        raise SpecError("a catalog table with the option query cannot be written: write to one of its tables")
-    return {**{name: value for name, value in declared.items() if name in _OF_WRITES}, **given}
+def declaration_of(schema: StructType) -> dict[str, str]:
+    """Return the options that a catalog table's schema records."""
+    return _stored_options(schema) or _old_options(schema)
+
+
+def insert_options(declared: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
+    """Return the options of a write through a declaration, which applies unless they name another table."""
+    if names_source(given):
+        options = dict(given)
+    elif "query" in declared:
+        raise SpecError("a declaration with the option query cannot be written: write to one of its tables")
+    else:
+        options = {name: value for name, value in declared.items() if name not in _OF_READS} | dict(given)
+    # Every overwrite has a confirmation, whether its mode or an option requests it.
+    if "where" in declared and "confirm_overwrite" in options and _same_name(options, declared):
+        options.setdefault("replace_where", declared["where"])
+        if options["replace_where"] != declared["where"]:
+            options["replace_where"] = f"({declared['where']}\n) AND ({options['replace_where']}\n)"
+    return options
+
+
+def check_replacement(declared: Mapping[str, str], given: Mapping[str, str]) -> None:
+    """Raise `SpecError` if a write that replaces a declaration would delete rows outside its predicate."""
+    if {"table", "where"} <= declared.keys() and _same_name({**declared, **given}, declared):
+        raise SpecError(
+            f"replacing the catalog table would overwrite all of table {declared['table']!r}, not only "
+            f"its rows where {declared['where']}: use insertInto or INSERT OVERWRITE"
+        )
+
+
+def check_overwrite(options: WriteOptions, written: StructType) -> None:
+    """Raise `SpecError` if an overwrite that the optimizer rule has not seen may mean only some rows."""
+    if options.write != "overwrite" or options.replace_where or options.varying_inputs is not None:
+        return
+    if any(each.metadata.get(_PARTIAL_KEY) == options.table for each in written.fields):
+        raise SpecError(
+            f"table {options.table!r} is declared with the option where, which an overwrite cannot apply "
+            "without pushdown: repeat it as the option replace_where, or replace all rows with "
+            "crescando.spark.load"
+        )
+
+
+def is_written(read: ReadOptions, given: Mapping[str, str]) -> bool:
+    """Return whether the options of a write name the table of a read."""
+    target, _ = connection_options({name: given.get(name) for name in ("url", "tls")})
+    return target.url == read.target.url and _same_name(given, {"table": read.table})
+
+
+def _same_name(first: Mapping[str, str], second: Mapping[str, str]) -> bool:
+    names = {each.get("table", "").strip().removeprefix("public.") for each in (first, second)}
+    return len(names) == 1
 
 
 def _require_same_rows(declared: Mapping[str, str], options: Mapping[str, str]) -> None:

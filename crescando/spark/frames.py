@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -27,11 +28,12 @@ from crescando.spark.options import (
     read_options,
     write_options,
 )
+from crescando.spark.reruns import varying_inputs
 from crescando.spark.selection import Selection
 from crescando.spark.snapshots import take_snapshot
 from crescando.spark.sources import AnyPartition, source_of
 from crescando.spark.types import numbered, spark_schema
-from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit_batch, kept_alive, stage
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -51,6 +53,7 @@ def load(
     columns: Iterable[str] | None = None,
     job: str | None = None,
     epoch: int | None = None,
+    may_differ: str | None = None,
     confirm_overwrite: str | None = None,
     create_table: bool | None = None,
     primary_key: str | Iterable[str] | None = None,
@@ -80,10 +83,12 @@ def load(
     columns : iterable of str, optional
         The columns to write, if the DataFrame has only some of the table's columns.
     job : str, optional
-        An idempotency key: repeating a committed job has no effect.
+        An idempotency key: a repeat of a committed write is skipped, and another write is refused.
     epoch : int, optional
         An increasing sequence number within ``job``, such as the ``foreachBatch`` batch ID.
-        An epoch at or below the last committed one is skipped.
+    may_differ : str, optional
+        What may differ in a repeat: ``nothing``, ``timestamps`` or ``rows``. By default, this depends on
+        whether the DataFrame uses the time, random values or the store.
     confirm_overwrite : str, optional
         Must equal ``table`` when ``write`` is ``overwrite``.
     create_table : bool, optional
@@ -115,6 +120,7 @@ def load(
             "write": write,
             "rule": rule,
             "job": job,
+            "may_differ": may_differ,
             "confirm_overwrite": confirm_overwrite,
             "create_table": create_table,
             "primary_key": [primary_key] if isinstance(primary_key, str) else primary_key,
@@ -129,9 +135,9 @@ def load(
     )
     if epoch is not None and job is None:
         raise SpecError("epoch requires job: pass a job name that is the same for every epoch")
+    if job is not None and hasattr(df.sparkSession, "_jsparkSession"):  # Spark Connect exposes no plan.
+        options = replace(options, varying_inputs=varying_inputs(df._jdf.queryExecution().analyzed()))
     ticket = begin(options, df.schema, epoch)
-    if ticket.is_committed:
-        return commit(options, ticket, ())
     try:
         with _unwrap_task_errors(), kept_alive(options, ticket):
             task = partial(
@@ -143,7 +149,7 @@ def load(
                 factories=_factories_to_ship(partition),
             )
             rows = numbered(df).mapInArrow(task, _RECEIPTS).collect()
-        return commit(options, ticket, [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows])
+        return commit_batch(options, ticket, [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows])
     except BaseException:
         with suppress(CrescandoError):
             abort(options, ticket)
@@ -232,7 +238,7 @@ def extract(
     url, tls, client
         As for `load`.
     n_parts : int, optional
-        The requested number of partitions; there is at least one per storage process that is read.
+        The requested number of partitions; there are more if one would exceed about 128 MiB.
         Defaults to Spark's default parallelism; under Spark Connect, it depends on the table's size.
     rerun : bool
         Run a view in each action, even if ties or random values might change its rows.
@@ -259,7 +265,7 @@ def extract(
     with snapshot.released_on_error():
         schema = spark_schema(snapshot.schema, options.columns)
         selection = Selection(columns=tuple(schema.fieldNames()))
-        partitions = source_of(snapshot, where).fixed_partitions(selection, n_parts or _parallelism(spark))
+        partitions = source_of(snapshot, where).partitions(selection, n_parts or _parallelism(spark))
     indices = spark.range(0, len(partitions), 1, len(partitions))
     return indices.mapInArrow(partial(_extract_task, partitions, schema), schema)
 

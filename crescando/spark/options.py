@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, get_args
 
+from crescando.client.bulk.repeats import MayDiffer
 from crescando.client.feeds.feed import RETAIN_S_MAX, RETAIN_S_MIN
 from crescando.errors import SpecError, nearest_name
 from crescando.registry import Choice, plugin
@@ -34,8 +35,9 @@ _NAME = re.compile(r"\s*`((?:[^`]|``)+)`\s*,|([^,]*),")
 """One item of a column list: in backticks, as in Spark SQL, or plain."""
 
 _CHECKPOINT = "checkpointlocation"
-_SPARK_OPTIONS = frozenset({_CHECKPOINT, "queryname", "outputmode"})
-"""Streaming options that Spark passes to every sink."""
+_VARYING_INPUTS = "crescando.varying_inputs"
+_SPARK_OPTIONS = frozenset({_CHECKPOINT, "queryname", "outputmode", _VARYING_INPUTS})
+"""Streaming options that Spark passes to every sink, and one that ``Writes.java`` adds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,10 @@ class WriteOptions:
         None selects the default columns for `write`; see `check_write`.
     checkpoint : str or None
         A stream's checkpoint location, which identifies it across restarts.
+    replace_where : str or None
+        The predicate of the rows that an overwrite replaces, if not all.
+    varying_inputs : str or None
+        The result of `reruns.varying_inputs`; None if the frame's plan is not visible.
     """
 
     target: ConnectionInfo
@@ -110,6 +116,9 @@ class WriteOptions:
     epoch: int | None = None
     add_columns: bool = False
     ignore_nulls: bool = False
+    may_differ: MayDiffer | None = None
+    replace_where: str | None = None
+    varying_inputs: str | None = None
 
 
 def _seconds(name: str, text: object) -> float:
@@ -197,6 +206,8 @@ _WRITE = {
     "rule": _one_of(get_args(Rule)),
     "job": _string,
     "epoch": _count,
+    "may_differ": _one_of(get_args(MayDiffer)),
+    "replace_where": _string,
     "add_columns": _boolean,
     "ignore_nulls": _boolean,
     "confirm_overwrite": _string,
@@ -288,6 +299,15 @@ def write_options(
         raise SpecError(f"option ignore_nulls applies only to write='upsert', not to write={write!r}")
     if "epoch" in parsed and "job" not in parsed:
         raise SpecError("option epoch requires the option job: set a name that is the same for every epoch")
+    if "may_differ" in parsed and "job" not in parsed:
+        raise SpecError("option may_differ applies only to a named write: set the option job")
+    if "replace_where" in parsed and write != "overwrite":
+        raise SpecError(f"option replace_where applies only to an overwrite, not to write={write!r}")
+    if "replace_where" in parsed and "job" in parsed:
+        raise SpecError(
+            f"option job does not apply to an overwrite of the rows of table {table!r} where "
+            f"{parsed['replace_where']}: omit it, since repeating that write changes nothing"
+        )
     has_key = "primary_key" in parsed or "partition_key" in parsed
     if has_key and "create_table" not in parsed:
         raise SpecError("options primary_key and partition_key describe a new table: set create_table=true")
@@ -303,7 +323,8 @@ def write_options(
         if write in ("update", "delete"):
             raise SpecError(f"option create_table does not apply to write {write!r}, which adds no rows")
     checkpoint = next((str(value) for name, value in given.items() if name.lower() == _CHECKPOINT), None)
-    return WriteOptions(target, **parsed, checkpoint=checkpoint)
+    varying = str(given[_VARYING_INPUTS]) if _VARYING_INPUTS in given else None
+    return WriteOptions(target, **parsed, checkpoint=checkpoint, varying_inputs=varying)
 
 
 def _parse(

@@ -125,25 +125,24 @@ class QuerySource:
         # Otherwise, counting would cost as much as the query.
         return self._result.n_rows if self._result else None
 
-    def read(self, selection: Selection) -> Answer:
-        return self._partition(selection).answer()
+    def groups(self, selection: Selection) -> Answer:
+        return self._query(selection).answer()
+
+    def rows(self, selection: Selection) -> tuple[Answer, list[int]]:
+        answer = self._partition(selection).answer()
+        return answer, [len(answer)]
 
     def partitions(
-        self, selection: Selection, n_rows: int | None
-    ) -> Sequence[QueryPartition | ResultPartition]:
-        return [self._partition(selection)]
-
-    def fixed_partitions(
         self, selection: Selection, n_parts: int | None = None
     ) -> Sequence[QueryPartition | ResultPartition]:
-        return [self._partition(replace(selection, is_ordered=True))]
+        return [self._partition(selection)]
 
     def _partition(self, selection: Selection) -> QueryPartition | ResultPartition:
         view = self._snapshot.schema
         if self._result:
             columns = {name: view.column_names.index(name) for name in selection.columns}
             return ResultPartition(self._result, self._snapshot.ticket.position, columns)
-        if selection.is_ordered and self._own_order is not None:
+        if self._own_order is not None:
             values = [Fragment(quoted(each.name), {}, each.type) for each in view.columns]
             own = [SortKey(values[x.column], x.is_descending, x.are_nulls_first) for x in self._own_order]
             rest = [SortKey(each, is_descending=False, are_nulls_first=True) for each in values]

@@ -71,7 +71,7 @@ class SortKey(NamedTuple):
 class Selection:
     """Of the rows that pass all `filters`, either some `columns`, or `keys` and `aggregates`.
 
-    With `is_ordered`, the source completes `order`, so that every read has the rows in the same sequence.
+    The `limit` keeps the first rows by `order`, whose ties the source's own order breaks.
     """
 
     filters: tuple[Fragment, ...] = ()
@@ -80,7 +80,6 @@ class Selection:
     aggregates: tuple[Aggregate, ...] = ()
     order: tuple[SortKey, ...] = ()
     limit: int | None = None
-    is_ordered: bool = False
 
     def statement(self, relation: str) -> tuple[str, dict[str, object]]:
         """Return the query of a relation, and its parameters."""

@@ -73,7 +73,7 @@ class Snapshot(msgspec.Struct, frozen=True):
 
     @property
     def result_key(self) -> str:
-        """The key in `files` of a query's result, if that is computed only once."""
+        """The key in `files` of what is computed only once: a table's partitions, or a query's result."""
         return f"result-{self.seed}"
 
     @property
@@ -121,7 +121,7 @@ def explained_expiry() -> Iterator[None]:
     except SnapshotExpiredError as error:
         raise SnapshotExpiredError(
             f"{error.reason} (a DataFrame keeps its snapshot: call load() or extract() again for a "
-            "new one; the option lease_s sets the lease)"
+            "new one, or REFRESH TABLE for its temporary view; the option lease_s sets the lease)"
         ) from None
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from crescando.expressions.expression import Expr
 from crescando.spark.query_source import QueryPartition, QuerySource, ResultPartition
-from crescando.spark.reading import ReadPartition, SortedPartition, TableSource
+from crescando.spark.reading import ReadPartition, TableSource
 from crescando.spark.snapshots import Snapshot
 
-AnyPartition = ReadPartition | SortedPartition | QueryPartition | ResultPartition
+AnyPartition = ReadPartition | QueryPartition | ResultPartition
 
 
 def source_of(snapshot: Snapshot, where: str | Expr | None) -> TableSource | QuerySource:

@@ -8,19 +8,23 @@ receives both when it commits.
 from __future__ import annotations
 
 import hashlib
+import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.bulk.tickets import LoadTicket
-from crescando.errors import SpecError
+from crescando.errors import JobConflictError, SpecError
 from crescando.spark.files import once
 from crescando.spark.options import WriteOptions
+from crescando.spark.reruns import latest_epoch, record_epoch
 from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 from crescando.types import AT_COMMIT, NAMELESS
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
+
+logger = logging.getLogger(__name__)
 
 QUERY_ID_PROPERTY = "sql.streaming.queryId"
 """The task property that holds the query ID, which is stable across restarts from one checkpoint."""
@@ -82,7 +86,23 @@ def commit_epoch(options: WriteOptions, epochs: Sequence[EpochPart], epoch: int)
     if not job:
         raise SpecError("Spark did not report the ID of this streaming query: set the option job")
     ticket = LoadTicket.decode(epochs[0].ticket)
-    commit(options, ticket, [each.staged for each in epochs], job=job, epoch=epoch)
+    # Spark replays only the last micro-batch, possibly with other rows. A new checkpoint under an old job
+    # name instead repeats epoch 0, and then each following one.
+    is_replay = options.job is None or (epoch > 0 and latest_epoch(options) != epoch - 1)
+    may_differ = options.may_differ or ("rows" if is_replay else "timestamps")
+    staged = [each.staged for each in epochs]
+    try:
+        if commit(options, ticket, staged, job=job, epoch=epoch, may_differ=may_differ).is_repeat:
+            record_epoch(options, epoch)
+    except JobConflictError as error:
+        if options.job is not None:
+            raise
+        logger.warning(
+            "micro-batch %d for table %r is skipped, because its query has committed it (difference: %s)",
+            epoch,
+            options.table,
+            error.difference,
+        )
 
 
 def abort_epoch(options: WriteOptions, epochs: Sequence[EpochPart]) -> None:

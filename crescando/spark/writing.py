@@ -18,11 +18,13 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from crescando.client.bulk.chunks import BUFFER_BYTES, BUFFER_ROWS
+from crescando.client.bulk.repeats import MayDiffer
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
 from crescando.errors import (
     ConstraintError,
     CrescandoError,
+    JobConflictError,
     RefusedError,
     StatementError,
     TypeMismatchError,
@@ -32,6 +34,7 @@ from crescando.errors import (
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import WriteOptions
+from crescando.spark.reruns import batch_tolerance, record_epoch
 from crescando.spark.types import check_write, data_type, resolve, table_schema
 from crescando.types import NAMELESS
 
@@ -71,12 +74,19 @@ def begin(
     with connected(options.target, options.timeout_s) as store:
         table = _target_schema(store, options, frame)
         if options.add_columns and (added := _new_columns(options, frame, table)):
-            if options.job:  # A run that is skipped must not add columns either.
+            if options.job:  # A write that is refused must not add columns.
                 with store.begin_load(
-                    table.name, job=options.job, epoch=epoch, timeout_s=options.timeout_s
+                    table.name,
+                    job=options.job,
+                    epoch=epoch,
+                    write=options.write,
+                    rule=options.rule,
+                    ignore_nulls=options.ignore_nulls,
+                    columns=table.column_names if options.write == "update" else None,
+                    timeout_s=options.timeout_s,
                 ) as probe:
                     if probe.ticket.is_committed:
-                        return probe.ticket
+                        raise JobConflictError(table.name, options.job, probe.ticket.epoch, "columns")
             table = _add_columns(store, table.name, added, options.timeout_s)
         columns = check_write(frame, table, options.write, options.columns)
         return store.begin_load(
@@ -153,9 +163,6 @@ def stage(
         raise StatementError("rows can only be staged inside a Spark task")
     partition, attempt = context.partitionId(), context.taskAttemptId() & _ATTEMPT_BITS
     remaining = iter(batches)
-    if ticket.is_committed:
-        _drain(remaining)
-        return TaskResult(partition)
     with connected(target, timeout_s) as store:
         try:
             with store.stage(ticket, partition, attempt) as part:
@@ -222,6 +229,7 @@ def commit(
     *,
     job: str | None = None,
     epoch: int | None = None,
+    may_differ: MayDiffer = "nothing",
 ) -> LoadOutcome:
     """Commit the rows of the given attempts at one log position.
 
@@ -246,11 +254,22 @@ def commit(
     with connected(options.target, options.timeout_s) as store:
         load = store.resume_load(ticket, job=job, epoch=epoch)
         receipts = [PartReceipt.decode(each.receipt) for each in parts if each.receipt]
-        if not receipts and not ticket.is_committed:
+        if not receipts:
             # A DataFrame without partitions is an empty load, which may still overwrite the table.
             with store.stage(ticket, 0, 0) as part:
                 receipts.append(part.finish(options.timeout_s))
-        return load.commit(receipts, options.timeout_s)
+        return load.commit(receipts, options.timeout_s, may_differ=may_differ)
+
+
+def commit_batch(
+    options: WriteOptions, ticket: LoadTicket, staged: Iterable[TaskResult | None]
+) -> LoadOutcome:
+    """Like `commit`, for a batch write, which may be the rerun of a named job."""
+    if options.job is None:
+        return commit(options, ticket, staged)
+    outcome = commit(options, ticket, staged, may_differ=batch_tolerance(options, ticket.epoch))
+    record_epoch(options, ticket.epoch)
+    return outcome
 
 
 def abort(options: WriteOptions, ticket: LoadTicket) -> None:

@@ -33,6 +33,9 @@ HERE = Path(__file__).parent
 PATIENCE_S = 120.0
 """For machines that are slow and busy."""
 
+MASTER = os.environ.get("CRESCANDO_SPARK_MASTER", "local[2,3]")
+"""``local-cluster[2,1,1024]`` starts two executor processes."""
+
 _HAS_PYSPARK = importlib.util.find_spec("pyspark") is not None
 
 
@@ -98,6 +101,8 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
         "spark.network.timeout": "600s",
         # Plans are small; compiling them costs more than it saves.
         "spark.sql.codegen.wholeStage": "false",
+        # Recording the origin of each column expression takes several calls to the JVM.
+        "spark.python.sql.dataFrameDebugging.enabled": "false",
     }
     if JDBC_DRIVER.exists():
         settings["spark.driver.extraClassPath"] = str(JDBC_DRIVER)
@@ -108,7 +113,7 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
         patch.setenv("PYSPARK_DRIVER_PYTHON", sys.executable)
         patch.setenv("SPARK_LOCAL_IP", "127.0.0.1")
         patch.setenv("PYTHONPATH", os.pathsep.join([str(HERE.parent.parent), str(plugins), *sys.path[1:]]))
-        builder = configure(SparkSession.builder.master("local[2,3]").appName("crescando"))
+        builder = configure(SparkSession.builder.master(MASTER).appName("crescando"))
         for name, value in settings.items():
             builder = builder.config(name, value)
         on_interrupt = signal.getsignal(signal.SIGINT)

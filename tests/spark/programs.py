@@ -85,6 +85,11 @@ def column(name):
     return F.col(f"`{name}`")
 
 
+def through_view(frame, name):
+    frame.createOrReplaceTempView(name)
+    return frame.sparkSession.sql(f"SELECT * FROM {name}")
+
+
 def rows_of(frame):
     """Return a frame's types and rows. The sign of a zero and the last bits of a sum depend on row order."""
     frame = frame.toDF(*(f"c{n}" for n in range(len(frame.columns))))
@@ -192,6 +197,13 @@ class Program:
                     ]
                 )
                 return frame.sparkSession.sql(f"SELECT * FROM {{a}} a WHERE {test}", a=first, b=second)
+            case 6:
+                return through_view(first, "first").union(through_view(second, "second"))
+            case 7:
+                first.createOrReplaceTempView("first")
+                frame.sparkSession.sql("CACHE LAZY TABLE first")
+                self.cached.append(frame.sparkSession.table("first"))
+                return self.filtered(self.cached[-1])
         return first
 
     def result(self, frame):
@@ -214,44 +226,6 @@ class Program:
             case 6:
                 return frame.limit(rng.choice([3, 200])).groupBy().count()
         return frame.select("id", *self.columns(0, 3))
-
-    def arbitrary_rows(self, frame):
-        """Return a frame whose rows depend on the order of the table's. Its first column is unique."""
-        rng = self.rng
-        frame = self.filtered(frame) if rng.random() < 0.6 else frame
-        (key,), n_rows = self.columns(1, 1), rng.choice([7, 40, 250])
-        steps = [
-            lambda rows: rows.limit(n_rows),
-            lambda rows: rows.offset(3).limit(n_rows),
-            lambda rows: rows.where("id % 3 > 0").limit(n_rows),
-            lambda rows: rows.orderBy(key.desc()).limit(n_rows),
-            lambda rows: rows.sample(0.5, seed=n_rows),
-            lambda rows: rows.where(F.rand(n_rows) < 0.7),
-            lambda rows: rows.withColumn("n", F.monotonically_increasing_id()),
-        ]
-        for step in rng.choices(steps, k=rng.randint(1, 2)):
-            frame = step(frame)
-        if rng.random() < 0.2:
-            groups = frame.groupBy("name").agg(F.count("*").alias("size"), F.expr("bit_xor(id) AS unpushed"))
-            return rng.choice([groups, groups.orderBy("size")]).limit(5)
-        return frame
-
-    def agrees_with_itself(self, frame, write):
-        """Return whether actions with other columns, limits and operators see the same rows."""
-        frame = self.arbitrary_rows(frame)
-        first, whole = frame.columns[0], frame.collect()
-        write()
-        keys = Counter(row[0] for row in whole)
-        names = [first, "n"] if "n" in frame.columns else [first]
-        expected = Counter(tuple(row[name] for name in names) for row in whole)
-        narrow = frame.select(names)
-        checks = [
-            lambda: Counter(map(tuple, narrow.collect())) == expected,
-            lambda: Counter(map(tuple, narrow.take(4))) <= expected,
-            lambda: Counter(row[0] for row in frame.select(first, F.rand(1)).collect()) == keys,
-            lambda: dict(frame.groupBy(first).count().collect()) == keys,
-        ]
-        return all(check() for check in self.rng.sample(checks, 2))
 
     def run(self, frame):
         try:

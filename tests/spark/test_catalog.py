@@ -9,19 +9,12 @@ from crescando.spark import catalog, configure
 from pyspark_crescando import DefaultSource
 from tests.scale import full_only, scaled
 from tests.spark.conftest import needs_spark
+from tests.spark.declared import clause, ids
 from tests.spark.tables import fresh, keyed
 
 pytestmark = full_only
 
 needs_4_3 = needs_spark(4, 3)
-
-
-def clause(options):
-    return ", ".join(f"'{name}' = '{value}'" for name, value in options.items())
-
-
-def ids(frame):
-    return sorted(row[0] for row in frame.collect())
 
 
 @pytest.fixture

@@ -4,8 +4,9 @@ import pytest
 
 from crescando import plugin
 from crescando.errors import PluginError, SpecError
-from crescando.spark import load
+from crescando.spark import load, reading
 from crescando.spark.options import write_options
+from crescando.spark.pushdown import planner
 from tests.client.partitioners import installed
 from tests.scale import full_only
 from tests.spark.tables import fresh
@@ -41,6 +42,20 @@ def test_load_ships_a_factory_to_the_workers(spark, store, at):
 
     assert store.table(name).count("id IN (1, 499)") == 2
     assert_placed(store, name, lambda key: key << 55)
+
+
+def test_a_divided_table_is_read_without_its_partitioner(spark, store, at, monkeypatch):
+    class Local:
+        def positions(self, column):
+            return [key % 8 << 61 for key in column.tolist()]
+
+    monkeypatch.setattr(planner, "CARRIED_BYTES", 1)
+    monkeypatch.setattr(reading, "TASK_BYTES_MIN", 1)
+    rows = {"id": list(range(50))}
+    table = store.create_table(fresh("local"), like=rows, primary_key="id", partition=Local)
+    table.insert(rows).result()
+    frame = spark.read.load(format="crescando", **at, table=table.name)
+    assert [row.id for row in frame.sample(fraction=1.0).collect()] == rows["id"]
 
 
 @full_only

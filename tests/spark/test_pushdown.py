@@ -11,8 +11,8 @@ from pyspark.sql import functions as F  # noqa: N812
 
 import crescando
 from crescando.certificates import Authority
-from crescando.errors import SnapshotExpiredError, SpecError, StatementError
-from crescando.spark import declare_tables, extract, files, load, snapshots
+from crescando.errors import JobConflictError, SnapshotExpiredError, SpecError, StatementError
+from crescando.spark import declare_tables, extract, files, load, reading, snapshots
 from crescando.spark.options import read_options
 from crescando.spark.pushdown import planner, scan_rule
 from tests.nodes.clusters import until
@@ -67,14 +67,13 @@ def test_the_plan_shows_what_is_pushed(read, table):
         assert rows(query) == expected
 
 
-def test_a_partition_key_limits_the_tasks(read, table, monkeypatch):
-    monkeypatch.setattr(planner, "CARRIED_BYTES", 1)
+@pytest.mark.parametrize("carried_bytes", [1, planner.CARRIED_BYTES])
+def test_a_filter_leaves_rows_in_their_partitions(read, table, monkeypatch, carried_bytes):
+    monkeypatch.setattr(planner, "CARRIED_BYTES", carried_bytes)
+    monkeypatch.setattr(reading, "TASK_BYTES_MIN", 1)
     frame = read(table=table.name)
-    assert "Tasks: 3" in plan_of(frame.where("kind = 3"))
-    one = frame.where("id = 7").select("note")
-    assert "Tasks: 1" in plan_of(one)
     assert "Project" not in plan_of(frame)
-    assert rows(one) == [("n7",)]
+    assert rows(frame.where("id = 107").select("note", F.spark_partition_id())) == [("n107", 1)]
 
 
 def test_all_scans_share_the_snapshot_and_its_draws(read, store, table, monkeypatch):
@@ -221,12 +220,13 @@ def test_all_tables_are_declared(spark, tmp_path, caplog):
 def test_a_write_adds_columns_ignores_nulls_and_skips_old_epochs(spark, at, store, table):
     options = {**at, "table": table.name, "write": "upsert", "columns": "id,note,score", "job": table.name}
     options |= {"add_columns": True, "ignore_nulls": True}
-    for epoch, note, score in [(1, "NULL", 5), (2, "'new'", "NULL"), (2, "'repeated'", 0)]:
+    for epoch, note, score in [(1, "NULL", 5), (2, "'new'", "NULL"), (1, "NULL", 5)]:
         frame = spark.sql(f"SELECT 7L AS id, CAST({note} AS string) AS note, CAST({score} AS int) AS score")
         frame.write.save(format="crescando", mode="append", epoch=epoch, **options)
     assert table.select(["kind", "note", "score"], "id = 7").rows() == [(3, "new", 5)]
     late = frame.withColumnRenamed("score", "late")
-    assert load(late, table.name, write="update", add_columns=True, job=table.name, epoch=1, **at).is_repeat
+    with pytest.raises(JobConflictError):
+        load(late, table.name, write="update", add_columns=True, job=table.name, epoch=1, **at)
     assert "late" not in store.table_nowait(table.name).result().schema.column_names
 
 

@@ -100,6 +100,9 @@ def test_a_job_that_is_named_is_one_whatever_its_checkpoint(stream: Stream) -> N
     stream.add(0, 5)
     stream.run(job="feed")
     stream.run(stream.folder / "another", job="feed")
+    stream.add(5, 5)
+    with pytest.raises(StreamingQueryException, match="already committed a write with other rows"):
+        stream.run(stream.folder / "third", job="feed")
     assert stream.ids() == list(range(5))
 
 

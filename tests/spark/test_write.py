@@ -115,7 +115,6 @@ def test_a_job_is_done_once(spark: SparkSession, at: dict[str, str], table: Tabl
 
     assert [once(None, "nightly"), once(None, "nightly"), once(None, "weekly")] == [False, True, False]
     assert [once(epoch, "hourly") for epoch in (0, 1, 1, 0, 2)] == [False, False, True, True, False]
-    save(frame(spark, rows(10, 1)), at, table, job="nightly", write="upsert")
     assert there(table) == rows(10)
     with pytest.raises(SpecError, match="epoch requires job"):
         load(frame(spark, rows(1)), table.name, epoch=1, **at)

@@ -1,6 +1,5 @@
 package crescando;
 
-import java.lang.reflect.Field;
 import java.util.*;
 import org.apache.spark.SparkContext;
 import org.apache.spark.sql.catalyst.analysis.UnresolvedRelation;
@@ -20,14 +19,22 @@ import scala.Option;
 
 /** Identifies the frames that a statement reads, and has their snapshots taken together. */
 public class Frames {
-    private final Map ids = new WeakHashMap();  // By catalog table, which is new in each statement, and options.
-    private final Field sourceField;
+    private static final Map ids = new WeakHashMap();  // By table, which is new in each frame, and options.
     private final Planner planner;
 
-    public Frames(Planner planner) throws NoSuchFieldException {
+    /** Another frame of the same source, with a snapshot of its own. */
+    private static class Renewed extends PythonTable {
+        Renewed(Table table) { super(sourceOf(table), table.name(), table.schema()); }
+    }
+
+    public Frames(Planner planner) {
         this.planner = planner;
-        sourceField = PythonTable.class.getDeclaredField("ds");
-        sourceField.setAccessible(true);
+    }
+
+    public static Table renewed(Table table) { return new Renewed(table); }
+
+    public static DataSourceV2Relation withTable(DataSourceV2Relation relation, Table table) {
+        return (DataSourceV2Relation) Plans.replace(relation, relation.table(), table);
     }
 
     public static boolean isOurs(Object relation) {
@@ -75,13 +82,12 @@ public class Frames {
     }
 
     /** Returns the requests.Relation of a scan. */
-    public Map describe(DataSourceV2Relation relation) {
+    public static Map describe(DataSourceV2Relation relation) {
         Table table = relation.table();
         Map described = withOptions(relation, relation.options());
-        if (relation.identifier().isDefined()) {
-            described.put("id", idOf(table, relation.options()));
-            return described;
-        }
+        boolean isDeclared = relation.identifier().isDefined();
+        if (isDeclared || table instanceof Renewed) described.put("id", idOf(table, relation.options()));
+        if (isDeclared) return described;
         PythonDataSourceV2 source = sourceOf(table);
         synchronized (source) {
             described.put("source", source.getOrCreateDataSourceInPython(
@@ -119,13 +125,13 @@ public class Frames {
     }
 
     /** Returns the running action's plan before optimization. Outside an action, only this one is known. */
-    private static LogicalPlan analyzed(LogicalPlan plan) {
+    public static LogicalPlan analyzed(LogicalPlan plan) {
         String id = SparkContext.getOrCreate().getLocalProperty(SQLExecution.EXECUTION_ID_KEY());
         QueryExecution action = id == null ? null : SQLExecution.getQueryExecution(Long.parseLong(id));
         return action == null ? plan : action.analyzed();
     }
 
-    private static List relations(LogicalPlan plan) {
+    public static List relations(LogicalPlan plan) {
         List relations = new ArrayList();
         for (Object each : Plans.find(plan, LogicalPlan.class)) {
             Object relation = each;
@@ -135,18 +141,14 @@ public class Frames {
         return relations;
     }
 
-    private synchronized Object idOf(Table table, Map options) {
+    private static synchronized Object idOf(Table table, Map options) {
         if (!ids.containsKey(table)) ids.put(table, new HashMap());
         Map byOptions = (Map) ids.get(table);
         if (!byOptions.containsKey(options)) byOptions.put(options, UUID.randomUUID().toString());
         return byOptions.get(options);
     }
 
-    private PythonDataSourceV2 sourceOf(Table table) {
-        try {
-            return (PythonDataSourceV2) sourceField.get(table);
-        } catch (IllegalAccessException error) {
-            throw new IllegalStateException(error);
-        }
+    public static PythonDataSourceV2 sourceOf(Table table) {
+        return (PythonDataSourceV2) Internals.get(table, "ds");
     }
 }

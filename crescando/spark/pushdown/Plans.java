@@ -1,6 +1,9 @@
 package crescando;
 
 import java.util.*;
+import org.apache.spark.sql.catalyst.expressions.Expression;
+import org.apache.spark.sql.catalyst.plans.logical.LogicalPlan;
+import org.apache.spark.sql.catalyst.plans.logical.Sample;
 import org.apache.spark.sql.catalyst.trees.TreeNode;
 import scala.collection.immutable.Seq;
 import scala.jdk.javaapi.CollectionConverters;
@@ -27,6 +30,23 @@ public class Plans {
         return found;
     }
 
+    /** Returns whether an operator samples, numbers or draws by the position of rows in their partitions. */
+    public static boolean usesPositions(LogicalPlan plan) {
+        for (Object each : list(plan.expressions())) {
+            if (!((Expression) each).deterministic()) return true;
+        }
+        return plan instanceof Sample;
+    }
+
+    /** Returns a node's first field of a class. */
+    public static Object fieldOf(Object node, Class kind) {
+        scala.Product fields = (scala.Product) node;
+        for (int i = 0; i < fields.productArity(); i++) {
+            if (kind.isInstance(fields.productElement(i))) return fields.productElement(i);
+        }
+        throw new IllegalStateException(fields.productPrefix() + " has no " + kind.getName());
+    }
+
     /** Copies a node with one field changed. The constructors differ between Spark versions. */
     public static TreeNode replace(TreeNode node, Object old, Object value) {
         scala.Product fields = (scala.Product) node;
@@ -34,6 +54,8 @@ public class Plans {
         for (int i = 0; i < arguments.length; i++) {
             arguments[i] = fields.productElement(i) == old ? value : fields.productElement(i);
         }
-        return node.makeCopy(arguments);
+        TreeNode copy = node.makeCopy(arguments);
+        copy.copyTagsFrom(node);
+        return copy;
     }
 }

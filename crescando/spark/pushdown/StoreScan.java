@@ -16,7 +16,7 @@ import org.apache.spark.sql.util.ArrowUtils;
 import org.apache.spark.sql.util.CaseInsensitiveStringMap;
 import org.apache.spark.sql.vectorized.*;
 
-/** Runs a planner.PlannedScan: either one task that carries the rows, or Python tasks that read them. */
+/** Runs a planner.PlannedScan: either tasks that carry the rows, or Python tasks that read them. */
 public class StoreScan implements SupportsReportStatistics, Statistics, Batch {
     private final Planner planner;
     private final Object source;
@@ -63,11 +63,24 @@ public class StoreScan implements SupportsReportStatistics, Statistics, Batch {
     }
 
     public InputPartition[] planInputPartitions() {
-        if (rows != null) return new InputPartition[] {new MemoryStreamInputPartition(rows)};
+        if (rows != null) return carriedPartitions();
         List pickled = (List) planned.get("partitions");
         InputPartition[] partitions = new InputPartition[pickled.size()];
         for (int i = 0; i < partitions.length; i++) {
             partitions[i] = new PythonInputPartition(i, bytes(pickled.get(i)));
+        }
+        return partitions;
+    }
+
+    /** Empty partitions remain, because a partition's index seeds Spark's samples and generated ids. */
+    private InputPartition[] carriedPartitions() {
+        List sizes = (List) planned.get("sizes");
+        InputPartition[] partitions = new InputPartition[sizes.size()];
+        int start = 0;
+        for (int i = 0; i < partitions.length; i++) {
+            int stop = start + ((Number) sizes.get(i)).intValue();
+            partitions[i] = new MemoryStreamInputPartition((UnsafeRow[]) Arrays.copyOfRange(rows, start, stop));
+            start = stop;
         }
         return partitions;
     }

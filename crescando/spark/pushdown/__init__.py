@@ -4,5 +4,7 @@ Spark caches one plan for all scans of a Python data source, so such a source ca
 optimizer rule therefore replaces it with a table that has Spark's Java interfaces for pushdown. That table
 decides nothing: it passes Spark's offers to the driver's Python process.
 
-Reading order: scan_rule, ScanRule.java, Frames.java, RowOrder.java, StoreTable.java, planner, translation.
+Reading order: scan_rule, ScanRule.java, Frames.java, Scans.java, StoreTable.java, planner, translation and
+Limits.java. Views.java, Caches.java and Refresh.java decide which snapshot a name means, and Writes.java
+completes the options of writes.
 """

@@ -1,6 +1,6 @@
 """Decide, in the driver's Python process, what the store does for one scan.
 
-A small result is read at once and travels in a single task, which needs no Python worker. Tasks read any
+A small result is read at once and is sent with its tasks, which then need no Python worker. Tasks read any
 other from the store. Groups are pushed only if they turn out to be small, so their number needs no estimate.
 
 A read that fails here is left to the tasks and to Spark. They report the error, or give a sum that overflows
@@ -25,10 +25,26 @@ from crescando.client.data.arrow_stored import expanded_bytes
 from crescando.errors import CrescandoError, StatementError
 from crescando.schema import DataType
 from crescando.spark.arrow import arrow_rows, arrow_schema
-from crescando.spark.catalog import check_shared, insert_options, scan_options
+from crescando.spark.catalog import (
+    check_replacement,
+    check_shared,
+    declaration_of,
+    insert_options,
+    is_written,
+    scan_options,
+)
 from crescando.spark.environment import local_defaults
 from crescando.spark.options import batch_options, names_source
-from crescando.spark.pushdown.requests import AnyRequest, CheckShared, Insert, Offer, Pin, Relation
+from crescando.spark.pushdown.requests import (
+    AnyRequest,
+    CheckReplacement,
+    CheckShared,
+    Insert,
+    IsWritten,
+    Offer,
+    Pin,
+    Relation,
+)
 from crescando.spark.pushdown.translation import Translator, UntranslatableError, shared_type
 from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Frame, frame_snapshot, pin_frames, release_frame
@@ -51,11 +67,12 @@ _REQUESTS: msgspec.json.Decoder[AnyRequest] = msgspec.json.Decoder(AnyRequest)
 
 
 class PlannedScan(msgspec.Struct, frozen=True):
-    """Either `rows` as an Arrow stream, or the pickled `function` and `partitions` of Python tasks."""
+    """Either `rows` in Arrow with their partitions' `sizes`, or a pickled `function` and its `partitions`."""
 
     schema: str
     description: str
     rows: bytes | None = None
+    sizes: tuple[int, ...] = ()
     function: bytes = b""
     partitions: tuple[bytes, ...] = ()
     n_rows: int | None = None
@@ -89,8 +106,16 @@ def _result_of(request: AnyRequest) -> object:
         case CheckShared(relation=relation):
             check_shared(relation.struct_type(), relation.options)
             return None
+        case Insert(relation=relation) if relation.source:
+            source = pickle.loads(relation.source)
+            return insert_options({**source.defaults, **source.options}, request.given)
         case Insert(relation=relation):
-            return insert_options(relation.struct_type(), relation.options)
+            return insert_options(declaration_of(relation.struct_type()), request.given)
+        case CheckReplacement(relation=relation):
+            check_replacement(declaration_of(relation.struct_type()), request.given)
+            return None
+        case IsWritten(relation=relation):
+            return is_written(_frame_of(relation).options, request.given)
         case Offer(step="filters"):
             return _Scan(request).accepted_filters()
     return _Scan(request).groups() if request.step == "groups" else _Scan(request).rows()
@@ -100,7 +125,7 @@ def _frame_of(relation: Relation) -> Frame:
     schema, given = relation.struct_type(), relation.options
     if relation.source:
         frame: Frame = pickle.loads(relation.source).reader(schema).frame
-        return frame
+        return frame._replace(id=relation.id or frame.id)
     if names_source(given):
         given = local_defaults() | given
     return Frame(relation.id, batch_options(scan_options(schema, given, is_shared=False)), schema)
@@ -141,14 +166,14 @@ class _Scan:
         from pyspark.sql.types import StructType
 
         offer, translator = self._offer, self._translator
-        if not (offer.allows_groups and self._source.accepts_pushdown):
+        if not (offer.allows_aggregates and self._source.accepts_pushdown):
             return None
         try:
             keys = tuple(map(translator.key, offer.keys))
             aggregates = tuple(map(translator.aggregate, offer.aggregates))
         except UntranslatableError:
             return None
-        if not (keys or aggregates) or (keys and offer.need == "positions"):
+        if not (keys or aggregates) or (keys and not offer.allows_reordering):
             return None
         schema = StructType()
         for index, key in enumerate(keys):
@@ -167,11 +192,9 @@ class _Scan:
         if n_rows is None or n_rows * row_bytes > CARRIED_BYTES:
             n_rows = self._source.count(selection)
         is_small = n_rows is not None and n_rows * row_bytes <= CARRIED_BYTES
-        if is_small and self._offer.need == "positions":  # Carried rows form one partition.
-            is_small = len(self._source.partitions(selection, n_rows)) == 1
         if is_small and (carried := self._carried(selection, schema)):
             return carried
-        partitions = self._source.partitions(selection, n_rows)
+        partitions = self._source.partitions(selection)
         n_bytes = None if n_rows is None else n_rows * row_bytes
         if self._offer.is_joined and (n_bytes is None or n_bytes <= MEASURED_BYTES):
             n_rows, n_bytes = self._measured(selection)
@@ -186,8 +209,9 @@ class _Scan:
 
     def _selection(self, schema: StructType) -> Selection:
         offer, columns = self._offer, tuple(self._columns[each.name].name for each in schema)
-        selection = Selection(self._filters(), columns, is_ordered=offer.need != "rows")
-        if offer.need == "order" and offer.limit is not None and self._source.accepts_pushdown:
+        selection = Selection(self._filters(), columns)
+        is_allowed = self._source.accepts_pushdown and (offer.allows_reordering or not offer.order)
+        if offer.limit is not None and is_allowed:
             with suppress(UntranslatableError):
                 order = tuple(map(self._translator.sort_key, offer.order))
                 return replace(selection, order=order, limit=offer.limit)
@@ -196,7 +220,7 @@ class _Scan:
     def _measured(self, selection: Selection) -> tuple[int | None, int | None]:
         """Count a result's rows and bytes. The store keeps a repeated string once, but Spark does not."""
         if not self._source.accepts_pushdown:
-            answer = self._source.read(selection)
+            answer, _ = self._source.rows(selection)
             return len(answer), expanded_bytes(answer._columns)
         totals = [Aggregate("count", None, DataType.INT64)]
         for column in self._columns.values():
@@ -204,7 +228,7 @@ class _Scan:
                 length = Fragment(f"length(CAST({quoted(column.name)} AS string))", {}, DataType.INT32)
                 totals.append(Aggregate("sum", length, DataType.INT64))
         try:
-            n_rows, *lengths = self._source.read(
+            n_rows, *lengths = self._source.groups(
                 Selection(selection.filters, aggregates=tuple(totals))
             ).rows()[0]
         except CrescandoError:  # The tasks report it, if it concerns them.
@@ -228,23 +252,28 @@ class _Scan:
         """Read a result now; return None if it is large or fails."""
         n_rows_max = CARRIED_BYTES // (8 * len(schema))
         try:
-            answer = self._source.read(
-                replace(selection, limit=n_rows_max + 1) if selection.keys else selection
-            )
+            if selection.columns:
+                answer, sizes = self._source.rows(selection)
+            else:
+                limit = n_rows_max + 1 if selection.keys else None
+                answer = self._source.groups(replace(selection, limit=limit))
+                sizes = [len(answer)]
             if len(answer) > n_rows_max or expanded_bytes(answer._columns) > CARRIED_BYTES:
                 return None
             rows = _arrow_stream(answer, schema, len(selection.keys))
         except CrescandoError as error:
             logger.info("leaving a read of %s to Spark's tasks: %s", self._source.name, error)
             return None
-        return PlannedScan(schema.json(), self._description(selection, f"Rows: {len(answer)}"), rows)
+        return PlannedScan(
+            schema.json(), self._description(selection, f"Rows: {len(answer)}"), rows, tuple(sizes)
+        )
 
     def _description(self, selection: Selection, outcome: str) -> str:
         return ", ".join([self._source.name, *selection.explained(), outcome])
 
 
 def _arrow_stream(answer: Answer, schema: StructType, n_keys: int) -> bytes:
-    """Encode a result. Groups are sorted by their keys, as ``RowOrder.java`` sorts those of Spark."""
+    """Encode a result. Groups are sorted by their keys, as ``Limits.java`` sorts those of Spark."""
     import pyarrow as pa
 
     rows, sink = arrow_rows(answer._columns, arrow_schema(schema)), pa.BufferOutputStream()

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 class Relation(msgspec.Struct, frozen=True):
-    """Either the pickled data `source` of a ``load()``, or an `id` and the `options` for a catalog table."""
+    """A scan: the pickled data `source` of a ``load()``, or the `options` for a catalog table.
+
+    The `id` identifies its frame, unless the source does.
+    """
 
     schema: str
     source: bytes = b""
@@ -48,9 +51,24 @@ class CheckShared(Request, frozen=True, tag="check_shared"):
 
 
 class Insert(Request, frozen=True, tag="insert"):
-    """Completes the options of a write to a catalog table."""
+    """Completes the `given` options of a write to a catalog table or temporary view."""
 
     relation: Relation
+    given: dict[str, str]
+
+
+class CheckReplacement(Request, frozen=True, tag="check_replacement"):
+    """Validates the `given` options of an overwrite that replaces a catalog table."""
+
+    relation: Relation
+    given: dict[str, str]
+
+
+class IsWritten(Request, frozen=True, tag="is_written"):
+    """Asks whether a write with the `given` options changes the table of a scan."""
+
+    relation: Relation
+    given: dict[str, str]
 
 
 class Offer(Request, frozen=True, tag="offer"):
@@ -58,18 +76,17 @@ class Offer(Request, frozen=True, tag="offer"):
 
     Attributes
     ----------
-    need : str
-        What the result depends on: only the ``rows``, also their ``order``, or also their ``positions`` in
-        partitions. That must be the same in all actions; see ``RowOrder.java``.
     is_joined : bool
         Whether the scan's size decides on a broadcast.
+    allows_aggregates, allows_reordering : bool
+        False where Spark offers what would change the result; see ``Scans.java``.
     """
 
     step: Literal["filters", "groups", "rows"]
     relation: Relation
-    need: Literal["rows", "order", "positions"]
     is_joined: bool
-    allows_groups: bool
+    allows_aggregates: bool
+    allows_reordering: bool
     filters: tuple[Term, ...] = ()
     keys: tuple[Term, ...] = ()
     aggregates: tuple[Term, ...] = ()
@@ -78,4 +95,4 @@ class Offer(Request, frozen=True, tag="offer"):
     limit: int | None = None
 
 
-AnyRequest = Pin | CheckShared | Insert | Offer
+AnyRequest = Pin | CheckShared | Insert | CheckReplacement | IsWritten | Offer

@@ -7,26 +7,39 @@ generics nor lambdas. The classes exist only in the driver, so no task may refer
 from __future__ import annotations
 
 import logging
-from functools import cache
+from functools import cache, wraps
 from importlib.resources import files
 from typing import Any
 
 from crescando.spark import versions
 from crescando.spark.files import once
 from crescando.spark.pushdown.planner import Planner
+from crescando.spark.reruns import VaryingInputs
 
 logger = logging.getLogger(__name__)
 
 _CLASSES = (
     "Terms",
+    "Internals",
     "Plans",
     "Planner",
     "StoreScan",
     "StoreTable",
-    "RowOrder",
     "Frames",
-    "ScanRule",
+    "Scans",
+    "SequentialExec",
+    "Limits",
+    "Draws",
+    "RelationMap",
+    "ViewTable",
+    "Caches",
+    "Refresh",
+    "Views",
+    "Writes",
+    "AnalyzerRules",
     "ScanStrategy",
+    "RefreshStrategy",
+    "ScanRule",
 )
 """Each can use those before it."""
 
@@ -55,22 +68,44 @@ def install(session: Any, is_wanted: bool | None = None) -> None:
     from py4j.protocol import Py4JError  # type: ignore[import-untyped]
     from pyspark.java_gateway import ensure_callback_server_started
 
-    experimental = session._jsparkSession.experimental()
-    rules = experimental.extraOptimizations().toList()
-    if _RULE in rules.mkString():
+    if _RULE in session._jsparkSession.experimental().extraOptimizations().mkString():
         return
     try:
         gateway = session.sparkContext._gateway
         rule = _class_loader(gateway).loadClass(_RULE).newInstance()
-        strategy = _class_loader(gateway).loadClass("crescando.ScanStrategy").newInstance()
         ensure_callback_server_started(gateway)  # type: ignore[no-untyped-call]
-        rule.connect(Planner(), versions.installed() < versions.SCAN_OPTIONS_SINCE)
+        rule.install(
+            session._jsparkSession,
+            Planner(),
+            VaryingInputs(),
+            versions.installed() < versions.SCAN_OPTIONS_SINCE,
+        )
     except Py4JError as error:
         cause = " ".join(str(error).splitlines()[:2])
         warn_once(f"use Apache's build of Spark; the optimizer rule does not load in this one ({cause})")
         return
-    getattr(experimental, "extraOptimizations_$eq")(rules.prepended(rule))
-    getattr(experimental, "extraStrategies_$eq")(experimental.extraStrategies().appended(strategy))
+    _keep_insert_options(gateway)
+
+
+@cache
+def _keep_insert_options(gateway: Any) -> None:
+    """Wrap ``DataFrameWriter.insertInto``, whose options Spark discards before any rule sees the write."""
+    from pyspark.sql import DataFrameWriter
+
+    original = DataFrameWriter.insertInto
+    caller = _class_loader(gateway).loadClass("crescando.Writes$InsertInto").newInstance()
+
+    @wraps(original)
+    def insert_into(writer: Any, *arguments: Any, **named: Any) -> None:
+        if writer._spark.sparkContext._gateway is not gateway:
+            return original(writer, *arguments, **named)
+        caller.enter(writer._jwrite)
+        try:
+            return original(writer, *arguments, **named)
+        finally:
+            caller.leave()
+
+    DataFrameWriter.insertInto = insert_into  # type: ignore[method-assign,assignment]
 
 
 @cache
