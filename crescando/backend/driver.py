@@ -34,7 +34,14 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.engine.guard import unguarded
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
-from crescando.protocol.requests import GroupsPage, MultiPartRead, ReadOutcome, Request, RequestBatch
+from crescando.protocol.requests import (
+    RETURNED_BYTES_MAX,
+    GroupsPage,
+    MultiPartRead,
+    ReadOutcome,
+    Request,
+    RequestBatch,
+)
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch, TokenBatch
 from crescando.runtime.loop import LoopThread
@@ -104,6 +111,7 @@ class ClientDriver:
     ) -> None:
         self.core = core
         self.timeout_s = TIMEOUT_S_DEFAULT
+        self.returned_bytes_max: int | None = RETURNED_BYTES_MAX
         self.read_refusal = ""
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
         self.store_failure: Callable[[], str] = str

@@ -48,6 +48,7 @@ from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.session.store import Store, checked_atomic
 from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.base import NetworkTransport
+from crescando.transport.inprocess import InProcessHub
 from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
 
@@ -169,7 +170,10 @@ class Cluster(Administration):
 
     def connect(self, name: str) -> LoopBackend:
         """Start a new client process and return its backend."""
-        return self._sessions.connect(name)
+        backend = self._sessions.connect(name)
+        if isinstance(self._inner_transport, InProcessHub):  # It passes messages by reference.
+            backend.returned_bytes_max = None
+        return backend
 
     def serve(self, address: str, tls: Path | str | None) -> str:
         """Accept connections from remote clients; see `Store.serve`."""

@@ -103,6 +103,10 @@ class EngineBackend:
         return self._n_open
 
     @property
+    def returned_bytes_max(self) -> None:
+        return None
+
+    @property
     def request_bytes_max(self) -> int:
         return REQUEST_BYTES_MAX
 

@@ -20,6 +20,7 @@ ROWS = [(n, n, str(n).zfill(4000)) for n in range(N)]
 def opened(request):
     spec = ClusterSpec(storages=request.param, client=ClientLimits(request_bytes=1 << 20))
     with crescando.open(spec=spec) as store:
+        store._dispatcher.backend.returned_bytes_max = 1 << 20  # As over a network, but smaller.
         yield store
 
 
@@ -121,12 +122,42 @@ def test_pipelined_writes_are_measured_in_order(store, verdicts):
     handles = [table.delete("n = -1", returning="body") for _ in range(2)]
     assert table.count() == 0
     assert [len(each.result().rows()) for each in handles] == [N, 0]
-    assert verdicts == [False, True]
+    assert verdicts[0] is False
+
+
+@pytest.mark.parametrize("returning", ["n", "n, body"], ids=["the table fits", "each write fits"])
+def test_pipelined_writes_are_measured_together(store, verdicts, returning):
+    table = store.table("t")
+    claim = table.prepare_update("id % 100 = ?", {"n": crescando.col("n") + 1}, returning=returning)
+    handles = claim.many([[0]] * 40)
+    assert [min(each.result().rows())[0] for each in handles] == list(range(1, 41))
+    assert len(verdicts) < 20
+
+
+@pytest.mark.parametrize("is_insert", [False, True])
+def test_a_measurement_allows_for_the_writes_queued_before(store, monkeypatch, is_insert):
+    monkeypatch.setattr(overlay, "CHANGED_MAX", 100)
+    table = store.table("t")
+    table.prepare_delete("n = ?", returning="body").many([[-1]] * 50)
+    if is_insert:
+        table.insert([(N + n, -1, body) for n, _, body in ROWS])
+    else:
+        table.update(None, {"n": -1})
+    with pytest.raises(TransactionTooLargeError):
+        table.delete("n = -1", returning="body").result()
+    assert table.count("n = -1") == N
 
 
 def test_a_measured_write_still_rejects_single_rows(store, verdicts):
     result = store.table("t").delete("1000 / n > 0", returning="id").result(check=False)
     assert (len(result.rows()), result.rejected, verdicts) == (N - 1, 1, [True])
+
+
+def test_an_embedded_store_needs_no_measurement(verdicts):
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t AS SELECT 1 AS n")
+        assert store.sql("DELETE FROM t RETURNING n").rows() == [(1,)]
+    assert not verdicts
 
 
 def test_the_number_of_rows_is_not_limited(opened):

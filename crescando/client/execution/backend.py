@@ -77,6 +77,11 @@ class Backend(Protocol):
         """The size limit of one request, which the caller must enforce."""
         ...
 
+    @property
+    def returned_bytes_max(self) -> int | None:
+        """The size of returned rows that storage can safely send at once; None if there is no limit."""
+        ...
+
     def submit_batch(
         self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
     ) -> None:

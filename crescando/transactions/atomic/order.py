@@ -13,11 +13,13 @@ Invariants:
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import accumulate, chain, islice, takewhile
 from typing import Any, cast
 
 from crescando._threads import Future, new_mutex
@@ -51,6 +53,9 @@ _ORDERED = frozenset(
 )
 """The backend's methods, besides `submit_batch`, whose requests must follow the session's earlier writes."""
 
+_MEASURED_MAX = 1_024
+"""The entries whose returned rows are measured together."""
+
 
 @dataclass(slots=True)
 class _Held:
@@ -58,6 +63,7 @@ class _Held:
 
     call: Callable[[], None]
     promises: Sequence[Any]
+    requests: Sequence[Request] = ()
 
 
 @dataclass(slots=True)
@@ -90,6 +96,8 @@ class SessionOrder:
         self._claiming: AtomicWrite | None = None
         """The last write in `_sent` that may move an identity counter."""
         self._running: AtomicWrite | None = None
+        self._n_alone = 0
+        """The writes that must run by themselves before `_measure_ahead` is tried again."""
         session.current_values.await_unlocked = partial(await_sequence, session)
         self._unordered.current_values = session.current_values
 
@@ -131,7 +139,9 @@ class SessionOrder:
             raise
 
     def may_return_much(self, request: Request) -> bool:
-        """Return whether a write with RETURNING may return several stored rows."""
+        """Return whether a write with RETURNING may return several stored rows, over a network."""
+        if self._backend.returned_bytes_max is None:
+            return False
         if request.shape.columns:
             return request.shape.kind is Kind.UPSERT and type(request.parameters) is not Row
         return not returns_one_row(self._session, request)
@@ -174,7 +184,7 @@ class SessionOrder:
         if self._session.backend is self._backend:  # A transaction keeps the backend with which it began.
             self._backend.submit_batch(requests, pendings)
         else:
-            self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings))
+            self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings, requests))
 
     def read_now(self, *_: object) -> None:
         """See `Backend.read_now`. No read overtakes what is held."""
@@ -279,6 +289,11 @@ class SessionOrder:
         elif sent:
             return False
         elif isinstance(entry, AtomicWrite):
+            if entry.needs_size and len(self._waiting) > 1 and not self._n_alone:
+                self._is_running, self._running = True, entry
+                self._session.spawn(self._measure_ahead(entry), "crescando-write")
+                return True
+            self._n_alone = max(self._n_alone - 1, 0)
             self._start([entry])
         else:
             try:
@@ -288,6 +303,25 @@ class SessionOrder:
                     fail(each, error)
         self._waiting.popleft()
         return True
+
+    def _measure_ahead(self, first: AtomicWrite) -> Steps[None]:
+        """Measure the returned rows of the waiting writes together, so that they can share their scans."""
+        with self._lock:
+            entries = list(islice(self._waiting, _MEASURED_MAX))
+        parts = list(takewhile(len, map(_measurable, entries)))
+        n_fitting = 0
+        with suppress(Exception):  # The write meets the error again when it runs by itself.
+            n_fitting = yield from first.measure(list(chain(*parts)))
+        for index, end in enumerate(accumulate(map(len, parts))):
+            entry = entries[index]
+            if end <= n_fitting and isinstance(entry, AtomicWrite) and (request := entry.accept_size()):
+                send = partial(self._backend.submit_batch, (request,), (entry.pending,), may_defer=True)
+                self._waiting[index] = _Held(send, (entry.pending,))
+        # Measuring the rest again after each write would take quadratic time.
+        rest = [x for x in entries[: len(parts)] if isinstance(x, AtomicWrite) and x.needs_size]
+        self._n_alone = math.ceil(len(rest) / 4)
+        self._running, self._is_running = None, False
+        self._advance()
 
     def _has_values(self, entry: _Generating) -> bool:
         """Request the first entry's identity values when that is due; return whether they have arrived."""
@@ -363,6 +397,15 @@ class SessionOrder:
         with suppress(ClosedError):
             self._backend.call_later(seconds, partial(paused.set_result, None))
             yield paused
+
+
+def _measurable(entry: _Entry) -> Sequence[Request]:
+    """Return the requests of an entry, or none if later writes can be measured only after it has run."""
+    if isinstance(entry, AtomicWrite):
+        return () if (request := entry.measurable()) is None else (request,)
+    if isinstance(entry, _Held) and not any(each.entry or each.load for each in entry.requests):
+        return entry.requests
+    return ()
 
 
 def _cancelled(entry: _Entry) -> Pending | None:

@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -61,6 +61,8 @@ from crescando.types import FULL_RING, Position
 if TYPE_CHECKING:
     from crescando.transactions.dispatcher import TransactionDispatcher
     from crescando.transactions.update_guards import UpdateGuard
+
+_T = TypeVar("_T")
 
 WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
 """The failures of an attempt after which the earlier writes of the session may run again."""
@@ -211,6 +213,27 @@ class AtomicWrite:
     def _skips_duplicates(self) -> bool:
         return getattr(self._source, "skips_duplicates", False)
 
+    @property
+    def needs_size(self) -> bool:
+        """Whether only the measurement of its returned rows keeps the write from being pipelined."""
+        return self._may_return_much and self.measurable() is not None
+
+    def measurable(self) -> Request | None:
+        """Return the request, if its effect on the rows of later writes can be estimated in advance."""
+        return None if self._direct is None or self._lengthening or self._replaces else self._request
+
+    def measure(self, requests: Sequence[Request]) -> Steps[int]:
+        """Run `returned_size.count_fitting` until this write is cancelled."""
+        return self._until_cancelled(returned_size.count_fitting(self._dispatcher, requests))
+
+    def accept_size(self) -> Request | None:
+        """Record that the returned rows fit; return the request if it now only needs to be sent."""
+        self._may_return_much = False
+        is_complete = self.is_plain and not (
+            self._generation.is_needed or self.has_claims or self.is_withdrawn
+        )
+        return self._direct if is_complete and not self._dispatcher.locking.is_default else None
+
     def first_attempt(self) -> Request | None:
         """Return the request with which the write can begin at once, if there is one."""
         is_measured = self._lengthening or self._may_return_much
@@ -301,7 +324,7 @@ class AtomicWrite:
         if self.is_cancelled and (woken := self._woken) is not None:
             woken.set_result(None)
 
-    def _until_cancelled(self, steps: Steps[WriteOutcome]) -> Steps[WriteOutcome]:
+    def _until_cancelled(self, steps: Steps[_T]) -> Steps[_T]:
         """Run steps, but end them after a cancellation unless the write may have taken effect."""
         has_effect = False
         with closing(steps):
@@ -309,7 +332,7 @@ class AtomicWrite:
                 try:
                     awaited = next(steps)
                 except StopIteration as stop:
-                    return cast("WriteOutcome", stop.value)
+                    return cast("_T", stop.value)
                 if not (has_effect or awaited.done()):
                     self._woken = woken = Promise[None]()
                     awaited.add_done_callback(partial(_wake, woken))
