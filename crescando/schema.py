@@ -216,6 +216,8 @@ class Partitioner(Protocol):
     The optional method ``ranges(low, high)`` returns closed ``(first, last)`` pairs that cover the positions
     of all keys from `low` to `high` inclusive. A bound is a Python value, as in ``column.tolist()``, or None
     if that side is open. Without the method, range predicates visit the whole ring.
+
+    The optional attribute ``examples`` lists valid keys, which are compared if the engine cannot sample rows.
     """
 
     def positions(self, column: NDArray[Any]) -> ArrayLike:
@@ -230,7 +232,7 @@ class Partitioner(Protocol):
 class CustomPartition(msgspec.Struct, frozen=True, array_like=True, tag="plugin"):
     """Distribute rows with a `Partitioner` plug-in. Created by `select_partition`.
 
-    Only tables of earlier releases have a `fingerprint`, which shows how they pass wide decimals.
+    ``create_table`` sets `fingerprint`, a hash of sample positions for engines without ``sample_positions``.
     """
 
     plugin: Plugin

@@ -50,6 +50,8 @@ COMPARE_S = 5.0
 RECHECK_FACTOR = 100
 """A successful check expires after this multiple of its duration, which bounds the cost of all checks."""
 
+_ALL_TOKENS = 1 << 63
+
 
 @dataclass(slots=True)
 class _Check:
@@ -74,7 +76,9 @@ class _Check:
 
     @property
     def has_agreed(self) -> bool:
-        """Whether it has passed on some rows, or is still repeating a check that has."""
+        """Whether it has passed on some rows or for good, or is still repeating a check that has."""
+        if self.last_token == _ALL_TOKENS:
+            return True
         return self.has_passed and self.n_rows > 0 if self.done.done() else self.n_passed > 0
 
 
@@ -215,16 +219,24 @@ class PartitionerChecks(SampleRequests):
             if isinstance(error := sampled.exception(), Exception):
                 on_failed(error)
             elif any(each.parts is None for each in sampled.result()):
-                logger.warning(
-                    "the partitioner of table %r cannot be checked, because the engine lacks "
-                    "sample_positions(); a changed partitioner can store a key twice",
-                    schema.name,
-                )
-                check.last_token = 1 << 63
-                resolve(check.done, None)
+                compare_fingerprint()
             else:
                 end_s = agenda.now_s() + COMPARE_S
                 compare(takewhile(lambda _: agenda.now_s() < end_s, _slices(sampled.result())))
+
+        def compare_fingerprint() -> None:
+            try:
+                partitioner.require_fingerprint(schema.name)
+            except PluginError as error:
+                on_failed(error)
+                return
+            logger.warning(
+                "the partitioner of table %r cannot be checked against its rows, because the engine lacks "
+                "sample_positions(); a changed partitioner can store a key twice",
+                schema.name,
+            )
+            check.last_token = _ALL_TOKENS
+            resolve(check.done, None)
 
         def compare(slices: Iterator[tuple[Column, Column]]) -> None:
             if (part := next(slices, None)) is None:

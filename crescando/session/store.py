@@ -42,6 +42,7 @@ from crescando.client.futures.procedures import cleanups, run_procedure
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, block_all, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
+from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinnedPart, PinTicket
@@ -556,7 +557,7 @@ class Session:
             raise SpecError(f"constraints must be a list such as [Unique('email')], not {constraints!r:.200}")
         schema = msgspec.structs.replace(schema, constraints=(*schema.constraints, *constraints))
         schema = _with_stored_names(schema, self._dispatcher.backend.catalog())
-        future = self._dispatcher.backend.create_table(prepared_schema(schema))
+        future = self._dispatcher.backend.create_table(with_fingerprint(prepared_schema(schema)))
         return ControlHandle(
             self._dispatcher,
             future,

@@ -252,6 +252,22 @@ def test_what_an_engine_cannot_check_is_reported(caplog):
     assert "lacks sample_positions" in caplog.text
 
 
+def test_an_engine_without_samples_is_checked_on_fixed_keys(caplog):
+    class Unsampled(KvEngine):
+        sample_positions = None
+
+    with crescando.open(engine=lambda workers: Unsampled(), storages=2, replication=1) as store:
+        table = created(store, int)
+        table.upsert(rows(range(40))).result()
+        assert caplog.text.count("lacks sample_positions") == 1
+        defined(tripled)
+        with pytest.raises(PluginError, match="other positions than when table 't' was created"):
+            table.upsert(rows(range(40))).result()
+        defined(int)
+        store.sql("ALTER TABLE t ALTER id TYPE TEXT")
+        assert store.table("t").count("id = '7'") == 1
+
+
 def test_the_holder_of_a_shared_directory_checks_and_verifies(tmp_path):
     with crescando.open(tmp_path / "data", shared=True, storages=2, replication=2) as store:
         created(store, int)

@@ -4,6 +4,7 @@ import pytest
 
 import crescando
 from crescando.errors import ConstraintError, PluginError
+from tests.client.partitioners import disable_checks
 from tests.client.test_partitioner import load
 
 
@@ -91,3 +92,12 @@ def test_it_cannot_be_stored(store, statement):
     with pytest.raises(PluginError, match="ByRegion"):
         store.sql(statement)
     assert store.table("t").count() == 2
+
+
+@pytest.mark.parametrize("write", ["update", "delete"])
+def test_a_failing_partitioner_does_not_make_a_load_miss_rows(store, monkeypatch, write):
+    disable_checks(monkeypatch)  # As if a sample had just passed.
+    monkeypatch.setattr(ByRegion, "positions", lambda *_: 1 / 0)
+    rows = {"tenant": ["guest", "us/1"]} | ({"credit": [5, 6]} if write == "update" else {})
+    with pytest.raises(PluginError, match=r"cannot be located.*ZeroDivisionError"):
+        load(store, store.table("t"), rows, write=write)

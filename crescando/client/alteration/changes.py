@@ -19,6 +19,7 @@ from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
 from crescando.client.futures.procedures import procedure
+from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.engine.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
@@ -80,6 +81,8 @@ def apply_alteration(
         require_unlocked([old])
         alteration = plan(old, catalog)
         new = with_names(prepared_schema(alteration.table))
+        if _partition_key_type(new) != _partition_key_type(old):
+            new = with_fingerprint(new)
         changes_others = bool(alteration.referrers or alteration.views)
         # Only a copy can undo a restart, or apply several at once.
         needs_copy = len(alteration.restarts) > (dispatcher.draft is None)
@@ -225,3 +228,7 @@ def require_table(schema: TableSchema) -> TableSchema:
 
 def listed_tables(names: Sequence[str]) -> str:
     return f"table{'s' * (len(names) > 1)} {', '.join(map(repr, names))}"
+
+
+def _partition_key_type(schema: TableSchema) -> DataType | None:
+    return schema.column(schema.partition_key).type if schema.partition_key else None

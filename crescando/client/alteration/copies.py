@@ -134,7 +134,7 @@ def fill(
     new, pages = alteration.table, _converted(change, pinned, old, alteration)
     if (first := next(pages, None)) is None:
         return False
-    if isinstance(old.partition, CustomPartition) and new.partition == old.partition:
+    if isinstance(old.partition, CustomPartition) and isinstance(new.partition, CustomPartition):
         # Other code would place the copy consistently, and lock out the clients that have the original.
         require_partitioner(change.dispatcher, old, is_fresh=True)
     load, part = begin_insertion(change.dispatcher, copy, None, change.left_s)

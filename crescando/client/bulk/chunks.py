@@ -22,7 +22,7 @@ from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.partitioner import partitioner_of
 from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.shape import Column
+from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.values.columns import RowSplit, null_column, split_column
 from crescando.schema import CustomPartition, TableSchema
@@ -57,6 +57,8 @@ class ChunkBuffer:
         self._definitions = tuple(schema.column(name) for name in columns)
         self._fills_missing = write in ("insert", "overwrite")
         self._only_seeks = write in ("update", "delete")
+        self.rejected_keys: dict[Scalar, str] = {}
+        """See `CheckedPartitioner.sought_positions`."""
         self._buffered: list[tuple[Column, ...]] = []
         self._n_rows = self._n_bytes = 0
         self.on_rows: Callable[[tuple[Column, ...]], None] | None = None
@@ -109,7 +111,8 @@ class ChunkBuffer:
     def _positions(self, columns: tuple[Column, ...]) -> NDArray[np.uint64]:
         schema, names = self.schema, [each.name for each in self._definitions]
         if self._only_seeks and isinstance(schema.partition, CustomPartition) and schema.primary_key:
-            return partitioner_of(schema).sought_positions(columns[names.index(schema.partition_key)])
+            keys = columns[names.index(schema.partition_key)]
+            return partitioner_of(schema).sought_positions(keys, self.rejected_keys)
         return place_rows(schema, names, columns)
 
     def clear(self) -> None:

@@ -51,6 +51,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
+from crescando.client.execution.partitioners import require_unstored
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
@@ -771,6 +772,9 @@ class StagedPart:
         self._send_all(timeout_s)
         while self._in_flight:
             self._await_oldest(timeout_s)
+        if rejected := self._buffer.rejected_keys:
+            steps = require_unstored(self._dispatcher, self.ticket.table_id, rejected)
+            wait(steps, checked_timeout(timeout_s, self._dispatcher.timeout_s), what=f"the keys of {self!r}")
         return self._finished()
 
     def _stage_all(self, columns: tuple[Column, ...]) -> Steps[PartReceipt]:
@@ -782,6 +786,7 @@ class StagedPart:
             _, _, oldest = self._in_flight[0]
             yield oldest.outcome
             self._accept_oldest()
+        yield from require_unstored(self._dispatcher.unordered, self.ticket.table_id, buffer.rejected_keys)
         return self._finished()
 
     def _finished(self) -> PartReceipt:

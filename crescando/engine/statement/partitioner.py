@@ -2,11 +2,13 @@
 
 Only clients run partitioners. They send positions along with the rows, so a faulty or missing plug-in cannot
 stop a storage process or give replicas different inputs. `backend.partitioners` detects a changed plug-in by
-comparing it with the positions that rows store.
+comparing it with the positions that rows store. For engines that cannot sample those, the schema stores a
+*fingerprint*: a hash of the positions of fixed keys.
 """
 
 from __future__ import annotations
 
+import hashlib
 import operator
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,6 +17,7 @@ from functools import lru_cache
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from crescando.datatypes import vardecimal
@@ -26,6 +29,10 @@ from crescando.types import FULL_RING, RING_MAX, KeyRange
 
 _RECHECKED = 16
 """About this many keys of each call are computed twice, to detect nondeterminism."""
+
+# Stored fingerprints depend on these probe keys; they must never change.
+_NUMBERS = (0, 1, 2, 7, 42, 100, -1, 2_013, 19_000, 1_000_003)
+_STRINGS = ("", "a", "Z", "42", "JFK", "eu-1", "us/west:7", "2013-01-01", "a@example.org", "\u00e9t\u00e9")
 
 _DECIMALS = "decimal:"
 """A table with a fingerprint that begins otherwise has placed wide decimals by their stored bytes."""
@@ -41,6 +48,7 @@ class CheckedPartitioner:
     def __init__(self, plugin: Plugin, kind: DataType, fingerprint: str = "") -> None:
         self._plugin = plugin
         self._kind = kind
+        self._stored_fingerprint = fingerprint
         self._unpacks = kind.is_wide_decimal and (not fingerprint or fingerprint.startswith(_DECIMALS))
         self._partitioner = plugin.call()
 
@@ -73,15 +81,45 @@ class CheckedPartitioner:
                 raise ValueError("a range ends before it begins")
         return found
 
-    def sought_positions(self, column: Column) -> NDArray[np.uint64]:
-        """Like `positions`, for keys that only identify rows. A rejected one gets 0, and matches none."""
+    def sought_positions(self, column: Column, rejected: dict[Scalar, str]) -> NDArray[np.uint64]:
+        """Like `positions`, for keys that only identify rows.
+
+        A rejected key gets 0, and is added to `rejected` with the error's message. The caller must verify
+        that no row has it, because a plug-in that is merely failing raises exceptions too.
+        """
         try:
             return self.positions(column)
-        except RejectedKeyError:
+        except RejectedKeyError as error:
             if len(column) == 1:
+                rejected[column.to_list()[0]] = str(error)
                 return np.zeros(1, np.uint64)
         halves = column.slice(0, len(column) // 2), column.slice(len(column) // 2, len(column))
-        return np.concatenate([self.sought_positions(each) for each in halves])
+        return np.concatenate([self.sought_positions(each, rejected) for each in halves])
+
+    def fingerprint(self) -> str:
+        """Hash the positions of fixed probe keys and of the partitioner's ``examples``."""
+        probes: Any = _STRINGS if self._kind.is_textual else _NUMBERS
+        if self._unpacks:
+            probes = [vardecimal.pack(vardecimal.rescaled(Decimal(x), self._kind.scale)) for x in _NUMBERS]
+        keys = self._keys([each.encode() for each in probes] if self._kind is DataType.BYTES else probes)
+        found: list[int] = []
+        for key in keys.reshape(-1, 1):
+            try:
+                position = self._call(key)
+            except PluginError:
+                continue  # A partitioner may accept only some keys.
+            found += self._rechecked(key, position).tolist()
+        with self._reported("examples"):
+            examples = np.sort(np.array(list(getattr(self._partitioner, "examples", ())), keys.dtype))
+        if len(examples):
+            found += self._rechecked(examples, self._call(examples)).tolist()
+        digest = hashlib.blake2b(np.array(found, "<u8").tobytes(), digest_size=8).hexdigest()
+        return _DECIMALS + digest if self._unpacks else digest
+
+    def require_fingerprint(self, table: str) -> None:
+        """Raise `PluginError` unless the probe keys get the same positions as when a table was created."""
+        if self._stored_fingerprint and self._stored_fingerprint != self.fingerprint():
+            raise self._changed(f"computes other positions than when table {table!r} was created")
 
     def require_positions(self, table: str, column: Column, stored: NDArray[np.uint64]) -> None:
         """Raise `PluginError` unless some keys of a table get the positions that their rows store."""
@@ -94,7 +132,10 @@ class CheckedPartitioner:
                 return
             key = self._keys(differing.slice(0, 1).to_list()).item()
             problem = f"computes other positions than table {table!r} stores, as for key {key!r:.100}"
-        raise PluginError(
+        raise self._changed(problem)
+
+    def _changed(self, problem: str) -> PluginError:
+        return PluginError(
             f"{self._plugin} {problem}: it has changed or is not deterministic (Python's hash() differs "
             "between processes); use the original code, or place the rows anew with a backup and a restore"
         )
@@ -160,6 +201,16 @@ def _position(value: Any) -> int:
     if not isinstance(value, (int, np.integer)) or not 0 <= operator.index(value) <= RING_MAX:
         raise ValueError(f"position {value!r:.50} is not an integer from 0 to 2**64 - 1")
     return int(value)
+
+
+def with_fingerprint(schema: TableSchema) -> TableSchema:
+    """Record in a new table's schema how its partitioner behaves in this process."""
+    partition = schema.partition
+    if not isinstance(partition, CustomPartition):
+        return schema
+    kind = schema.column(schema.partition_key).type
+    partitioner = CheckedPartitioner(partition.plugin, kind, partition.fingerprint)
+    return replace(schema, partition=replace(partition, fingerprint=partitioner.fingerprint()))
 
 
 def partitioner_of(schema: TableSchema) -> CheckedPartitioner:
