@@ -167,6 +167,18 @@ class Recovery:
             if each.source is source
         )
 
+    def tables_after_fallbacks(self) -> list[str]:
+        """Return the tables that were created or altered after an outdated replica that supplies rows."""
+        missing, names = self._lost_ranges(), set[str]()
+        for replica in self._fallbacks:
+            if common(missing, replica.scope):
+                missing = subtract(missing, replica.scope)
+                known = {x.id: (x.columns, x.constraints) for x in settled(replica.state).tables}
+                for table in self.state.tables:
+                    if not table.view and known.get(table.id) != (table.columns, table.constraints):
+                        names.add(table.name)
+        return sorted(names)
+
     def exclude(self, error: DamagedCheckpointError) -> None:
         """Do without a replica's checkpoint, or raise the error if no other has those rows."""
         if error.replica not in self._complete:

@@ -170,6 +170,9 @@ class Health:
         host = node.host
         if node.is_removed:
             return "removed"
+        verdict = node.described.start_verdict if node.described else None
+        if verdict and any(each.message.endswith(verdict[0]) for each in self.problems):
+            return node.fault.removesuffix(f": {'; '.join(verdict)}")  # It is printed above.
         if node.fault or host is None:
             return node.fault
         rows = host.counters.get("rows")

@@ -34,7 +34,7 @@ from crescando.nodes.recovery.remote_disk import PeerLostError, RemoteSource
 from crescando.nodes.recovery.verdict import Action, Verdict, decide
 from crescando.nodes.states import LifeCycle
 from crescando.protocol.discovery import Phase, Startup
-from crescando.protocol.findings import Findings
+from crescando.protocol.findings import Findings, node_of_directory
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config
 
@@ -138,9 +138,15 @@ class DiskRecovery:
         )
         if needed := tuple(each.node for each in genesis.initial("storage") if each.node in census.spared):
             verdict = self._permission(replace(findings, indispensable=needed))
-        if verdict.reason:
-            _log.warning("recovering, although %s", verdict)
-        loss = verdict.reason if verdict.may_lose else ""
+        caveat = verdict.reason
+        if verdict.may_lose and (tables := recovery.tables_after_fallbacks()):
+            caveat += (
+                "; tables that were created or altered since may also lack earlier rows, or violate their "
+                f"constraints: {', '.join(tables)}"
+            )
+        if caveat:
+            _log.warning("recovering, although %s", caveat)
+        loss = caveat if verdict.may_lose else ""
         genesis = replace(genesis, previous_start=self._start, possible_loss=loss)
         poller.state = replace(poller.state, genesis=msgspec.msgpack.encode(genesis))
         config = decode_config(genesis.config)
@@ -153,7 +159,9 @@ class DiskRecovery:
                 directory.recover, start.me, config, recovery, make_engine
             )
         # An outdated replica can have rows that the start drops, such as those of a table rewritten since.
-        keeps_old = verdict.may_lose and recovery.falls_back_on(directory.disk)
+        # A damaged one can have the only copy of the lost writes.
+        is_damaged = self._entry.node in map(node_of_directory, findings.damage)
+        keeps_old = verdict.may_lose and (is_damaged or recovery.falls_back_on(directory.disk))
         await asyncio.to_thread(directory.prepare, recovery, census.view, keeps_old=keeps_old)
         return start
 

@@ -23,7 +23,8 @@ from crescando.errors import SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.routing.batch import Message
 from crescando.routing.control import Depart, encode_message
-from crescando.routing.roster import FoundingSettings, NodeRecord, Roster
+from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order
+from crescando.routing.tables import SavedState
 from crescando.spec import ClusterSpec
 from crescando.types import MessageKind, ProcessId
 
@@ -115,9 +116,12 @@ def resumed_genesis(
     """Return the genesis of a cluster that continues from a state, given its `renewed` roster.
 
     The nodes of `last_routers` stay in the router group. Standbys take the places of absent nodes.
-    The `spared` storage nodes begin as failed members, unless they have a last replica.
+    The `spared` storage nodes begin as failed members, unless they have a last replica. So do absent nodes
+    on which a routing plug-in has placed tables, since those cannot move.
     """
     settings, routers, storages = roster.settings, _members(roster, "router"), _members(roster, "storage")
+    lost = _absent_holders(roster, state)
+    storages = sorted((*storages, *lost), key=lambda each: name_order(each.node)) if lost else storages
     routers = [each for each in routers if each.node not in spared]
     supers = [each for each in _members(roster, "super") if each.node not in spared]
     routers.sort(key=lambda each: each.node not in last_routers)
@@ -137,11 +141,21 @@ def resumed_genesis(
         )
     assembly = resume_assembly(spec, state, position, [each.node for each in storages], names, _hosts(roster))
     config = assembly.config
-    for process in sorted(each for each in config.storages if each.node in spared):
+    for process in sorted(each for each in config.storages if each.node in spared or each in lost):
         config = config.apply(Message(process, 1, MessageKind.CONFIG, -1, (), 0, encode_message(Depart())))
     initial = {each.node for each in (*names.routers, *config.members())}
     nodes = tuple(replace(each, incarnation=1) if each.node in initial else each for each in roster.nodes)
     return Genesis(replace(roster, nodes=nodes), config.encode(), assembly.learned, tuple(sorted(spared)))
+
+
+def _absent_holders(roster: Roster, state: State) -> list[ProcessId]:
+    if state.routing is None:
+        return []
+    saved = msgspec.json.decode(state.routing_state, type=SavedState)
+    holders = {node for table in state.tables if not table.view for node in saved.holders[table.id]}
+    return [
+        ProcessId(x.role, x.node, 1) for x in roster.nodes if x.node in holders and x.standing != "member"
+    ]
 
 
 def _members(roster: Roster, role: str) -> list[ProcessId]:

@@ -19,6 +19,7 @@ from enum import Enum, auto
 from crescando.administration.status import describe_data
 from crescando.nodes.recovery.evidence import Evidence, Running
 from crescando.nodes.recovery.proof import Doubt, Proof
+from crescando.protocol.discovery import Startup
 from crescando.protocol.findings import Findings, Part
 from crescando.routing.roster import name_order
 from crescando.routing.store import ReplicaSet
@@ -150,14 +151,38 @@ def _conflict(evidence: Evidence) -> Verdict | None:
     if len(stores) > 1:
         reason = f"{' and '.join(stores.values())} hold data of different stores"
         return Verdict(Action.REFUSE, reason, "check data_dir on each host")
-    starts = {x.start: node for node, x in storages.items() if x.generation == evidence.generation}
+    latest = {node: x for node, x in storages.items() if x.generation == evidence.generation}
+    starts: dict[str, list[str]] = {}
+    for node, each in storages.items():
+        if node in latest or _has_diverged(each, latest):
+            starts.setdefault(each.start, []).append(node)
     if len(starts) > 1:
+        sides = " and ".join("+".join(nodes) for nodes in starts.values())
         return Verdict(
             Action.REFUSE,
-            f"{' and '.join(starts.values())} were started separately and may hold different writes",
-            "stop one and start the cluster --without it; its files are set aside when it rejoins",
+            f"{sides} were started separately and may hold different writes",
+            "stop the hosts of one side, start the cluster --without their nodes, and then let them rejoin",
         )
     return None if evidence.generation else _founding_conflict(evidence)
+
+
+def _has_diverged(earlier: Startup, latest: Mapping[str, Startup]) -> bool:
+    """Return whether a node has started without those of the latest generation, and they never rejoined it.
+
+    Each side then counts its own generations, so the higher number need not have the later writes.
+    """
+    roster = earlier.roster
+    if roster is None or roster.start != earlier.start:
+        return False
+    records = [each for each in roster.nodes if each.node in latest]
+    if any(each.standing == "member" for each in records):
+        return False
+    for given_up in records:
+        own = latest[given_up.node].roster
+        record = None if own is None else own.get(given_up.node)
+        if record is not None and record.has_returned and not given_up.has_returned:
+            return False
+    return bool(records)
 
 
 def _founding_conflict(evidence: Evidence) -> Verdict | None:

@@ -11,7 +11,7 @@ from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.problems import Diagnosis
 from crescando.nodes.recovery import polling, startup
 from crescando.protocol.findings import LogEnd
-from crescando.routing.control import CreateTable
+from crescando.routing.control import CreateTable, SetMinReplicas
 from crescando.testing.checks.workload import SCHEMA
 from tests.nodes.simulation.bad_hosts import KEYS
 from tests.nodes.starts.replay import START_S, Accidents
@@ -196,7 +196,69 @@ def test_outdated_disk_covers_a_range_for_the_operator(found, durability):
     assert site.lost_keys()
     assert site.lost_keys().isdisjoint(earlier)
     assert "25.0% of the ring after position" in status(site)["possible_loss"]
+    assert "constraints: later;" in status(site)["possible_loss"]
     assert [name for name in ("s2", "s4") if site.machines[name].node.describe().set_aside] == ["s4"]
+
+
+def test_damaged_directory_with_the_lost_writes_is_set_aside(found):
+    site = found(durability=UNTRIMMED)
+    site.stop("db3")
+    assert site.until(site.write, 5)
+    site.stop(*site.hosts)
+    site.machines["s1"].disk.durable["generation-000001/s1.1/manifest.json"] = b"{"
+    site.give_up("db1", ["db2"])
+    assert starts(site, "db1", "db3")
+    assert site.machines["s1"].node.describe().set_aside
+
+
+def test_routing_plugin_starts_without_holders_and_regains_them(found, monkeypatch):
+    monkeypatch.setattr(Accidents, "is_healthy", lambda site: site.has_started(site.hosts))
+    site = found(cluster={"routing": "broadcast"})
+    write_on_the_third_host_alone(site)
+    for hosts in (["db3"], site.hosts):
+        site.stop(*site.hosts)
+        assert starts(site, *hosts)
+        assert len(site.config.replicas(0)) == len(hosts)
+        assert not site.lost_keys()
+
+
+def write_on_the_third_host_alone(site):
+    site.stop(*site.hosts)
+    site.give_up("db3", ["db1", "db2"])
+    assert starts(site, "db3")
+    assert site.configure(SetMinReplicas(1))
+    assert site.write()
+    for machine in site.on("db3"):
+        machine.file = site.file
+
+
+@pytest.mark.parametrize("n_restarts", [1, 2])
+def test_hosts_that_were_given_up_do_not_supersede_a_forced_start(found, n_restarts):
+    """After two restarts, they have the higher generation."""
+    site = found()
+    for _ in range(n_restarts):
+        site.stop(*site.hosts)
+        assert starts(site, "db1", "db2")
+    write_on_the_third_host_alone(site)
+    site.stop("db3")
+    assert not starts(site, *site.hosts, limit_s=4)
+    assert "s1+s2 and s3 were started separately" in status(site)["not_started"]
+    site.stop(*site.hosts)
+    site.give_up("db3", ["db1", "db2"])
+    assert starts(site, "db3")
+    assert not site.lost_keys()
+
+
+def test_snapshot_of_a_forced_start_is_merely_outdated_once_the_others_have_rejoined(found):
+    site = found()
+    write_on_the_third_host_alone(site)
+    snapshot = site.snapshot("db3")
+    site.stop("db3")
+    site.heal()
+    site.stop(*site.hosts)
+    site.replace_disks("db3", snapshot)
+    assert starts(site, *site.hosts)
+    assert not site.lost_keys()
 
 
 def test_log_ends_only_advance_and_a_damaged_file_is_ignored(caplog):
