@@ -69,6 +69,13 @@ def test_an_update_inserts_nothing(spark, declare, kind, route):
     assert table.stored() == BEFORE | {1: 9}
 
 
+def test_pushed_groups_are_written_to_a_key(spark, declare):
+    table = declare()
+    groups = f"SELECT id, count(*) FROM {table.name} GROUP BY id"
+    spark.sql(f"INSERT INTO {table.name} WITH ('write' = 'update') {groups}")
+    assert table.stored() == dict.fromkeys(BEFORE, 1)
+
+
 @full_only
 def test_options_that_cannot_apply_are_refused(spark, declare):
     table, frame = declare(), rows(spark, "(7, 9)")

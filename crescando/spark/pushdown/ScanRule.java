@@ -3,10 +3,7 @@ package crescando;
 import java.util.*;
 import java.util.function.Function;
 import org.apache.spark.sql.ExperimentalMethods;
-import org.apache.spark.sql.catalyst.expressions.Expression;
-import org.apache.spark.sql.catalyst.expressions.MakeDecimal;
-import org.apache.spark.sql.catalyst.expressions.SubqueryExpression;
-import org.apache.spark.sql.catalyst.expressions.UnscaledValue;
+import org.apache.spark.sql.catalyst.expressions.*;
 import org.apache.spark.sql.catalyst.expressions.aggregate.AggregateExpression;
 import org.apache.spark.sql.catalyst.expressions.aggregate.Sum;
 import org.apache.spark.sql.catalyst.optimizer.DecimalAggregates;
@@ -17,6 +14,8 @@ import org.apache.spark.sql.catalyst.trees.TreeNodeTag;
 import org.apache.spark.sql.classic.SparkSession;
 import org.apache.spark.sql.execution.command.CreateViewCommand;
 import org.apache.spark.sql.execution.datasources.v2.V2ScanRelationPushDown;
+import scala.Option;
+import scala.collection.immutable.Nil$;
 import scala.runtime.AbstractPartialFunction;
 
 /** Replaces each scan of the Python data source with a StoreTable, and repeats Spark's own pushdown. */
@@ -67,7 +66,8 @@ public class ScanRule extends Rule {
             replaced = DecimalAggregates.apply(V2ScanRelationPushDown.apply(replaced));
         }
         replaced = (LogicalPlan) replaced.transformUp(new Draws());
-        return (LogicalPlan) Limits.reproducible(replaced).transformAllExpressions(new Subqueries());
+        replaced = (LogicalPlan) Limits.reproducible(replaced).transformUp(new RequiredColumns());
+        return (LogicalPlan) replaced.transformAllExpressions(new Subqueries());
     }
 
     private class Subqueries extends AbstractPartialFunction {
@@ -76,6 +76,26 @@ public class ScanRule extends Rule {
         public Object apply(Object expression) {
             SubqueryExpression subquery = (SubqueryExpression) expression;
             return subquery.withNewPlan(pushedDown((LogicalPlan) subquery.plan()));
+        }
+    }
+
+    /** Spark declares pushed groups nullable, which invalidates a write that it has already checked. */
+    private static class RequiredColumns extends AbstractPartialFunction {
+        public boolean isDefinedAt(Object plan) {
+            return plan instanceof V2WriteCommand && !((LogicalPlan) plan).resolved();
+        }
+
+        public Object apply(Object plan) {
+            V2WriteCommand write = (V2WriteCommand) plan;
+            List targets = Plans.list(((LogicalPlan) write.table()).output());
+            List columns = Plans.list(write.query().output());
+            for (int i = 0; i < columns.size(); i++) {
+                Attribute column = (Attribute) columns.get(i);
+                if (((Attribute) targets.get(i)).nullable()) continue;
+                columns.set(i, new Alias(new KnownNotNull(column), column.name(),
+                    NamedExpression$.MODULE$.newExprId(), Nil$.MODULE$, Option.empty(), Nil$.MODULE$));
+            }
+            return write.withNewQuery(new Project(Plans.seq(columns), write.query()));
         }
     }
 
