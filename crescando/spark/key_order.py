@@ -6,17 +6,15 @@ It depends only on the rows: not on the replica, the filters, or the columns tha
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from datetime import date, datetime
+from decimal import Decimal
 from itertools import pairwise
-
-from msgspec.structs import replace
+from typing import Any
+from uuid import UUID
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.arrow_stored import stored_arrow
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Column
 from crescando.expressions.expression import Expr, Literal, call, col, connect
-from crescando.expressions.values.columns import concatenate
 from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
 
 Bound = tuple[object, ...]
@@ -28,6 +26,13 @@ LEADING_COLUMNS = 4
 SAMPLES_PER_INTERVAL = 512
 
 _HASHES = 1 << 64
+
+_PARSERS: dict[str, Callable[[Any], object]] = {
+    "Decimal": Decimal,
+    "UUID": UUID,
+    "date": date.fromisoformat,
+    "datetime": datetime.fromisoformat,
+}
 
 
 class KeyOrder:
@@ -67,16 +72,18 @@ def bounds_of(sample: Sequence[Bound], n_intervals: int) -> list[Bound]:
     return list(dict.fromkeys(bounds))
 
 
-def sorted_rows(pages: Sequence[Answer], n_keys: int) -> tuple[Answer, Answer]:
-    """Sort rows whose first columns are the sort keys. Return those keys, and the other columns."""
-    position, names = pages[0].position, pages[0].names
-    paged = list(zip(*(page._columns for page in pages), strict=True))
-    order = _ascending([concatenate(each) for each in paged[:n_keys]])
-    columns = [_permuted(concatenate(each), order) for each in paged]
-    return (
-        Answer.of(position, names[:n_keys], columns[:n_keys]),
-        Answer.of(position, names[n_keys:], columns[n_keys:]),
-    )
+def encode_bounds(bounds: Sequence[Bound]) -> list[list[tuple[str, object]]]:
+    """Return bounds as plain data, with the name of each value's type."""
+    return [[(type(each).__name__, _plain(each)) for each in bound] for bound in bounds]
+
+
+def decode_bounds(encoded: Sequence[Sequence[tuple[str, object]]]) -> list[Bound]:
+    """Reverse `encode_bounds`."""
+    return [tuple(_PARSERS[kind](value) if kind in _PARSERS else value for kind, value in x) for x in encoded]
+
+
+def _plain(value: object) -> object:
+    return str(value) if type(value).__name__ in _PARSERS else value
 
 
 def interval_sizes(keys: Answer, bounds: Sequence[Bound]) -> list[int]:
@@ -90,22 +97,6 @@ def interval_sizes(keys: Answer, bounds: Sequence[Bound]) -> list[int]:
 
     starts = [bisect_left(range(len(keys)), comparable(each), key=key_at) for each in bounds]
     return [stop - start for start, stop in pairwise([0, *starts, len(keys)])]
-
-
-def _ascending(keys: Sequence[Column]) -> I64:
-    import pyarrow as pa
-    import pyarrow.compute as pc
-
-    if len(keys) == 1 and keys[0].valid is None and not keys[0].type.is_textual:
-        return keys[0].values.argsort()  # NumPy is several times as fast.
-    table = pa.table({str(at): stored_arrow(pa, each) for at, each in enumerate(keys)})
-    descending: I64 = pc.sort_indices(table, [(name, "descending") for name in table.column_names]).to_numpy()
-    return descending[::-1].astype("int64")  # NULL comes first.
-
-
-def _permuted(column: Column, order: I64) -> Column:
-    valid = None if column.valid is None else column.valid.take(order)
-    return replace(column, values=column.values.take(order), valid=valid)
 
 
 def _sort_key(column: ColumnDef) -> Expr:

@@ -8,7 +8,6 @@ Benchmark for the thresholds: ``bench-spark``.
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -20,6 +19,7 @@ from msgspec.structs import replace
 
 from crescando.client.bulk.pin import bind_read, decode_read, encode_read, read_part
 from crescando.client.data.answer import Answer
+from crescando.client.data.sorting import sorted_rows
 from crescando.client.futures.waiting import checked_timeout
 from crescando.errors import CrescandoError, SpecError
 from crescando.expressions.binder.arguments import expr
@@ -31,7 +31,7 @@ from crescando.schema import DataType
 from crescando.spark.arrow import answer_batches
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.files import once
-from crescando.spark.key_order import Bound, KeyOrder, bounds_of, interval_sizes, sorted_rows
+from crescando.spark.key_order import Bound, KeyOrder, bounds_of, decode_bounds, encode_bounds, interval_sizes
 from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Snapshot, check_where, explained_expiry
 from crescando.spark.snapshots import fetch_schema as fetch_schema  # Earlier releases have it here.
@@ -208,9 +208,9 @@ class TableSource:
         n_intervals = min(n_tasks * ceil(n_bytes / PART_BYTES / n_tasks), PARTS_MAX)
         if n_intervals <= 1:
             return []
-        pickled = once(self._snapshot.result_key, lambda: pickle.dumps(self._divide(n_intervals)))
-        bounds: list[Bound] = pickle.loads(pickled)
-        return bounds
+        return decode_bounds(
+            once(self._snapshot.result_key, lambda: encode_bounds(self._divide(n_intervals)))
+        )
 
     def _divide(self, n_intervals: int) -> list[Bound]:
         """Return bounds that balance the partitions. Any others would be correct too."""

@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 from pyspark.sql import functions as F  # noqa: N812
 
-from crescando.spark import extract, key_order, reading
+from crescando.client.data import sorting
+from crescando.spark import extract, reading
 from crescando.spark.pushdown import planner, translation
 from tests.scale import full_only, scaled
 from tests.spark.conftest import settings
@@ -107,7 +108,7 @@ def differences(spark, store, at, parquet, seeds, monkeypatch, steps):
                     yield seed
 
 
-@pytest.mark.parametrize("first", scaled([0], range(0, 500, BATCH)))
+@pytest.mark.parametrize("first", scaled([4], range(0, 500, BATCH)))
 def test_programs_agree(spark, store, at, parquet, first, monkeypatch, caplog):
     pushed, describe = Counter(), planner._Scan._description
 
@@ -134,7 +135,7 @@ def test_a_planted_translation_is_found(spark, store, at, parquet, planted, monk
 
 def test_a_planted_order_is_found(spark, store, at, parquet, monkeypatch):
     monkeypatch.setattr(planner, "CARRIED_BYTES", 3_000)
-    monkeypatch.setattr(key_order, "_ascending", lambda keys: np.arange(len(keys[0])))  # Only in the driver.
+    monkeypatch.setattr(sorting, "_ascending", lambda keys: np.arange(len(keys[0])))  # Only in the driver.
     frame, archive = spark.table("programs"), (store.table("programs_archive"), at)
     assert any(History(seed, frame).disagreement(lambda: None, archive) for seed in range(30))
 
