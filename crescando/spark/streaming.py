@@ -17,7 +17,7 @@ from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import JobConflictError, SpecError
 from crescando.spark.files import once
 from crescando.spark.options import WriteOptions
-from crescando.spark.reruns import latest_epoch, record_epoch
+from crescando.spark.reruns import QUERY_ID_PROPERTY, latest_epoch, record_epoch
 from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 from crescando.types import AT_COMMIT, NAMELESS
 
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
 logger = logging.getLogger(__name__)
-
-QUERY_ID_PROPERTY = "sql.streaming.queryId"
-"""The task property that holds the query ID, which is stable across restarts from one checkpoint."""
 
 
 @dataclass(frozen=True, slots=True)

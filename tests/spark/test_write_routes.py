@@ -1,5 +1,6 @@
 """Every way to write a declared table or view applies its options, or refuses them."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -161,3 +162,40 @@ def test_only_a_rerun_may_have_other_rows(spark, declare, route, day):
         write("-1L")
     write(day)
     assert table.stored() == first
+
+
+def test_no_epoch_of_this_application_is_taken_for_a_rerun(spark, at):
+    options = replace(write_options({**at, "table": "t", "job": "epochs"}), varying_inputs="data")
+    for epoch in (1, 2):
+        reruns.record_epoch(options, epoch)
+    assert [reruns.batch_tolerance(options, epoch) for epoch in (1, 2, 3)] == ["nothing", "nothing", "rows"]
+
+
+@full_only
+@pytest.mark.parametrize("route", ["load", "save"])
+def test_only_a_replayed_micro_batch_may_have_other_rows(spark, declare, tmp_path, route):
+    table, failures = declare(), [RuntimeError("after the commit")]
+    rows(spark, "(7, 9)").write.parquet(str(tmp_path / "in"))
+
+    def process(batch, epoch):
+        options = {**table.options, "job": "stream", "epoch": epoch}
+        if route == "load":
+            load(batch, **options)
+        else:
+            batch.write.save(format="crescando", mode="append", **options)
+        if failures:
+            raise failures.pop()
+
+    def run(checkpoint):
+        stream = spark.readStream.schema("id long").parquet(str(tmp_path / "in"))
+        writer = stream.selectExpr("id", "bigint(rand() * 1e15) AS day").writeStream.foreachBatch(process)
+        query = writer.trigger(availableNow=True).start(checkpointLocation=str(tmp_path / checkpoint))
+        assert query.awaitTermination(300)
+
+    with pytest.raises(PySparkException, match="after the commit"):
+        run("first")
+    committed = table.stored()
+    run("first")
+    with pytest.raises(PySparkException, match="other rows"):
+        run("second")
+    assert table.stored() == committed
