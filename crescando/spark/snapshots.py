@@ -98,6 +98,11 @@ class Snapshot(msgspec.Struct, frozen=True):
             self.release()
             raise
 
+    def renew(self) -> None:
+        """Renew the lease if that is due. The next read reports a failure."""
+        with suppress(CrescandoError), connected(self.target, self.timeout_s) as store:
+            keep_alive(store._dispatcher, self.ticket)
+
     def release(self) -> None:
         """Release the pin without connecting or waiting, since its cluster may be gone and it has a lease."""
         if (store := open_connection(self.target)) is not None:

@@ -1,5 +1,6 @@
 """Caches, temporary views and REFRESH TABLE give a name the rows that they give it on Parquet."""
 
+import time
 from functools import partial
 
 import pyarrow as pa
@@ -91,6 +92,30 @@ def test_a_view_has_the_snapshot_of_its_frame(spark, declare):
     spark.catalog.refreshTable(table.name)
     assert ids(spark.table("batch")) == [0, 3, 6, 9]
     assert ids(spark.sql("SELECT id FROM {batch}", batch=batch)) == [0, 3, 6]
+
+
+def test_the_cache_of_an_older_frame_does_not_hide_an_insert(spark, declare):
+    table = declare()
+    late = spark.table(table.name)
+    assert late.count() == 6
+    early = spark.table(table.name).cache()
+    spark.sql(f"INSERT INTO {table.name} VALUES (6, 0)")
+    assert "InMemory" in plan_of(early.select("id"))
+    late.cache()
+    assert [each.count() for each in (early, late, spark.table(table.name))] == [6, 6, 7]
+    early.unpersist()
+    table.add(7)
+    assert spark.table(table.name).count() == 8
+
+
+def test_a_view_of_a_catalog_table_outlasts_the_lease(spark, declare):
+    table, view = declare(lease_s=6), fresh("view")
+    spark.table(table.name).createTempView(view)
+    assert spark.table(view).count() == 6
+    time.sleep(8)
+    assert ids(spark.table(view)) == list(range(6))
+    spark.catalog.refreshTable(view)  # This and the next read end the renewals.
+    assert spark.table(table.name).count() == 6
 
 
 @full_only

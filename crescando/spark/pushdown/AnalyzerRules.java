@@ -16,6 +16,7 @@ public class AnalyzerRules {
 
     /** Extensions reach only later sessions, such as a stream's clone, so the current analyzer is modified. */
     public static synchronized void install(SparkSession session) {
+        Caches.hideOutdatedFrames(session);
         Object analyzer = session.sessionState().analyzer();
         append(analyzer, "hintResolutionRules", new BeforeNames(session));
         append(analyzer, "postHocResolutionRules", new AfterNames(session));
@@ -50,6 +51,7 @@ public class AnalyzerRules {
 
         public TreeNode apply(TreeNode plan) {
             if (!hasScanRule(session)) return plan;
+            Caches.hideOutdatedFrames(session);
             return ((LogicalPlan) plan).resolveOperators(new AbstractPartialFunction() {
                 public boolean isDefinedAt(Object node) { return node instanceof InsertIntoStatement; }
 

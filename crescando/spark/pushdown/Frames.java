@@ -20,6 +20,8 @@ import scala.Option;
 /** Identifies the frames that a statement reads, and has their snapshots taken together. */
 public class Frames {
     private static final Map ids = new WeakHashMap();  // By table, which is new in each frame, and options.
+    private static final Map origins = new WeakHashMap();  // Of the tables that have a snapshot.
+    private static final Map outdated = new WeakHashMap();
     private final Planner planner;
 
     /** Another frame of the same source, with a snapshot of its own. */
@@ -54,12 +56,37 @@ public class Frames {
         List described = new ArrayList();
         for (Object each : relations) {
             described.add(describe((DataSourceV2Relation) each));
+            notePinned((DataSourceV2Relation) each);
         }
         List frames = (List) planner.call("pin", Collections.singletonMap("relations", described));
         for (int i = 0; i < frames.size(); i++) {
             planner.watch(frames.get(i), ((DataSourceV2Relation) relations.get(i)).table());
         }
         return true;
+    }
+
+    /** Returns what the frames of one catalog table, or those that descend from one load(), have in common. */
+    public static Object originOf(DataSourceV2Relation relation) {
+        if (relation.identifier().isEmpty()) return sourceOf(relation.table());
+        return relation.identifier().get().toString().toLowerCase(Locale.ROOT);
+    }
+
+    /** Marks the existing snapshots of some origins, so that no name comes to mean one of them again. */
+    public static synchronized void outdate(Set stale) {
+        for (Object table : origins.keySet().toArray()) {
+            if (stale.contains(origins.get(table))) outdated.put(table, null);
+        }
+    }
+
+    public static synchronized boolean isOutdated(LogicalPlan plan) {
+        for (Object each : relations(plan)) {
+            if (outdated.containsKey(((DataSourceV2Relation) each).table())) return true;
+        }
+        return false;
+    }
+
+    private static synchronized void notePinned(DataSourceV2Relation relation) {
+        origins.put(relation.table(), originOf(relation));
     }
 
     /** Validates the options of all scans. Before Spark 4.3, only the SQL still has those of a repeated one. */

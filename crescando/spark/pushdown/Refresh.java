@@ -17,7 +17,7 @@ public class Refresh extends RelationMap {
 
     public Refresh(List relations) {
         for (Object each : relations) {
-            stale.add(originOf((DataSourceV2Relation) each));
+            stale.add(Frames.originOf((DataSourceV2Relation) each));
         }
     }
 
@@ -26,6 +26,7 @@ public class Refresh extends RelationMap {
             ViewTable table = (ViewTable) each;
             table.frame = (DataSourceV2Relation) replace(table.frame);
         }
+        Frames.outdate(stale);
         List entries = Caches.named(session);
         Collections.reverse(entries);  // The oldest comes first, because later ones may read it.
         for (Object each : entries) {
@@ -36,16 +37,10 @@ public class Refresh extends RelationMap {
     }
 
     public LogicalPlan replace(DataSourceV2Relation relation) {
-        if (!stale.contains(originOf(relation))) return relation;
+        if (!stale.contains(Frames.originOf(relation))) return relation;
         Table table = relation.table();
         if (!successors.containsKey(table)) successors.put(table, Frames.renewed(table));
         return Frames.withTable(relation, (Table) successors.get(table));
-    }
-
-    /** Returns what the frames of one catalog table, or those that descend from one load(), have in common. */
-    private static Object originOf(DataSourceV2Relation relation) {
-        if (relation.identifier().isEmpty()) return Frames.sourceOf(relation.table());
-        return relation.identifier().get().toString().toLowerCase(Locale.ROOT);
     }
 
     private static void recache(SparkSession session, CachedData entry, LogicalPlan renewed) {

@@ -27,6 +27,7 @@ public class ScanRule extends Rule {
     private Frames frames;
     private Writes writes;
     private boolean sharesOptions;
+    private volatile boolean hasViews;
 
     /** Adds this rule and its companions to a session. Its clones inherit them. */
     public void install(SparkSession session, Function python, Function varyingInputs, boolean sharesOptions) {
@@ -48,8 +49,21 @@ public class ScanRule extends Rule {
         // Spark first optimizes each subquery alone, but the whole statement shares a snapshot.
         if (node instanceof Subquery || node.getTagValue(REWRITTEN).isDefined()) return node;
         TreeNode plan = rewritten(node);
-        if (plan != node) plan.setTagValue(REWRITTEN, Boolean.TRUE);
+        if (plan == node) return node;
+        plan.setTagValue(REWRITTEN, Boolean.TRUE);
+        keepViews();
         return plan;
+    }
+
+    /** A view of a catalog table does not expire, as the table itself does not. */
+    private void keepViews() {
+        List ids = new ArrayList();
+        for (Object each : ViewTable.all()) {
+            ViewTable view = (ViewTable) each;
+            if (view.frame.identifier().isDefined()) ids.add(Frames.describe(view.frame).get("id"));
+        }
+        if (hasViews || !ids.isEmpty()) planner.call("keep_views", Collections.singletonMap("frames", ids));
+        hasViews = !ids.isEmpty();
     }
 
     private TreeNode rewritten(TreeNode node) {

@@ -41,11 +41,13 @@ from crescando.spark.pushdown.requests import (
     CheckShared,
     Insert,
     IsWritten,
+    KeepViews,
     Offer,
     Pin,
     Relation,
 )
 from crescando.spark.pushdown.translation import Translator, UntranslatableError, shared_type
+from crescando.spark.pushdown.view_leases import ViewLeases
 from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Frame, frame_snapshot, pin_frames, release_frame
 from crescando.spark.sources import source_of
@@ -64,6 +66,7 @@ MEASURED_BYTES = 256 << 20
 
 
 _REQUESTS: msgspec.json.Decoder[AnyRequest] = msgspec.json.Decoder(AnyRequest)
+_VIEW_LEASES = ViewLeases()
 
 
 class PlannedScan(msgspec.Struct, frozen=True):
@@ -103,6 +106,9 @@ def _result_of(request: AnyRequest) -> object:
             frames = [_frame_of(each) for each in request.relations]
             pin_frames(frames, request.parallelism)
             return [each.id for each in frames]
+        case KeepViews():
+            _VIEW_LEASES.keep(request.frames)
+            return None
         case CheckShared(relation=relation):
             check_shared(relation.struct_type(), relation.options)
             return None

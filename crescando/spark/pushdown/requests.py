@@ -44,6 +44,12 @@ class Pin(Request, frozen=True, tag="pin"):
     relations: tuple[Relation, ...]
 
 
+class KeepViews(Request, frozen=True, tag="keep_views"):
+    """Lists the ids of the catalog tables' frames that temporary views have."""
+
+    frames: tuple[str, ...]
+
+
 class CheckShared(Request, frozen=True, tag="check_shared"):
     """Validates options that Spark ignores, or applies to other scans too."""
 
@@ -95,4 +101,4 @@ class Offer(Request, frozen=True, tag="offer"):
     limit: int | None = None
 
 
-AnyRequest = Pin | CheckShared | Insert | CheckReplacement | IsWritten | Offer
+AnyRequest = Pin | KeepViews | CheckShared | Insert | CheckReplacement | IsWritten | Offer
