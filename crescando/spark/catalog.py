@@ -9,12 +9,14 @@ omits from tables created from a query and, since Spark 4.3, from every frame.
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
 from crescando.spark import versions
+from crescando.spark.files import once, recall
 from crescando.spark.options import ReadOptions, WriteOptions, connection_options, names_source
 
 if TYPE_CHECKING:
@@ -25,7 +27,7 @@ _KEY = "__file_source_generated_metadata_col"
 # Written by earlier releases, and still present in persistent metastores.
 _OLD_KEY = "crescando.options"
 # Names a table that is declared in part. Without pushdown, only ordinary metadata reaches a write, and only
-# if Spark casts or renames a column.
+# if Spark casts or renames a column. The application therefore also remembers its own declarations.
 _PARTIAL_KEY = "crescando.part_of"
 _PREFIX = "option."
 _SELECT_ROWS = ("url", "table", "query", "where")
@@ -46,6 +48,7 @@ def store_options(schema: StructType, options: Mapping[str, str]) -> None:
     schema.fields[0].metadata = {_KEY: json.dumps(dict(options))}
     if "where" in options and "table" in options:
         schema.fields[0].metadata[_PARTIAL_KEY] = options["table"]
+        once(_partial_file(options["table"]), lambda: True)
 
 
 def scan_options(schema: StructType, given: Mapping[str, str], *, is_shared: bool = True) -> dict[str, str]:
@@ -115,7 +118,8 @@ def check_overwrite(options: WriteOptions, written: StructType) -> None:
     """Raise `SpecError` if an overwrite that the optimizer rule has not seen may mean only some rows."""
     if options.write != "overwrite" or options.replace_where or options.varying_inputs is not None:
         return
-    if any(each.metadata.get(_PARTIAL_KEY) == options.table for each in written.fields):
+    is_marked = any(each.metadata.get(_PARTIAL_KEY) == options.table for each in written.fields)
+    if is_marked or recall(_partial_file(options.table)):
         raise SpecError(
             f"table {options.table!r} is declared with the option where, which an overwrite cannot apply "
             "without pushdown: repeat it as the option replace_where, or replace all rows with "
@@ -127,6 +131,11 @@ def is_written(read: ReadOptions, given: Mapping[str, str]) -> bool:
     """Return whether the options of a write name the table of a read."""
     target, _ = connection_options({name: given.get(name) for name in ("url", "tls")})
     return target.url == read.target.url and _same_name(given, {"table": read.table})
+
+
+def _partial_file(table: str) -> str:
+    name = table.strip().removeprefix("public.").encode()
+    return f"partial-{hashlib.blake2b(name, digest_size=16).hexdigest()}"
 
 
 def _same_name(first: Mapping[str, str], second: Mapping[str, str]) -> bool:

@@ -119,10 +119,11 @@ def test_an_overwrite_that_would_reach_other_rows_is_refused(spark, declare):
 
 
 @full_only
-def test_an_overwrite_without_pushdown_spares_the_other_rows(spark, declare):
+@pytest.mark.parametrize("row", ["VALUES (7, 1)", "SELECT 7L AS id, 1L AS day"])
+def test_an_overwrite_without_pushdown_spares_the_other_rows(spark, declare, row):
     table = declare(where="day = 1")
     options = {**table.options, "confirm_overwrite": table.name}
-    frame = spark.newSession().sql("VALUES (7, 1)")
+    frame = spark.newSession().sql(row)
     with pytest.raises(PySparkException, match="repeat it as the option replace_where"):
         OVERWRITES["sql"](frame, table.name, options)
     OVERWRITES["sql"](frame, table.name, options | {"replace_where": "day = 1"})
