@@ -13,6 +13,7 @@ from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import METHODS, Recorded, answers_of, in_cycles, routed, spy
 from tests.engine.scan.programs.test_against_cycles import outcome, reference
 from tests.engine.scan.test_joins import filled, shape_of
+from tests.nodes.clusters import until
 
 TABLES = (
     "CREATE TABLE t (id int PRIMARY KEY, n bigint, s text, d vardecimal, f double precision)",
@@ -265,8 +266,9 @@ def test_dropping_a_table_evicts_only_its_shapes(store, run, monkeypatch):
 
     store.sql("DROP TABLE u")
 
-    assert set(cache._entries.values()) == others
-    assert {known for _, known in cache._by_id.values()} == others
+    # The statement can return before the engine has executed it.
+    until(lambda: set(cache._entries.copy().values()) == others, "only the other shapes remain")
+    until(lambda: {known for _, known in cache._by_id.copy().values()} == others, "only their ids remain")
 
 
 def test_a_shape_is_declined_once_its_table_is_dropped():
