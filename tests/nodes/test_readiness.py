@@ -61,7 +61,7 @@ def test_storage_is_ready_only_after_its_refill():
 
 def test_successor_of_a_last_replica_is_not_ready():
     config = after(after(genesis(1), U1, Suspect(S1)), NEW, Join(NEW))
-    assert "last replica" in member_readiness(NEW, config)
+    assert "a replica that a key range needs" in member_readiness(NEW, config)
 
 
 def test_supervisor_waits_until_its_predecessor_no_longer_counts_in_votes():
