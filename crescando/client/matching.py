@@ -93,7 +93,7 @@ def _predicate(keys: Rows) -> tuple[Expr, list[object]]:
     # The lists alone would admit every combination of their values.
     hashed = {name: each for name, each in keys.columns.items() if not each.type.descriptor.canonical}
     if len(hashed) > 1:
-        terms.append(call("row_hash", 0, *map(col, hashed)))
+        terms.append(call("hash_row", 0, *map(col, hashed)))
         lists.append(
             hash_rows([as_value([0], DataType.INT64), *map(from_column, hashed.values())]).data.tolist()
         )

@@ -32,7 +32,7 @@ def with_fixed_draws(expression: Expr, seed: int, row_key: Sequence[str]) -> Exp
             return with_children(part, fixed)
         if id(part) not in drawn:  # The subject of CASE occurs in every condition.
             op, n_hashes = DRAWS[part.op]
-            hashes = [call("row_hash", seeds.getrandbits(63), *map(col, row_key)) for _ in range(n_hashes)]
+            hashes = [call("hash_row", seeds.getrandbits(63), *map(col, row_key)) for _ in range(n_hashes)]
             drawn[id(part)] = call(op, *hashes)
         return drawn[id(part)]
 

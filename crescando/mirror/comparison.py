@@ -58,7 +58,7 @@ class PinnedMirror:
     def _hashes(self, table: str, seed: int, low: int, high: int) -> I64:
         layout = layout_of(self._link.dispatcher, self.tables[table])
         salt, first, last = (Parameter(n, DataType.INT64) for n in range(3))
-        hashed = Apply("row_hash", (salt, *layout.refs), DataType.INT64)
+        hashed = Apply("hash_row", (salt, *layout.refs), DataType.INT64)
         where = conjunction([condition(">=", hashed, first), condition("<=", hashed, last)])
         shape = layout.shape(Kind.READ, where, projections=(Projection("hash", hashed),))
         rows = self._link.read(Request(shape, (seed, low, high), (FULL_RING,), schema=layout.schema))

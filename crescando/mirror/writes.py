@@ -191,7 +191,7 @@ class Writes:
             if is_cheap and len(tests) < 2 and None not in (distinct := dict.fromkeys(column.to_list())):
                 kind = DataType.INT64 if ref.type.is_integer else ref.type
                 tests.append(condition("in", ref, parameter(tuple(distinct), kind)))
-        hashed, hashes = Apply("row_hash", tuple(terms), DataType.INT64), hash_rows(values).data.tolist()
+        hashed, hashes = Apply("hash_row", tuple(terms), DataType.INT64), hash_rows(values).data.tolist()
         tests.append(condition("in", hashed, parameter(tuple(hashes), DataType.INT64)))
         shape = layout.shared_shape(Kind.READ, conjunction(tests), projections=(Projection("hash", hashed),))
         return Request(shape, tuple(parameters), (FULL_RING,), schema=layout.schema), hashes

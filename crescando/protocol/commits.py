@@ -1,7 +1,7 @@
 """The commit of a serializable transaction: its reads as digests, and its writes.
 
 The message is a write to the owners of all ranges involved. Its steps are the checks, which are reads with
-one ``sum(row_hash(...))`` each, followed by the writes. Storage processes run the checks again at the
+one ``sum(hash_row(...))`` each, followed by the writes. Storage processes run the checks again at the
 commit's log position; unless the digests add up to `CommitCertificate.expected`, the commit fails with
 `CONFLICT`.
 """

@@ -39,7 +39,7 @@ class KeyOrder:
     """Ascending sort keys, with NULL first, under which only equal rows tie."""
 
     def __init__(self, table: TableSchema) -> None:
-        self._hash = call("row_hash", 0, *map(col, table.unique_key or table.column_names))
+        self._hash = call("hash_row", 0, *map(col, table.unique_key or table.column_names))
         self._has_partitioner = isinstance(table.partition, CustomPartition)
         names = table.unique_key or table.column_names[:LEADING_COLUMNS]
         self.keys = [_sort_key(table.column(name)) for name in names]
@@ -105,7 +105,7 @@ def _sort_key(column: ColumnDef) -> Expr:
     is_string = kind is DataType.STRING and column.string_type.name in ("text", "varchar", "uuid")
     if kind.is_exact or kind.is_timestamp or kind is DataType.DATE or (is_string and not column.enum):
         return col(column.name)
-    return call("row_hash", 0, col(column.name))
+    return call("hash_row", 0, col(column.name))
 
 
 def _at_least(keys: Sequence[Expr], bound: Bound) -> Expr:

@@ -197,7 +197,7 @@ class _Measurement:
 
     def _count_changed(self) -> Pending:
         changed = Apply("nullif", (self._new, self._old), self._new.type)
-        hashed = Apply("row_hash", (self._seed, changed), DataType.INT64)
+        hashed = Apply("hash_row", (self._seed, changed), DataType.INT64)
         return self._send((), Aggregate("count_distinct", hashed, "n"))
 
     def _send(self, keys: tuple[Term, ...], aggregate: Aggregate) -> Pending:

@@ -262,14 +262,14 @@ class TableLayout:
             return conjunction(_tests("in", refs)), lists
         values = [as_value(list(each), literal_type(x.type)) for each, x in zip(columns, refs, strict=True)]
         hashes = hash_rows([as_value([seed], DataType.INT64), *values]).data.tolist()
-        hashed = Apply("row_hash", (Parameter(len(lists), DataType.INT64), *refs), DataType.INT64)
+        hashed = Apply("hash_row", (Parameter(len(lists), DataType.INT64), *refs), DataType.INT64)
         exact = condition("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
         return conjunction((*_tests("in", refs), exact)), (*lists, seed, tuple(hashes))
 
     def among_rows(self, rows: Sequence[Values], seed: int, names: Sequence[str] = ()) -> tuple[Term, Values]:
         """Like `among`, for rows that may have NULLs. They consist of the columns `names`, or else of all."""
         refs = [self.refs[index] for index in self.indices_of(names)] or self.refs
-        hashed = Apply("row_hash", (Parameter(0, DataType.INT64), *refs), DataType.INT64)
+        hashed = Apply("hash_row", (Parameter(0, DataType.INT64), *refs), DataType.INT64)
         where = condition("in", hashed, Parameter(1, DataType.INT64, True))
         parameters = seed, tuple(dict.fromkeys(hash_each(seed, rows)))
         # A list of values lets the store skip most rows without hashing them.

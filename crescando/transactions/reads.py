@@ -281,7 +281,7 @@ def _columns(request: Request) -> list[Term]:
 
 def check_shape(shape: Shape, where: Term | None, outputs: Sequence[Term], seed_index: int) -> Shape:
     """Return the shape that sums a hash of `outputs` over the matching rows."""
-    hashed = Apply("row_hash", (Parameter(seed_index, DataType.INT64), *outputs), DataType.INT64)
+    hashed = Apply("hash_row", (Parameter(seed_index, DataType.INT64), *outputs), DataType.INT64)
     digest = Aggregate("sum", hashed, "digest")
     return Shape(shape.kind, shape.table, shape.schema_version, where, aggregates=(digest,), names=-1)
 

@@ -178,7 +178,7 @@ def test_a_faulty_encoding_is_refused_by_the_decoder() -> None:
 
 
 def test_every_operator_refuses_types_it_does_not_take() -> None:
-    takes_anything = {"is_null", "coalesce", "eager_coalesce", "row_hash"}
+    takes_anything = {"is_null", "coalesce", "eager_coalesce", "hash_row", "row_hash"}
     for name, operator in OPERATORS.items():
         least, _ = operator.arity
         with pytest.raises(TypeMismatchError):

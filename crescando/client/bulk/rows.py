@@ -132,7 +132,7 @@ def stored_rows(
         number, n_slices = slices.pop()
         where = restricted
         if n_slices > 1:
-            hashed = abs(call("row_hash", 0, *(term for _, term in outputs)) % n_slices) == number
+            hashed = abs(call("hash_row", 0, *(term for _, term in outputs)) % n_slices) == number
             where = hashed if where is None else where & hashed
         template = (
             Template(Kind.READ, where, group_by=outputs)

@@ -95,7 +95,7 @@ class ComputedKey:
             tests.append(test if are_nulls_distinct else _test("or", test, _test("is_null", term)))
         if len(columns) > 1 or not are_nulls_distinct:
             hashes = hash_each(seed, list(map(with_nulls, zip(*columns, strict=True))))
-            hashed = Apply("row_hash", (parameter(seed, DataType.INT64), *self._terms), DataType.INT64)
+            hashed = Apply("hash_row", (parameter(seed, DataType.INT64), *self._terms), DataType.INT64)
             tests.append(_test("in", hashed, parameter(tuple(hashes), DataType.INT64)))
         return _test("and", *tests) if len(tests) > 1 else tests[0], tuple(parameters)
 

@@ -45,7 +45,7 @@ from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.intervals import Spans, canonical_intervals, compared_intervals
-from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.row_hash import former_hash_rows, hash_rows
 from crescando.engine.expressions.slices import read_numbers
 from crescando.engine.expressions.strings import format_value, parse_string
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
@@ -563,7 +563,8 @@ _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
     "not": _not,
     "cast": _cast,
     "nullif": _nullif,
-    "row_hash": lambda _, values: hash_rows(values),
+    "hash_row": lambda _, values: hash_rows(values),
+    "row_hash": lambda _, values: former_hash_rows(values),
 }
 
 

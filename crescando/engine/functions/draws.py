@@ -36,6 +36,6 @@ def _between(low: Decimal, high: Decimal, seed: int) -> Decimal:
 
 @define("mathematics", "uuid_of_hashes", "_: int8 int8 -> uuid", can_fail=False)
 def _uuid(first: int, second: int) -> str:
-    # ``row_hash`` is invertible, so without BLAKE2 one UUID would reveal those of the other rows.
+    # ``hash_row`` is invertible, so without BLAKE2 one UUID would reveal those of the other rows.
     x = blake2b(struct.pack("<qq", first, second), digest_size=16).hexdigest()
     return f"{x[:8]}-{x[8:12]}-4{x[13:16]}-{'89ab'[int(x[16], 16) & 3]}{x[17:20]}-{x[20:]}"

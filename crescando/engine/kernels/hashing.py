@@ -10,9 +10,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.base import U64, Mask, kernel
+from crescando.engine.kernels.base import I64, U8, U64, Mask, kernel
+from crescando.engine.kernels.strings import load_words, mix
 
 FACTOR, SHIFT = np.uint64(0x9E37_79B9_7F4A_7C15), np.uint64(29)
+
+_FEW = 8
+"""Once this few slices remain, they are hashed one by one, so a long one costs no NumPy call per word."""
 
 
 @kernel
@@ -35,3 +39,31 @@ def finish_hashes(state: U64) -> None:
     for _ in range(2):
         state *= FACTOR
         state ^= state >> SHIFT
+
+
+@kernel
+def hash_keyed(heap: U8, starts: I64, lengths: I64, keys: U64) -> U64:
+    """Hash each slice under its own key, or all under one; see `expressions.row_hash`.
+
+    The hash is the length plus the sum of ``mix(word ^ n * key)`` over the zero-padded words, where n counts
+    from 1. The terms are independent, so a long string is hashed quickly even without a compiled kernel.
+    """
+    totals, keys = lengths.astype(np.uint64), np.broadcast_to(keys, len(starts))
+    active, n_words = lengths.nonzero()[0], 0
+    while len(active) > _FEW:
+        words = load_words(heap, starts[active] + 8 * n_words, lengths[active] - 8 * n_words)
+        n_words += 1
+        totals[active] += mix(words ^ keys[active] * np.uint64(n_words))
+        active = active[lengths[active] > 8 * n_words]
+    for row in active.tolist():
+        rest = heap[starts[row] + 8 * n_words : starts[row] + lengths[row]].tobytes()
+        totals[row : row + 1] += sum_keyed_words(rest, keys[row], n_words)
+    return totals
+
+
+def sum_keyed_words(data: bytes, key: np.uint64, n_before: int) -> np.uint64:
+    """Return the terms of `hash_keyed` for the part of a string that follows `n_before` words."""
+    words = np.frombuffer(data + bytes(-len(data) % 8), "<u8")
+    numbers = np.arange(n_before + 1, n_before + 1 + len(words), dtype=np.uint64)
+    total: np.uint64 = mix(words ^ numbers * key).sum()
+    return total

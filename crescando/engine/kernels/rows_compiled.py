@@ -801,72 +801,36 @@ def write_rows(request: bytes) -> I64:
     return reply[:n_words]
 
 
-# The constants of BLAKE2b (RFC 7693): the initial state, the order of the message words in each round, and
-# the state words of a round's eight steps. The last two have a hexadecimal digit per index, lowest first.
-_IV = np.array(
-    [0x6A09E667F3BCC908, 0xBB67AE8584CAA73B, 0x3C6EF372FE94F82B, 0xA54FF53A5F1D36F1,
-     0x510E527FADE682D1, 0x9B05688C2B3E6C1F, 0x1F83D9ABFB41BD6B, 0x5BE0CD19137E2179], np.uint64
-).view(np.int64)  # fmt: skip
-_SIGMA = np.array(
-    [0xFEDCBA9876543210, 0x357B20C16DF984AE, 0x491763EADF250C8B, 0x8F04A562EBCD1397, 0xD386CB1EFA427509,
-     0x91EF57D438B0A6C2, 0xB8293670A4DEF15C, 0xA2684F05931CE7BD, 0x5A417D2C803B9EF6, 0x0DC3E9BF5167482A],
-    np.uint64
-).view(np.int64)  # fmt: skip
-_STEPS = np.array([0xC840, 0xD951, 0xEA62, 0xFB73, 0xFA50, 0xCB61, 0xD872, 0xE943], np.int64)
-
-
 @_helper
-def _digest(at: int, length: int, state: int) -> Any:
-    """Compute a 16-byte BLAKE2b digest in the first two of 40 words at `state`."""
-    work, block, done = state + 64, state + 192, 0
-    for i in range(8):
-        store_64(state + 8 * i, _IV[i] ^ (0x0101_0010 if i == 0 else 0))
-    while True:
-        for i in range(16):
-            store_64(block + 8 * i, _word(at + done + 8 * i, length - done - 8 * i))
-            store_64(work + 8 * i, field(state, i) if i < 8 else _IV[i & 7])
-        done = min(done + 128, length)
-        store_64(work + 96, _IV[4] ^ done)
-        store_64(work + 112, ~_IV[6] if done == length else _IV[6])
-        for step in range(96):
-            words, order = _STEPS[step & 7], _SIGMA[(step >> 3) % 10] >> 8 * (step & 7)
-            a, b = field(work, words & 15), field(work, words >> 4 & 15)
-            c, d = field(work, words >> 8 & 15), field(work, words >> 12)
-            for half in range(2):
-                a = add(add(a, b), field(block, order >> 4 * half & 15))
-                d = shift_right(d ^ a, 32 - 16 * half) | (d ^ a) << 32 + 16 * half
-                c = add(c, d)
-                b = shift_right(b ^ c, 24 + 39 * half) | (b ^ c) << 40 - 39 * half
-            store_64(work + 8 * (words & 15), a)
-            store_64(work + 8 * (words >> 4 & 15), b)
-            store_64(work + 8 * (words >> 8 & 15), c)
-            store_64(work + 8 * (words >> 12), d)
-        for i in range(8):
-            store_64(state + 8 * i, field(state, i) ^ field(work, i) ^ field(work, i + 8))
-        if done == length:
-            return 0
+def _hash_string(at: int, length: int, key: int) -> Any:
+    """See `hashing.hash_keyed`."""
+    total, mask = length, 0
+    for done in range(0, length, 8):
+        mask = add(mask, key)
+        total = add(total, _mix(_word(at + done, length - done) ^ mask))
+    return total
 
 
 @_kernel(types.int64[::1])
 def hash_rows(request: bytes) -> I64:
     """Return `hash_row` of a seed and each row. The request is (seed, rows); for any other, return none."""
-    tokens = np.empty(2 * len(request) + 42, np.int64)  # A digest, the tokens and one to spare.
-    state = address_of(tokens)
-    end = _parse(address_of(request), len(request), state + 320)
-    seed, rows = state + 320 + _TOKEN, state + 320 + 2 * _TOKEN
+    tokens = np.empty(2 * len(request) + 2, np.int64)  # One to spare.
+    first = address_of(tokens)
+    end = _parse(address_of(request), len(request), first)
+    seed, rows = first + _TOKEN, first + 2 * _TOKEN
     width = load_i64(rows + _TOKEN)
     n = load_i64(rows) if field(seed, 1) == INTEGER and _are_rows(rows, width, end) else 0
     hashes = np.empty(n, np.int64)
     for k in range(n):
         hashed = _mix(add(load_i64(seed), _GOLDEN))
+        key = hashed | 1
         for j in range(width):
             token = rows + _TOKEN * (2 + j + k * (width + 1))
             value, tag = load_i64(token), field(token, 1)
             if tag == FLOAT:
                 value = _NAN if np.isnan(bits_float(value)) else 0 if bits_float(value) == 0.0 else value
             elif tag >= 0:
-                _digest(value, tag, state)
-                hashed, value = _mix(add(hashed ^ load_i64(state), _GOLDEN)), field(state, 1)
+                value = _hash_string(value, tag, key)
             hashed = _mix(add(hashed, _NULL_STEP) if tag == _NULL else add(hashed ^ value, _GOLDEN))
         hashes[k] = hashed
     tokens[0] = 0  # Keeps the tokens alive until here.

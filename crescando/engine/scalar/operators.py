@@ -18,7 +18,7 @@ import numpy as np
 
 from crescando.engine.expressions import wide_scalars
 from crescando.engine.expressions.datetimes import DAY_US
-from crescando.engine.expressions.row_hash import hash_row
+from crescando.engine.expressions.row_hash import former_hash_row, hash_row
 from crescando.engine.expressions.strings import format_value, parse_string
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.functions.stored import BITS as BITS
@@ -142,7 +142,9 @@ def operator_for(term: Apply) -> Operator:
         return _coalesce(kinds, term.type)
     if op == "nullif":
         return _nullif(kinds)
-    return hash_row if op == "row_hash" else _PLAIN[op]
+    if op == "row_hash":
+        return former_hash_row
+    return hash_row if op == "hash_row" else _PLAIN[op]
 
 
 def _comparison(op: str, kinds: list[DataType]) -> Operator:

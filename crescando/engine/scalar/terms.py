@@ -37,8 +37,8 @@ Prepared = Callable[[Sequence[Any], Sequence[Any]], Any]
 """Evaluates an expression on one row and the parameters of one operation."""
 
 ACCEPTS_NULL = frozenset(
-    {"is_null", "is_true", "is_false", "is_unknown", "nullif", "greatest", "least", "row_hash"}
-    | {EAGER_COALESCE}
+    {"is_null", "is_true", "is_false", "is_unknown", "nullif", "greatest", "least", "hash_row"}
+    | {EAGER_COALESCE, "row_hash"}
 )
 """Operators whose result need not be NULL where an argument is."""
 

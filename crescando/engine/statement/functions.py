@@ -403,7 +403,7 @@ _OPERATORS = {
         ("neg", 1, 1, _negation),
         ("coalesce greatest least", 1, ARGUMENTS_MAX, _coalesce),
         (EAGER_COALESCE, 1, ARGUMENTS_MAX, _coalesce),
-        ("row_hash", 1, ARGUMENTS_MAX, _row_hash),
+        ("hash_row row_hash", 1, ARGUMENTS_MAX, _row_hash),
         ("nullif", 2, 2, _nullif),
         ("case", 3, ARGUMENTS_MAX, _case),
     )

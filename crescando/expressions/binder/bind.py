@@ -463,7 +463,7 @@ class Binder:
                 return term
         (op, n_hashes), key = DRAWS[expression.op], [ColumnRef(x.id, x.type) for x in self._row_key]
         seeds = [self._parameter(DataType.INT64, NOW, new_seed(), convert=new_seed) for _ in range(n_hashes)]
-        term = _apply(op, *(_apply("row_hash", seed, *key) for seed in seeds))
+        term = _apply(op, *(_apply("hash_row", seed, *key) for seed in seeds))
         self._draws.append((expression, term))
         return term
 

@@ -65,7 +65,7 @@ def drawn_separately(term: Term, number: Term = OCCURRENCE) -> Term:
     """Add a number to the hashes of the row from which a term derives its random values."""
     if not isinstance(term, Apply):
         return term
-    if term.op == "row_hash":
+    if term.op == "hash_row":
         return replace(term, args=(*term.args, number))
     return replace(term, args=tuple(drawn_separately(each, number) for each in term.args))
 
@@ -114,7 +114,7 @@ class RandomChange(UpdateOrDelete):
 
     def _hash(self, seed_index: int) -> Term:
         refs = layout_of(self._home, self.schema).refs
-        return Apply("row_hash", (Parameter(seed_index, DataType.INT64), *refs), DataType.INT64)
+        return Apply("hash_row", (Parameter(seed_index, DataType.INT64), *refs), DataType.INT64)
 
     def _hashes(self, run: StatementRun, write: Request, where: Term | None, seed: int, *more: int) -> I64:
         """Read a hash of each matching row. `seed` and `more` follow the parameters of the write."""

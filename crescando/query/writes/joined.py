@@ -240,7 +240,7 @@ class JoinedWrite(WritePlan):
             parameters.append(value)
             return Parameter(len(parameters) - 1, kind, isinstance(value, tuple))
 
-        hashed = Apply("row_hash", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
+        hashed = Apply("hash_row", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
         where: Term | None
         if not len(hashes):
             where = parameter(False, DataType.BOOL)
@@ -315,7 +315,7 @@ def _with_occurrences(seed: int, rows: Sequence[Column]) -> list[Column]:
 
 
 def _hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:
-    """Return what ``row_hash`` gives for each row."""
+    """Return what ``hash_row`` gives for each row."""
     if not len(columns[0]):
         return np.zeros(0, np.int64)
     hashed = hash_rows([as_value([seed], DataType.INT64), *map(from_column, columns)])

@@ -369,7 +369,7 @@ def test_large_reads_are_split_and_evidence_is_limited(store, monkeypatch):
     submit = store._dispatcher.backend.submit_batch
 
     def refuse_whole_reads(requests, pendings, **options):
-        if requests[0].shape.kind.value == "read" and "row_hash" not in repr(requests[0].shape):
+        if requests[0].shape.kind.value == "read" and "hash_row" not in repr(requests[0].shape):
             pendings[0].set_exception(ReadFailedError("the result is too large"))
         else:
             submit(requests, pendings, **options)

@@ -112,7 +112,7 @@ class Game:
             if len(refs) > 1:
                 tests.append(
                     apply(
-                        "in", apply("row_hash", par(len(refs), INT64), *refs), par(len(refs) + 1, INT64, True)
+                        "in", apply("hash_row", par(len(refs), INT64), *refs), par(len(refs) + 1, INT64, True)
                     )
                 )
                 parameters += (5, tuple(hash_row(5, *row) for row in rows))
@@ -177,7 +177,7 @@ class Game:
         if (found := self.scan.read_keys(read.shape, parameters)) is not None:
             assert sorted(map(repr, found)) == expected
             self.done[names] += bool(found)
-        digest = Aggregate("sum", apply("row_hash", par(len(parameters), INT64), *refs), "digest")
+        digest = Aggregate("sum", apply("hash_row", par(len(parameters), INT64), *refs), "digest")
         check = self.operation(self.shape(Kind.READ, where, aggregates=(digest,)), (*parameters, -7))
         ours, theirs = (digests_of(each.execute([check])[0].partials[0]) for each in self.engines)
         assert ours == theirs

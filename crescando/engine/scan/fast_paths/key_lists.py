@@ -75,9 +75,9 @@ class KeyList:
         self.one = picker(indices) if is_one else None
 
     def _hash_list(self, term: Term) -> tuple[Term, int, int, Callable[[Values], Values]] | None:
-        """Recognize ``row_hash(seed, key...) IN list``, with which a client lists composite keys."""
+        """Recognize ``hash_row(seed, key...) IN list``, with which a client lists composite keys."""
         match term:
-            case Apply("in", (Apply("row_hash", (Parameter() as seed, *hashed)), Parameter() as given)):
+            case Apply("in", (Apply("hash_row", (Parameter() as seed, *hashed)), Parameter() as given)):
                 ids = [x.column for x in hashed if isinstance(x, ColumnRef) and x.column in self.columns]
                 if len(ids) == len(hashed) and given.type.is_integer:
                     return term, seed.index, given.index, picker([*map(self.columns.index, ids)])

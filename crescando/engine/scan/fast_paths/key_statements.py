@@ -90,7 +90,7 @@ class KeyStatement:
         self._names, self._types = tuple(x.name for x in shape.projections), [x.type for x in outputs]
         self._seed: int | None = None
         match outputs:
-            case [Apply("row_hash", (Parameter() as seed, *hashed))] if _is_integer_sum(shape):
+            case [Apply("hash_row", (Parameter() as seed, *hashed))] if _is_integer_sum(shape):
                 self._seed, outputs = seed.index, [*hashed]
         # A row starts with the plain outputs or the assigned columns.
         plain = [x.column for x in outputs if isinstance(x, ColumnRef)]
