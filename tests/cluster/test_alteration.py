@@ -26,6 +26,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
+from crescando.expressions.expression import call
 from crescando.query.ddl.truncation import truncate_tables
 from crescando.routing import BaseConfig, Refusal
 from crescando.routing.catalog import Catalog
@@ -121,17 +122,36 @@ def test_existing_rows_are_validated(store, monkeypatch):
         table.drop_constraint("low")
 
 
+def test_storage_hashes_keys_of_every_kind(store):
+    values = {
+        "TEXT": ("'a'", "'A'"),
+        "CHAR(3)": ("'a'", "'ab'"),
+        "BYTEA": ("'a'", "'ab'"),
+        "NUMERIC(30, 2)": ("1.5", "1.51"),
+        "JSONB": ("'[1]'", "'[2]'"),
+        "INTEGER[]": ("'{1,NULL}'", "'{1}'"),
+        "INTERVAL": ("'1 day'", "'2 days'"),
+        "DATE": ("'2020-01-01'", "'2020-01-02'"),
+        "BOOLEAN": ("TRUE", "FALSE"),
+    }
+    first, second = (", ".join(each) for each in zip(*values.values(), strict=True))
+    columns = ", ".join(f"c{index} {kind}" for index, kind in enumerate(values))
+    store.sql(f"CREATE TABLE t (id INTEGER PRIMARY KEY, part INTEGER, {columns})")
+    store.sql(f"INSERT INTO t VALUES (1, 1, {first}), (2, 1, {second}), (3, 2, {first})")
+    store.sql("INSERT INTO t (id, part) VALUES (4, 1), (5, 1)")
+    for index in range(len(values)):
+        store.sql(f"ALTER TABLE t ADD UNIQUE (part, c{index})")
+        with pytest.raises(ConstraintError, match="occurs in more than one row"):
+            store.sql(f"ALTER TABLE t ADD UNIQUE (c{index})")
+
+
 def test_keys_that_share_a_hash_are_not_duplicates(store, monkeypatch):
     table = filled(store, "t", {"x": [1.0, 2.0], "y": [0.0, -0.0], "z": np.array([np.nan, np.nan])})
-    monkeypatch.setattr(validation, "hash_rows", lambda x: replace_data(x[1]))
+    monkeypatch.setattr(validation, "call", lambda op, seed, *_: call(op, seed))
     table.add_constraint(Unique("x"))
     for name in "yz":
         with pytest.raises(ConstraintError):
             table.add_constraint(Unique(name))
-
-
-def replace_data(value):
-    return validation.Value(DataType.INT64, np.zeros(len(value.data), np.int64))
 
 
 def test_not_null_also_holds_for_a_session_with_the_old_schema(store):

@@ -181,7 +181,7 @@ class SchemaChange:
         return pinned
 
     def pages(
-        self, pinned: Pinned, table: str, outputs: Sequence[Expr], where: str | None = None
+        self, pinned: Pinned, table: str, outputs: Sequence[Expr], where: Expr | str | None = None
     ) -> Iterator[tuple[Column, ...]]:
         """Yield the values of expressions for the rows of a table, a few megabytes at a time."""
         if self.dispatcher.draft is not None:

@@ -1,6 +1,7 @@
 """Check the existing rows of locked tables against new constraints, in bounded memory.
 
-Keys are compared as the seeded 64-bit hashes that certification uses. A table with more rows than
+Keys are compared as the seeded 64-bit hashes that certification uses. Storage computes those of plain
+columns, so the keys themselves are read only to confirm or report a violation. A table with more rows than
 `HASHES_MAX` is read in several passes, each for one residue class of the hashes.
 """
 
@@ -23,7 +24,7 @@ from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError
-from crescando.expressions.expression import col
+from crescando.expressions.expression import Expr, call, col, connect
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 HASHES_MAX = 1 << 24
@@ -45,40 +46,60 @@ class Rows:
 
     def pages(self, names: Sequence[str]) -> Iterator[tuple[Column, ...]]:
         """Yield the values of columns."""
+        outputs = self._columns(names) or [col(self.stored.columns[0].name)]
+        return self.change.pages(self.pinned, self.stored.name, outputs)
+
+    def _columns(self, names: Sequence[str]) -> list[Expr]:
         by_id = {each.id: each.name for each in self.stored.columns}
-        outputs = [col(by_id[self.schema.column(name).id]) for name in names]
-        return self.change.pages(self.pinned, self.stored.name, outputs or [col(self.stored.columns[0].name)])
+        return [col(by_id[self.schema.column(name).id]) for name in names]
 
     @property
     def n_passes(self) -> int:
         """The number of passes in which all hashes fit in memory."""
         return 1 + sum(part.n_rows for part in self.pinned.parts(self.stored.name)) // HASHES_MAX
 
-    def keys(
-        self, names: Key, seed: int, residue: int, modulus: int
-    ) -> Iterator[tuple[list[Column], Hashes]]:
-        """Yield the keys that are not exempt and whose hash is in a residue class, and those hashes."""
-        computed = ComputedKey(names, self.schema) if isinstance(names, Unique) else None
-        inputs = (names.columns or self.schema.column_names[:1]) if isinstance(names, Unique) else names
-        for read in self.pages(inputs):
-            page = computed.of_columns(dict(zip(inputs, read, strict=True))) if computed else read
-            if not len(page[0]):
-                continue
-            values = [Value(DataType.INT64, np.array([seed], np.int64)), *map(from_column, page)]
-            hashes = hash_rows(values).data.view(np.uint64)
-            kept = hashes % np.uint64(modulus) == residue
-            for column in page:
-                if column.valid is not None and not computed:
-                    kept &= column.valid
-            yield [column.keep(kept) for column in page], hashes[kept]
+    def hashes(self, key: Key, seed: int, residue: int, modulus: int) -> Iterator[Hashes]:
+        """Yield the hashes in a residue class of the keys that are not exempt."""
+        if isinstance(key, Unique):
+            pages = (hashes for _, hashes in self._computed_keys(key, seed))
+        else:
+            columns = self._columns(key)
+            read = self._without_nulls(columns, [call("hash_row", seed, *columns)])
+            pages = (hashes.values.view(np.uint64) for (hashes,) in read)
+        for hashes in pages:
+            yield hashes if modulus == 1 else hashes[hashes % np.uint64(modulus) == residue]
 
-    def sorted_hashes(self, names: Key, seed: int, residue: int, modulus: int) -> Hashes:
-        """Return the hashes of `keys`, ascending."""
-        found = np.concatenate(
-            [np.zeros(0, np.uint64), *(x for _, x in self.keys(names, seed, residue, modulus))]
-        )
+    def sorted_hashes(self, key: Key, seed: int, residue: int, modulus: int) -> Hashes:
+        """Return `hashes`, ascending."""
+        found = np.concatenate([np.zeros(0, np.uint64), *self.hashes(key, seed, residue, modulus)])
         found.sort()
         return found
+
+    def keys_with(self, key: Key, seed: int, hashed: np.uint64) -> Iterator[list[Any]]:
+        """Yield the key of each row that has one hash."""
+        if isinstance(key, Unique):
+            for parts, hashes in self._computed_keys(key, seed):
+                yield from (_row(parts, int(at)) for at in np.flatnonzero(hashes == hashed))
+            return
+        columns = self._columns(key)
+        has_hash = call("hash_row", seed, *columns) == int(hashed.astype(np.int64))
+        for page in self._without_nulls(columns, columns, has_hash):
+            yield from (_row(page, at) for at in range(len(page[0])))
+
+    def _without_nulls(
+        self, key: Sequence[Expr], outputs: Sequence[Expr], *conditions: Expr
+    ) -> Iterator[tuple[Column, ...]]:
+        where = connect("and", *(each.is_not_null() for each in key), *conditions)
+        return self.change.pages(self.pinned, self.stored.name, outputs, where)
+
+    def _computed_keys(self, unique: Unique, seed: int) -> Iterator[tuple[list[Column], Hashes]]:
+        """Yield the keys that are not exempt, and their hashes."""
+        computed, inputs = ComputedKey(unique, self.schema), unique.columns or self.schema.column_names[:1]
+        for page in self.pages(inputs):
+            parts = computed.of_columns(dict(zip(inputs, page, strict=True)))
+            if len(parts[0]):
+                values = [Value(DataType.INT64, np.array([seed], np.int64)), *map(from_column, parts)]
+                yield parts, hash_rows(values).data.view(np.uint64)
 
 
 def verify_not_null(table: TableSchema, columns: Sequence[ColumnDef], page: Sequence[Column]) -> None:
@@ -126,19 +147,17 @@ def _verify_unique(rows: Rows, unique: Unique) -> None:
         for repeated in hashes[1:][hashes[1:] == hashes[:-1]]:
             # Different keys may share a hash, so compare the values; repr makes NaN equal itself.
             seen = set()
-            for page, each in rows.keys(unique.key, seed, residue, n_passes):
-                for at in np.flatnonzero(each == repeated):
-                    key = _row(page, int(at))
-                    if (text := repr([x + 0.0 if isinstance(x, float) else x for x in key])) in seen:
-                        raise duplicate(rows.schema, unique, key, DUPLICATED)
-                    seen.add(text)
+            for key in rows.keys_with(unique.key, seed, repeated):
+                if (text := repr([x + 0.0 if isinstance(x, float) else x for x in key])) in seen:
+                    raise duplicate(rows.schema, unique, key, DUPLICATED)
+                seen.add(text)
 
 
 def _verify_reference(rows: Rows, key: ForeignKey, referenced: Rows | None) -> None:
     seed, n_passes = _seed(rows), referenced.n_passes if referenced else 1
     for residue in range(n_passes):
         present = None  # Not read for an empty table.
-        for page, hashes in rows.keys(key.columns, seed, residue, n_passes):
+        for hashes in rows.hashes(key.columns, seed, residue, n_passes):
             if present is None:
                 present = (
                     hashes[:0]
@@ -148,7 +167,7 @@ def _verify_reference(rows: Rows, key: ForeignKey, referenced: Rows | None) -> N
             wanted = np.sort(hashes)  # Searches in ascending order avoid most cache misses.
             found = present.take(np.searchsorted(present, wanted), mode="clip") if len(present) else ~wanted
             if len(missing := wanted[found != wanted]):
-                raise dangling(rows.schema, key, _row(page, int((hashes == missing[0]).argmax())))
+                raise dangling(rows.schema, key, next(rows.keys_with(key.columns, seed, missing[0])))
 
 
 def _seed(rows: Rows) -> int:
