@@ -130,10 +130,9 @@ class StorageLimits:
     replica_reads : int
         Maximum number of ``read_replica`` requests queued for the next cycle.
     answers_bytes : int
-        Maximum size of the results queued for one slow client. Should be at least the size of the
-        largest result of one read.
+        Maximum size of the results queued for one slow client, in addition to one result of any size.
     answers_total_bytes : int
-        Maximum size of the results queued for all clients together.
+        Maximum size of the results queued for all clients together, apart from the largest.
     stage_bytes : int
         Maximum size of the bulk load chunks that have been received but not yet ordered in the log.
     stage_kept_bytes : int

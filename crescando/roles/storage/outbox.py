@@ -5,7 +5,8 @@ Short results are sent at once. Long results are sent in pages, with a fixed num
 Invariants:
 
 - A slow client delays only its own long results. The scan never waits, and short results overtake.
-- The queue is bounded in bytes. A read whose page does not fit fails without affecting later ones.
+- The pages of one read at a time, the *exempt* one, are limited only by the memory that has produced them.
+- The other pages are bounded in bytes. A read whose page does not fit fails without affecting later ones.
 """
 
 from __future__ import annotations
@@ -23,13 +24,16 @@ PAGES_IN_FLIGHT_MAX = 4
 
 
 class ResultOutbox:
-    """The result pages queued for one client: at most `bytes_max`, or a single larger page."""
+    """The pages queued for one client: those of the exempt read, and `bytes_max` or one larger page."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._waiting: deque[Results] = deque()
         self._bytes = 0
         self._n_in_flight = 0
+        self._exempt: int | None = None
+        self.exempt_bytes = 0
+        """The part of `n_bytes` that the exempt read takes."""
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -61,7 +65,11 @@ class ResultOutbox:
         page = msgspec.structs.replace(results, written=(), failed=())
         to_send = [head] if head.written or head.failed else []
         ended = _ended(head)
-        if self._bytes and self._bytes + page.n_bytes > self._bytes_max:
+        if self._is_exempt(page):
+            self._enqueue(page)
+            return to_send, ended
+        backlog = self._bytes - self.exempt_bytes
+        if backlog and backlog + page.n_bytes > self._bytes_max:
             to_send.append(
                 _refused(page, f"of more than {self._bytes_max >> 20} MiB are queued for this client")
             )
@@ -72,9 +80,25 @@ class ResultOutbox:
         if page.n_bytes > room:
             to_send.append(_refused(page, "are queued for too many clients, including this one"))
             return to_send, ended + _ended(to_send[-1])
-        self._waiting.append(page)
-        self._bytes += page.n_bytes
+        if self._exempt is None:
+            self._exempt = _continued(page)
+        self._enqueue(page)
         return to_send, ended
+
+    def _is_exempt(self, page: Results) -> bool:
+        return self._exempt is not None and self._exempt in numbers_of(page)
+
+    def _enqueue(self, page: Results) -> None:
+        self._waiting.append(page)
+        self._count(page, page.n_bytes)
+
+    def _count(self, page: Results, n_bytes: int) -> None:
+        """Account for a page that enters the queue, or that leaves it if `n_bytes` is negative."""
+        self._bytes += n_bytes
+        if self._is_exempt(page):
+            self.exempt_bytes += n_bytes
+            if self.exempt_bytes <= 0:
+                self._exempt, self.exempt_bytes = None, 0
 
     def queued_numbers(self) -> list[int]:
         """Return the numbers of the reads that have queued pages."""
@@ -82,9 +106,12 @@ class ResultOutbox:
 
     def cancel(self, numbers: Container[int]) -> None:
         """Drop the pages that contain only cancelled reads."""
-        kept = [page for page in self._waiting if any(each not in numbers for each in numbers_of(page))]
-        self._waiting = deque(kept)
-        self._bytes = sum(page.n_bytes for page in kept)
+        waiting, self._waiting = self._waiting, deque()
+        for page in waiting:
+            if all(each in numbers for each in numbers_of(page)):
+                self._count(page, -page.n_bytes)
+            else:
+                self._waiting.append(page)
 
     def acknowledge(self, n_pages: int) -> tuple[list[Results], list[int]]:
         """Process the client's acknowledgement of pages; the return value is that of `offer`."""
@@ -92,10 +119,16 @@ class ResultOutbox:
         to_send: list[Results] = []
         while self._waiting and self._n_in_flight < PAGES_IN_FLIGHT_MAX:
             page = self._waiting.popleft()
-            self._bytes -= page.n_bytes
+            self._count(page, -page.n_bytes)
             self._n_in_flight += 1
             to_send.append(page)
         return to_send, [number for page in to_send for number in _ended(page)]
+
+
+def _continued(page: Results) -> int | None:
+    """Return the number of a read that continues on a later page."""
+    answers: list[Rows | Partials] = [*page.rows, *page.partials]
+    return next((int(answer.number[-1]) for answer in answers if answer.has_more), None)
 
 
 def _refused(results: Results, why: str) -> Results:

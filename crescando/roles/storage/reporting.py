@@ -164,10 +164,15 @@ class Reporter:
             if results.written and outbox is not None:
                 self.to_send.append((results.to, results))
         elif outbox is not None:
-            room = self._limits.answers_total_bytes - self.unsent_bytes if outbox.is_saturated else 0
+            room = self._room() if outbox.is_saturated else 0
             self._send_all(results.to, *outbox.offer(results, room))
         else:
             self._send_all(results.to, [], numbers_of(results))
+
+    def _room(self) -> int:
+        """Return the queue space left for all clients. One large result does not take it from the others."""
+        largest = max(outbox.exempt_bytes for outbox in self._clients.values())
+        return self._limits.answers_total_bytes - self.unsent_bytes + largest
 
     def _send_all(self, client: ProcessId, to_send: list[Results], ended: list[int]) -> None:
         """Send results, and mark the operations in `ended` as complete."""

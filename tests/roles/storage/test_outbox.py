@@ -100,6 +100,24 @@ def test_a_read_that_finds_no_room_fails_alone() -> None:
     assert rest == kept[PAGES_IN_FLIGHT_MAX:]
 
 
+def test_one_result_of_any_size_is_queued_and_further_ones_are_bounded() -> None:
+    outbox = ResultOutbox(3 * LONG_BYTES)
+
+    def is_refused(number: int, n_pages: int) -> bool:
+        pages = [rows(number, n_rows=LONG, part=n, has_more=n < n_pages - 1) for n in range(n_pages)]
+        offered = [outbox.offer(results(page), 4 * LONG_BYTES - outbox.n_bytes) for page in pages]
+        return any(each.failed for to_send, _ in offered for each in to_send)
+
+    assert not is_refused(1, 20)
+    assert outbox.exempt_bytes == outbox.n_bytes > 16 * LONG_BYTES
+    assert is_refused(2, 20)
+    assert [number for _ in range(20) for number in outbox.acknowledge(1)[1]] == [1]
+    assert not is_refused(3, 20)
+    outbox.cancel({3})
+    assert (outbox.n_bytes, outbox.exempt_bytes) == (0, 0)
+    assert not is_refused(4, 20)
+
+
 def test_parts_are_joined_and_those_of_ended_sessions_forgotten() -> None:
     parts = PageAssembler()
     pieces = [rows(7, n_rows=2, part=part, has_more=part < 2) for part in range(3)]
