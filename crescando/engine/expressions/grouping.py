@@ -26,18 +26,7 @@ from crescando.engine.expressions.distinct import equality_keys, factorise
 from crescando.engine.expressions.values import Value, concatenate, from_column, normalise_zero, to_column
 from crescando.engine.statement.shape import Aggregate, Column
 
-GROUPS_MAX = 1 << 22
-"""The most groups, or distinct values, that one read may have in one process's scope, which bounds memory to
-a few hundred MiB. A read that exceeds it fails without affecting the others.
-"""
-
 _PENDING_MIN = 1 << 16
-
-
-TOO_MANY_GROUPS = (
-    f"more than {GROUPS_MAX} groups or distinct values on one storage process; "
-    "narrow the predicate, or group by fewer or coarser expressions"
-)
 
 
 class Grouping:
@@ -54,7 +43,6 @@ class Grouping:
         self._keys: list[list[Value]] = []
         self._n_groups = 0 if n_keys else n_operations
         self._n_compacted = 0  # Groups after the last compaction.
-        self._n_checked = 0  # Entries at the last count by `over_limit`.
         only_counts = not n_keys and all(aggregate.term is None for aggregate in aggregates)
         self.counts = np.zeros(n_operations, np.int64) if only_counts else None
         """The row count of each read if all aggregates are ungrouped count(*), which needs no accumulator."""
@@ -112,27 +100,6 @@ class Grouping:
     def _maybe_compact(self) -> None:
         if self._n_groups > max(_PENDING_MIN, 2 * self._n_compacted):
             self._compact()
-
-    def over_limit(self, *, is_last: bool = False) -> list[int]:
-        """Return the reads that have more than `GROUPS_MAX` groups or distinct values so far.
-
-        Counting requires a compaction, so it is skipped until the total has doubled, unless `is_last` is set.
-        """
-        size = max([self._n_groups, *(accumulator.n_entries for accumulator in self._accumulators)])
-        if size <= GROUPS_MAX or (size <= 2 * self._n_checked and not is_last):
-            return []
-        self._compact()
-        self._n_checked = max(
-            [self._n_groups, *(len(accumulator.groups()) for accumulator in self._accumulators)]
-        )
-        counts = np.bincount(self._owners(), minlength=self._n_operations) if self._n_keys else np.zeros(1)
-        exceeds = counts > GROUPS_MAX
-        for accumulator in self._accumulators:
-            if accumulator.keeps_values:
-                owners = accumulator.groups()
-                owners = self._owners()[owners] if self._n_keys else owners
-                exceeds = exceeds | (np.bincount(owners, minlength=self._n_operations) > GROUPS_MAX)
-        return [int(operation) for operation in exceeds.nonzero()[0]]
 
     def drop(self, operations: Sequence[int]) -> None:
         """Discard the groups of the given reads."""

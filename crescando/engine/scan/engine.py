@@ -97,7 +97,7 @@ if TYPE_CHECKING:
     from crescando.engine.scan.cycle import Cycle
 
 READ_BYTES_MAX = 4 << 30
-"""The memory that one program can hold in rows and groups, however much the pool has."""
+"""The memory that outdated snapshots can retain, and that one program can hold if there is no pool."""
 
 _BUFFERS_SHARE = 8
 """The unused buffers of programs can have that memory divided by this."""
@@ -597,10 +597,11 @@ class ScanEngine(OldEngineMethods):
         return results
 
     def limit_memory(self, n_bytes: int) -> None:
-        """Lower the memory that one program can hold; 0 changes nothing."""
+        """Limit the memory that one program can hold; 0 changes nothing."""
         resources = self._programs.resources
         bytes_max = min(resources.bytes_max, n_bytes or resources.bytes_max)
-        self._programs.resources = resources._replace(bytes_max=bytes_max, read_bytes_max=bytes_max)
+        read_bytes_max = n_bytes or resources.read_bytes_max
+        self._programs.resources = resources._replace(bytes_max=bytes_max, read_bytes_max=read_bytes_max)
         resources.buffers.bytes_max = min(resources.buffers.bytes_max, bytes_max // _BUFFERS_SHARE)
         self._shapes.kept.bytes_max = min(self._shapes.kept.bytes_max, bytes_max)
 
@@ -611,7 +612,7 @@ class ScanEngine(OldEngineMethods):
     def use_pool(self, pool: Pool, *, keeps_join_limit: bool) -> None:
         """Reserve the memory of reads from a pool. It can replace the limit that `limit_memory` has set."""
         resources = self._programs.resources
-        read_bytes_max = resources.read_bytes_max if keeps_join_limit else READ_BYTES_MAX
+        read_bytes_max = resources.read_bytes_max if keeps_join_limit else 1 << 62
         self._programs.resources = resources._replace(pool=pool, read_bytes_max=read_bytes_max)
         self._generations.pool = pool
         pool.add_cache(self._shapes.kept, is_cheap=True, is_lasting=True)

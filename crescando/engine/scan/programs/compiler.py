@@ -15,7 +15,6 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions import grouping
 from crescando.engine.expressions.aggregate import Accumulator, count_states
 from crescando.engine.expressions.values import Value, new_dictionary
 from crescando.engine.join_plan import columns_in, indexes_in, terms_below
@@ -23,7 +22,6 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, TRUE, wrapped
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
 from crescando.engine.scan.programs.comparands import Comparands
-from crescando.engine.scan.programs.facts import ProgramDeclinedError
 from crescando.engine.scan.programs.filters import TableFilter, all_keys
 from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
 from crescando.engine.scan.programs.operands import OperandEmitter
@@ -122,7 +120,6 @@ class Compiler:
         finish: Callable[[ProgramScan], list[list[Page]]]
         if output.is_grouped:
             totals = ProgramTotals(rows.translator, output.group_by, output.aggregates)
-            rows.translator.assembler.output.when_full[ops.GROUPS] = _check_groups
             counted = [DataType.INT64 if each.term is None else each.term.type for each in output.aggregates]
             finish = partial(_group_pages, totals, counted)
         else:
@@ -358,15 +355,8 @@ def _null_row(kind: DataType) -> Value:
     return Value(kind, np.zeros(1, np.int64), np.zeros(1, np.bool_), None, dictionary)
 
 
-def _check_groups(scan: ProgramScan) -> bool:
-    if scan.frame[ops.N_GROUPS] > grouping.GROUPS_MAX:
-        raise ProgramDeclinedError(grouping.TOO_MANY_GROUPS)
-    return False
-
-
 def _group_pages(totals: ProgramTotals, counted: Sequence[DataType], scan: ProgramScan) -> list[list[Page]]:
     binding = scan.binding
-    _check_groups(scan)
     n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.is_final)
     states = [
         total.states() if isinstance(total, Accumulator) else count_states(cast(I64, total), kind)

@@ -26,7 +26,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import RowFrame, RowSource, gather
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.grouping import TOO_MANY_GROUPS, Grouping
+from crescando.engine.expressions.grouping import Grouping
 from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Errors, Value, empty, merge_errors, to_column
 from crescando.engine.fallible import fallible_parts
@@ -229,9 +229,7 @@ class Collector:
             self._totals.flush()
 
     def _drop_oversized(self) -> None:
-        if self._grouping is not None:
-            self._drop(self._grouping, self._grouping.over_limit(), TOO_MANY_GROUPS)
-        else:
+        if self._grouping is None:
             self._drop(self._rows, self._rows.oversized(), RESULT_TOO_LARGE)
 
     def _add(self, source: RowSource, rows: I64, operations: I64, errors: Errors | None) -> None:
@@ -378,7 +376,6 @@ class Collector:
         grouping = self._grouping
         assert grouping is not None
         self._flush()
-        self._drop(grouping, grouping.over_limit(is_last=True), TOO_MANY_GROUPS)
         senders, positions = self._layout()
         offsets, keys, states = grouping.finish(positions, sum(len(subset) for _, subset in senders))
         n_groups = int(offsets[-1])

@@ -109,20 +109,3 @@ def test_a_read_over_its_budget_fails_alone(monkeypatch: pytest.MonkeyPatch) -> 
     assert [failed.kind for failed in results.failed] == ["read", "read"]
     assert "narrow the predicate" in results.failed[0].text
     assert [rows.number.tolist() for rows in results.rows] == [[2]]
-
-
-def test_too_many_groups_or_distinct_values_fail_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("crescando.engine.expressions.grouping.GROUPS_MAX", 500)
-    bench = loaded()
-    where = applied("<", bench.col("k"), par(0, DataType.INT64))
-    distinct = (Aggregate("count_distinct", bench.col("s"), "d"),)
-    for shape in (
-        Shape(Kind.READ, 1, 1, where, group_by=(bench.col("s"),)),
-        Shape(Kind.READ, 1, 1, where, aggregates=distinct),
-        Shape(Kind.READ, 1, 1, where, aggregates=distinct, group_by=(bench.col("n"),)),
-    ):
-        (results,) = run(bench, *(bench.operation(shape, n) for n in (500, 501, 7)))
-        assert [failed.number for failed in results.failed] == [bench.position - 1]
-        assert "groups or distinct values" in results.failed[0].text
-        (partials,) = results.partials
-        assert partials.number.tolist() == [bench.position - 2, bench.position]

@@ -160,7 +160,14 @@ def frames():
 
 
 def test_a_join_beyond_the_memory_limit_is_refused_with_its_cause(monkeypatch):
-    monkeypatch.setattr(engine, "READ_BYTES_MAX", 2 << 20)
+    monkeypatch.setattr(engine, "READ_BYTES_MAX", 2 << 20)  # The client's own engine has no pool.
+    use_pool = engine.ScanEngine.use_pool
+
+    def with_limit(self, pool, keeps_join_limit):
+        self.limit_memory(2 << 20)
+        use_pool(self, pool, keeps_join_limit=True)
+
+    monkeypatch.setattr(engine.ScanEngine, "use_pool", with_limit)
     query = "SELECT count(b.amount) FROM t a JOIN t b ON a.id = b.id + 0 WHERE b.id < ?"
     with crescando.open() as store:
         rows = pa.table({"id": np.arange(100_000), "amount": np.arange(100_000)})
