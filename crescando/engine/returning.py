@@ -15,7 +15,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import RowSource
+from crescando.engine.expressions.frame import RowSource, gather
 from crescando.engine.expressions.values import Value, concatenate, to_column
 from crescando.engine.statement.shape import Column, Returned
 
@@ -41,7 +41,7 @@ class ReturnedRows:
         found = {}
         for index, output in enumerate(self._outputs):
             if output.is_before is is_before:
-                value = source.column(output.column.column).take(rows)
+                value = gather(source, output.column.column, rows)
                 if exists is not True:
                     present = np.broadcast_to(exists, len(rows))
                     value.valid = present if value.valid is None else value.valid & present

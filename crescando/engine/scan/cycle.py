@@ -5,7 +5,8 @@ Reads collect the rows that no write matches directly. The other rows are *dirty
 into *row images* (working copies), replays reads and writes on these in log order (`write.replay`), and
 stores the final versions.
 
-No stored row changes until the scan and the replay are complete.
+No stored row changes until the scan and the replay are complete. A write that matches many rows stops the
+scan, and runs outside a cycle; see `write.splitting`.
 
 Benchmark for the threshold: ``bench-engine``.
 """
@@ -38,6 +39,7 @@ from crescando.engine.scan.read.families import Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
 from crescando.engine.scan.working_memory import MemoryGuard, held_bytes
+from crescando.engine.scan.write import splitting
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.inserts import KeySlots, prepare_inserts
 from crescando.engine.scan.write.matches import DirtyMatches
@@ -126,9 +128,15 @@ class Cycle:
         return sum(map(held_bytes, self._collectors.all()))
 
     def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
-        """Match all rows, in parallel tasks if there is enough work."""
+        """Match all rows, in parallel tasks if there is enough work, or raise `LargeWritesFound`."""
         divided = self._divide(block_rows or self._block_rows(), workers)
         tasks = self._make_tasks(len(divided))
+        if self._matcher.is_write is not None and self.n_scanned >= splitting.LARGE_ROWS_MIN:
+            large_rows = max(splitting.LARGE_ROWS_MIN, int(splitting.LARGE_SHARE_MIN * self.n_scanned))
+            for task in tasks:
+                task.counter = splitting.MatchCounter(
+                    len(self._matcher.is_write), -(-large_rows // len(tasks))
+                )
         n_first = first_block_rows(self._groups, self._table)
         queues = [blocks if n_first is None else BlockQueue(blocks, n_first) for blocks in divided]
         self._run_tasks(list(zip(tasks, queues, strict=True)), workers, cancelled)

@@ -64,6 +64,7 @@ from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.capture import ChangeRecorder
+from crescando.engine.scan.write.splitting import LargeWritesFound, split
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
 from crescando.engine.statement.operations import (
     DataEntry,
@@ -928,7 +929,7 @@ class ScanEngine(OldEngineMethods):
         builder: ResultBuilder,
         cancelled: Cancelled | None,
     ) -> None:
-        """Run one cycle over one table."""
+        """Execute a batch on one table: in one cycle, unless it has large writes or its reads do not fit."""
         if not self._ranges:
             from crescando.engine.scan.write.writer import WriteTally
 
@@ -942,24 +943,57 @@ class ScanEngine(OldEngineMethods):
                 else:
                     builder.add_writes(group, empty_tally)
             return
-        table.compact()
+        recorder = ChangeRecorder(table) if table.schema.id in self._captured else None
+        parts = [(groups, False)]  # The next is the last.
         # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings.
         with np.errstate(all="ignore"):
-            sample = self._sample(table)
-            cycle = self._scanned(table, groups, n_operations, cancelled)
-            if cycle is None:
-                self._execute_apart(table, groups, n_operations, builder, cancelled)
-                return
-            recorder = ChangeRecorder(table) if table.schema.id in self._captured else None
-            cycle.finish(builder, self._workers, recorder)
+            while parts:
+                groups, is_large = parts.pop()
+                table.compact()
+                sample = self._sample(table)
+                if is_large:
+                    n_dirty = self._write_blocks(table, groups[0], n_operations, builder, recorder)
+                else:
+                    try:
+                        cycle = self._scanned(table, groups, n_operations, cancelled)
+                    except LargeWritesFound as found:
+                        parts += reversed(split(groups, found.indices))
+                        continue
+                    if cycle is None:
+                        self._read_apart(table, groups, n_operations, builder, cancelled)
+                        writes = [group for group in groups if not group.plan.is_read]
+                        parts += [(writes, False)] if writes else []
+                        continue
+                    cycle.finish(builder, self._workers, recorder)
+                    count_cycle(self._counters, cycle, groups)
+                    n_dirty = cycle.n_dirty
+                sample.note_changed(n_dirty)
+                if any(group.plan.shape.may_grow or group.plan.shape.kind is Kind.DELETE for group in groups):
+                    # Even a write that changes no row may have added strings.
+                    table.n_changed += n_dirty + 1
+                self._counters["dirty_rows"] += n_dirty
         if recorder is not None:
             self._changes += recorder.captured()
-        sample.note_changed(cycle.n_dirty)
-        if any(group.plan.shape.may_grow or group.plan.shape.kind is Kind.DELETE for group in groups):
-            # Even a write that changes no row may have added strings.
-            table.n_changed += cycle.n_dirty + 1
-        self._counters["dirty_rows"] += cycle.n_dirty
-        count_cycle(self._counters, cycle, groups)
+
+    def _write_blocks(
+        self,
+        table: ScanTable,
+        group: ShapeGroup,
+        n_operations: int,
+        builder: ResultBuilder,
+        recorder: ChangeRecorder | None,
+    ) -> int:
+        """Apply a large write; return the number of rows that it matches."""
+        from crescando.engine.scan.write.blocks import BlockWriter
+        from crescando.engine.scan.write.writer import WriteTally
+
+        tally = WriteTally(n_operations, self._ranges)
+        writer = BlockWriter(table, group, tally, self._evaluator, self._sample(table), recorder)
+        for block in writer.blocks(self._block_rows):
+            writer.write(block)
+        builder.add_writes(group, tally)
+        self._counters["rows_scanned"] += writer.n_scanned
+        return writer.n_matched
 
     def _scanned(
         self, table: ScanTable, groups: list[ShapeGroup], n_operations: int, cancelled: Cancelled | None
@@ -980,7 +1014,7 @@ class ScanEngine(OldEngineMethods):
             return None
         return cycle
 
-    def _execute_apart(
+    def _read_apart(
         self,
         table: ScanTable,
         groups: list[ShapeGroup],
@@ -988,13 +1022,11 @@ class ScanEngine(OldEngineMethods):
         builder: ResultBuilder,
         cancelled: Cancelled | None,
     ) -> None:
-        """Answer the reads of a batch in as many cycles as their memory needs, and then apply its writes."""
+        """Answer the reads of a batch in as many cycles as their memory needs. No row changes."""
         source, reservation = SampledTable(table, self._sample(table)), self._generations.pool.reservation()
         run = CycleRun(source, (), 0, cancelled or tuple, bool, reservation)
         for _ in self._reading_cycles().run(run, groups, n_operations, builder, may_wait=False):
             pass
-        if writes := [group for group in groups if not group.plan.is_read]:
-            self._execute_on(table, writes, n_operations, builder, cancelled)
 
     def _sample(self, table: ScanTable) -> TableSample:
         """Return the table's cached sample, or a new one if that is stale."""

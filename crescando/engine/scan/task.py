@@ -33,6 +33,7 @@ from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read.families import Collectors, Families
 from crescando.engine.scan.write.inserts import KeySlots
 from crescando.engine.scan.write.matches import DirtyMatches
+from crescando.engine.scan.write.splitting import MatchCounter
 from crescando.engine.scan.write.write_set import DirtyRows
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
@@ -65,6 +66,8 @@ class ScanTask:
         The matches on those rows, at their stored values.
     slots, slot_images : list of ndarray of int64
         The key slots that match a stored row, and those rows' indices in `dirty_rows`.
+    counter : MatchCounter or None
+        If set, it stops the scan at a large write.
     """
 
     def __init__(self, context: ScanContext, matches: DirtyMatches) -> None:
@@ -74,6 +77,7 @@ class ScanTask:
         self.matches = matches
         self.slots: list[I64] = []
         self.slot_images: list[I64] = []
+        self.counter: MatchCounter | None = None
 
     def merge(self, other: ScanTask) -> None:
         """Merge the output of a task that scanned later blocks."""
@@ -177,6 +181,8 @@ class ScanTask:
         """Record and return the block's dirty rows, or None if it has none."""
         dirty: Mask | None = None
         for found in writes:
+            if self.counter is not None:
+                self.counter.add(found.operations)
             if dirty is None:
                 dirty = np.zeros(block.n_rows, np.bool_)
             dirty[found.rows] = True

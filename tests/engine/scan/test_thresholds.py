@@ -47,6 +47,7 @@ from crescando.engine.scan.read import (
 from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
+from crescando.engine.scan.write import splitting
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table, zones
 from crescando.runtime.scan_threads import HelperPool
@@ -122,6 +123,7 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (totals, "SLOTS_MAX", (2, 1 << 19)),
     (assembler, "TILE_ROWS", (8, 1 << 10)),
     (rows, "_RANKED_ROWS_MIN", (0, 1 << 10)),
+    (splitting, "LARGE_ROWS_MIN", (1, 30, 1 << 14)),
 )
 
 

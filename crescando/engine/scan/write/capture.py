@@ -1,22 +1,18 @@
-"""Record the before and after values of the rows that one cycle changes, for feeds; see `engine.changes`."""
+"""Record the before and after values of the rows that one batch changes, for feeds; see `engine.changes`."""
 
 from __future__ import annotations
-
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from crescando.engine.changes import CAPTURED_MAX, HAS_AFTER, HAS_BEFORE, Captured, Events
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.frame import RowSource, gather
 from crescando.engine.expressions.values import Value, both_valid, concatenate, to_column
 from crescando.engine.storage.table import ScanTable
 
-if TYPE_CHECKING:
-    from crescando.engine.scan.write.write_set import RowImages
-
 
 class ChangeRecorder:
-    """Captures row changes. `RowWriter` calls `before` and then `after` around each application of writes.
+    """Captures row changes. A writer calls `before` and then `after` around each application of writes.
 
     Beyond `CAPTURED_MAX` changes, only the last log position is reported, without events, and feeds must
     resynchronize.
@@ -29,34 +25,36 @@ class ChangeRecorder:
         self._heads: list[tuple[I64, I64, I64, I64]] = []
         self._images: list[list[Value]] = []
 
-    def before(self, images: RowImages, rows: I64, exists: Mask | bool) -> None:
+    def before(self, source: RowSource, rows: I64, exists: Mask | bool) -> None:
         """Record the rows as they are before their writes."""
         self._n_rows += len(rows)
         if len(rows) and self._n_rows <= CAPTURED_MAX:
             existed = np.broadcast_to(exists, len(rows))
             self._before = (
-                self._columns(images, rows, None if exists is True else existed),
+                self._columns(source, rows, None if exists is True else existed),
                 existed * HAS_BEFORE,
             )
 
-    def after(self, images: RowImages, rows: I64, exists: bool, positions: I64, order: I64) -> None:
-        """Record the same rows after the writes at `positions`, which have this `order` in the cycle."""
+    def after(
+        self, source: RowSource, rows: I64, exists: bool, positions: I64, order: I64, range_indexes: I64
+    ) -> None:
+        """Record the same rows after the writes at `positions`, which have this `order` in the batch."""
         self._position = int(positions.max(initial=self._position))
         if len(rows) and self._n_rows <= CAPTURED_MAX:
             before, sides = self._before
-            self._heads.append((positions, sides + HAS_AFTER * exists, images.range_index[rows], order))
-            self._images.append(before + self._columns(images, rows, None))
+            self._heads.append((positions, sides + HAS_AFTER * exists, range_indexes, order))
+            self._images.append(before + self._columns(source, rows, None))
 
-    def _columns(self, images: RowImages, rows: I64, exists: Mask | None) -> list[Value]:
+    def _columns(self, source: RowSource, rows: I64, exists: Mask | None) -> list[Value]:
         values = []
         for column in self._table.schema.columns:
-            values.append(value := images.column(column.id).take(rows))
+            values.append(value := gather(source, column.id, rows))
             if column.id not in self._table.key_ids:
                 value.valid = both_valid(value.valid, exists)
         return values
 
     def captured(self) -> list[Captured]:
-        """Return the cycle's changes, if any."""
+        """Return the batch's changes, if any."""
         schema, events = self._table.schema, None
         if not self._n_rows:
             return []

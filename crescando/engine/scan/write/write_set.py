@@ -156,9 +156,7 @@ class RowImages:
                 if count := np.count_nonzero(changed[span]):
                     kept = slice(None) if count == len(rows) else changed[span]
                     known = None if valid is None else valid[span][kept]
-                    target, values = rows[kept], data[span][kept]
-                    if not _holds(segment, column_id, target, values, known):
-                        segment.store(column_id, target, values, known)
+                    store_if_changed(segment, column_id, rows[kept], data[span][kept], known)
         for span, segment, rows in self._chunks:
             if np.count_nonzero(self.alive[span]) < len(rows):
                 segment.mark_deleted(rows[~self.alive[span]])
@@ -173,8 +171,15 @@ class RowImages:
             self._table.add_rows(self.range_index[inserted], columns, self.position[inserted])
 
 
+def store_if_changed(
+    segment: Segment, column_id: int, rows: I64, values: NDArray[Any], valid: Mask | None
+) -> None:
+    """Update some rows, unless they have these values: storing would copy a column that a snapshot shares."""
+    if not _holds(segment, column_id, rows, values, valid):
+        segment.store(column_id, rows, values, valid)
+
+
 def _holds(segment: Segment, column_id: int, rows: I64, values: NDArray[Any], valid: Mask | None) -> bool:
-    """Whether rows already have these values. Storing them would copy a column that a snapshot shares."""
     stored, bits = segment.data[column_id], segment.valid.get(column_id)
     if (valid is None or valid[0]) and stored.item(rows.item(0)) != values.item(0):
         return False

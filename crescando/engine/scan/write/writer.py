@@ -27,7 +27,7 @@ from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.inserts import InsertRows
 from crescando.engine.scan.write.write_set import RowImages
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.write_results import Rejection, Remark, Written
 from crescando.types import KeyRange
@@ -40,6 +40,7 @@ class WriteTally:
         self._ranges = ranges
         self._n_ranges = max(len(ranges), 1)
         self._affected: list[I64] = []
+        self._affected_in: list[tuple[int, int]] = []
         self._counts: I64 | None = None
         self._n_operations = n_operations
         self._failures = RowFailures()
@@ -57,6 +58,10 @@ class WriteTally:
     def affected(self, order: I64, range_indexes: I64) -> None:
         """Count one affected row for each pair of a batch index and a key range index."""
         self._affected.append(order * self._n_ranges + range_indexes)
+
+    def affected_in(self, order: int, range_index: int, n_rows: int) -> None:
+        """Count the rows that one write has affected in one key range."""
+        self._affected_in.append((order * self._n_ranges + range_index, n_rows))
 
     def rejected(self, order: I64, range_indexes: I64, keys: list[Value], causes: Errors) -> None:
         """Count one rejected row for each such pair, given its key and cause."""
@@ -81,6 +86,8 @@ class WriteTally:
         size = self._n_operations * len(self._ranges)
         every = np.concatenate([np.zeros(0, np.int64), *self._affected])
         counted: I64 = np.bincount(every, minlength=size)[:size]
+        for cell, n_rows in self._affected_in:
+            counted[cell] += n_rows
         return counted.reshape(self._n_operations, len(self._ranges))
 
     def _remarks(self, group: ShapeGroup) -> tuple[Remark, ...]:
@@ -119,6 +126,19 @@ def fit_to_column(table: ScanTable, column_id: int, value: Value) -> Value:
     return fitted if dictionary is None else recode(fitted, dictionary)
 
 
+def assigned_values(
+    table: ScanTable, shape: Shape, frame: RowFrame
+) -> tuple[dict[int, Value], Errors | None]:
+    """Return an update's new values by column id, and the cause for each row that it must reject."""
+    values = {}
+    error: Errors | None = None
+    for assignment in shape.assignments:
+        computed = evaluate(assignment.term, frame).broadcast(frame.n_rows)
+        value = values[assignment.column] = fit_to_column(table, assignment.column, computed)
+        error = merge_errors(error, value.error)
+    return values, error
+
+
 class RowWriter:
     """Applies writes to the row images of one batch; `recorder`, if given, captures every change."""
 
@@ -151,14 +171,7 @@ class RowWriter:
             self._tally.affected(group.order[operations], self._images.range_index[images])
             return
         frame = RowFrame(self._images, group.constants, images, operations, self._evaluator)
-        values = {}
-        error: Errors | None = None
-        for assignment in group.plan.shape.assignments:
-            value = fit_to_column(
-                self._table, assignment.column, evaluate(assignment.term, frame).broadcast(len(images))
-            )
-            error = merge_errors(error, value.error)
-            values[assignment.column] = value
+        values, error = assigned_values(self._table, group.plan.shape, frame)
         if error is not None and error.any():
             bad = error.nonzero()[0]
             self.reject(group, images[bad], operations[bad], error[bad])
@@ -189,7 +202,8 @@ class RowWriter:
         """Capture images after a write, and buffer its RETURNING rows."""
         if self.recorder is not None:
             positions, order = group.members.position[operations], group.order[operations]
-            self.recorder.after(self._images, images, exists_after, positions, order)
+            range_indexes = self._images.range_index[images]
+            self.recorder.after(self._images, images, exists_after, positions, order, range_indexes)
         kept = self._tally.returned(group)
         if kept is not None:
             after = kept.outputs_from(self._images, images, exists_after, is_before=False)
