@@ -18,15 +18,16 @@ from numpy.typing import NDArray
 
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.inserts import place_rows
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.partition import with_positions
+from crescando.engine.columns.runs import RunLengthColumn
+from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
+from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.partitioner import partitioner_of
-from crescando.engine.statement.ranges import ranges_of_positions
+from crescando.engine.statement.ranges import RANGES_MAX, ranges_of_positions
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.values.columns import RowSplit, null_column, split_column
-from crescando.schema import CustomPartition, TableSchema
-from crescando.types import RING_MAX, Scope
+from crescando.schema import CustomPartition, DataType, TableSchema
+from crescando.types import RING_MAX, KeyRange, Scope
 
 ROWS_MAX = 65_536
 """Maximum rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
@@ -57,6 +58,7 @@ class ChunkBuffer:
         self._definitions = tuple(schema.column(name) for name in columns)
         self._fills_missing = write in ("insert", "overwrite")
         self._only_seeks = write in ("update", "delete")
+        self._is_keyless = not (schema.partition_key or schema.is_reference)
         self.rejected_keys: dict[Scalar, str] = {}
         """See `CheckedPartitioner.sought_positions`."""
         self._buffered: list[tuple[Column, ...]] = []
@@ -81,6 +83,8 @@ class ChunkBuffer:
         # The range of the reference tables is a single position.
         n_ranges = sum(high - low > 1 for low, high in pairwise((0, *sorted(boundaries), RING_MAX)))
         n_rows_max = min(BUFFER_ROWS, ROWS_MAX * n_ranges)
+        if len(self._buffered) == 1:  # Fuller chunks would not repay the copy that joins two batches.
+            n_rows_max //= 2
         if self._n_rows < n_rows_max and self._n_bytes < BUFFER_BYTES:
             return iter(())
         return self.flush(boundaries)
@@ -98,18 +102,16 @@ class ChunkBuffer:
             return
         columns = tuple(Column.join(parts) for parts in zip(*buffered, strict=True))
         positions = self._positions(columns)
-        if not self.schema.partition_key:
-            # Positions are random, so they can be reassigned in ascending order to make each chunk a slice.
-            positions.sort()
-        columns = with_positions(self.schema, columns, positions)
         # Values usually shrink to less than half. The margin avoids encoding a chunk only to split it.
-        n_bytes -= sum(column.values.nbytes for column in columns[: len(self._definitions)]) // 2
+        n_bytes -= sum(column.values.nbytes for column in columns) // 2
         size = min(ROWS_MAX, max(1, 3 * CHUNK_BYTES_MAX * n_rows // (4 * n_bytes)))
         for part in _split_rows(positions, np.array(sorted(boundaries), np.uint64), size):
             yield from self._chunks_of(columns, positions, part)
 
     def _positions(self, columns: tuple[Column, ...]) -> NDArray[np.uint64]:
         schema, names = self.schema, [each.name for each in self._definitions]
+        if self._is_keyless:
+            return _evenly_spaced(len(columns[0]))
         if self._only_seeks and isinstance(schema.partition, CustomPartition) and schema.primary_key:
             keys = columns[names.index(schema.partition_key)]
             return partitioner_of(schema).sought_positions(keys, self.rejected_keys)
@@ -124,16 +126,20 @@ class ChunkBuffer:
     ) -> Iterator[LoadChunk]:
         start, stop = int(rows[0]), int(rows[-1]) + 1
         is_slice = stop - start == len(rows)
-        split = RowSplit.of(rows, np.zeros(len(rows), np.uint8), 1)
-        taken = tuple(
+        split = RowSplit(rows, np.zeros(len(rows), np.uint8), rows, [len(rows)])
+        taken = (
             column.slice(start, stop)
             if is_slice and not _needs_own_strings(column, len(rows))
             else split_column(column, split)[0]
             for column in columns
         )
-        payload = EncodedRows.of(taken).to_bytes()
+        encoded = list(map(EncodedValues.of, taken))
+        own_positions = positions[start:stop] if is_slice else positions[rows]
+        if carries_positions(self.schema):
+            encoded.append(self._encoded_positions(own_positions))
+        payload = EncodedRows(len(rows), encoded).to_bytes()
         if len(payload) <= CHUNK_BYTES_MAX:
-            yield LoadChunk(len(rows), ranges_of_positions(positions[rows]), payload)
+            yield LoadChunk(len(rows), _scope_of(own_positions), payload)
         elif len(rows) == 1:
             raise StatementError(
                 f"a row takes {len(payload):,} bytes, above the limit of {CHUNK_BYTES_MAX:,}; "
@@ -143,6 +149,13 @@ class ChunkBuffer:
         else:
             for half in (rows[: len(rows) // 2], rows[len(rows) // 2 :]):
                 yield from self._chunks_of(columns, positions, half)
+
+    def _encoded_positions(self, positions: NDArray[np.uint64]) -> EncodedValues:
+        words = positions.view(np.int64)
+        if not self._is_keyless or len(words) < 2:
+            return EncodedValues.of(Column(DataType.INT64, words))
+        step = int(np.diff(words[:2])[0])
+        return EncodedValues(DataType.INT64, RunLengthColumn(step, np.zeros(1, np.int64), words[:1]))
 
     def arrange(self, supplied: Mapping[str, Column], n_rows: int) -> tuple[Column, ...]:
         """Return exactly the load's columns, filling those that an insert omits with NULL."""
@@ -164,6 +177,25 @@ class ChunkBuffer:
                 column = null_column(definition, n_rows)
             completed.append(column)
         return tuple(completed)
+
+
+def _evenly_spaced(n_rows: int) -> NDArray[np.uint64]:
+    """Spread rows without a partition key over the ring, from a random start.
+
+    The rows of a key range are then a slice, whose positions take no space in a chunk.
+    """
+    step = np.uint64(RING_MAX // n_rows)
+    positions = np.arange(n_rows, dtype=np.uint64)
+    positions *= step
+    positions += np.random.default_rng().integers(step, dtype=np.uint64)
+    return positions
+
+
+def _scope_of(positions: NDArray[np.uint64]) -> Scope:
+    """Return ring ranges that cover a chunk. It lies in one key range, so gaps are not worth a sort."""
+    if len(positions) <= RANGES_MAX:
+        return ranges_of_positions(positions)
+    return (KeyRange(int(positions.min()), int(positions.max())),)
 
 
 def _needs_own_strings(column: Column, n_rows: int) -> bool:

@@ -215,22 +215,47 @@ def narrowed(kind: DataType, values: NDArray[Any], valid: Mask | None) -> FrameO
             if (integers := _multiplied(floats, scale)) is not None:
                 return _narrowest(integers, 0, scale, values)
         return values
+    if not kind.is_timestamp:
+        return _narrowed_integers(values, valid)
     base, (scale, *_) = _base_and_scales(kind, values, valid)
     differences = values - base if valid is None else (values - base) * valid
     return _narrowest(differences if scale == 1 else differences // scale, base, scale, values)
+
+
+def _narrowed_integers(values: NDArray[Any], valid: Mask | None) -> FrameOfReference | NDArray[Any]:
+    present = values if valid is None else values[valid]
+    low, high = (int(present.min()), int(present.max())) if len(present) else (0, 0)
+    base = low + (high - low + 1) // 2
+    width = _width_of(low - base, high - base)
+    if 2 * width > values.itemsize:
+        return values
+    # The differences fit, so they can be computed from the low bytes alone.
+    numbers = values.astype(_DTYPES.get(width, np.int32))
+    numbers -= np.array(base).astype(numbers.dtype)
+    if valid is not None:
+        numbers *= valid
+    return FrameOfReference(_with_width(numbers, width), base, 1, values.dtype)
 
 
 def _narrowest(
     integers: NDArray[Any], base: int, scale: int, values: NDArray[Any]
 ) -> FrameOfReference | NDArray[Any]:
     """Store the numbers of `values` in the fewest bytes. This needs no kernel, since clients compile none."""
-    width = max(int(integers.max(initial=0)), ~int(integers.min(initial=0))).bit_length() // 8 + 1
+    width = _width_of(int(integers.min(initial=0)), int(integers.max(initial=0)))
     if 2 * width > values.itemsize:
         return values
     numbers = integers.astype(_DTYPES.get(width, np.int32))
-    if width not in _DTYPES:
-        numbers = np.stack([numbers.view(np.uint8)[byte::4] for byte in range(width)], axis=1)
-    return FrameOfReference(numbers, base, scale, values.dtype)
+    return FrameOfReference(_with_width(numbers, width), base, scale, values.dtype)
+
+
+def _width_of(low: int, high: int) -> int:
+    return max(high, ~low).bit_length() // 8 + 1
+
+
+def _with_width(numbers: NDArray[Any], width: int) -> Numbers:
+    if width in _DTYPES:
+        return numbers
+    return np.stack([numbers.view(np.uint8)[byte::4] for byte in range(width)], axis=1)
 
 
 def placeholder(kind: DataType, capacity: int) -> FrameOfReference:

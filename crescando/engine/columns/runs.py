@@ -38,13 +38,12 @@ class RunLengthColumn(EncodedColumn):
     def appended(self, n_rows: int, values: I64, capacity: int) -> ColumnData:
         """Return the column with `values` appended after `n_rows` rows; this one is unchanged."""
         stop = n_rows + len(values)
-        bases = values - self.step * np.arange(n_rows, stop)
-        is_first = not n_rows or bases[0] != self._bases[-1]
-        new = np.append(is_first, bases[1:] != bases[:-1]).nonzero()[0]
+        is_first = not n_rows or int(values[0]) - self.step * n_rows != self._bases[-1]
+        new = np.append(is_first, values[1:] != values[:-1] + self.step).nonzero()[0]
         if len(self._starts) + len(new) <= capacity // _ROWS_PER_RUN:
-            return RunLengthColumn(
-                self.step, np.append(self._starts, n_rows + new), np.append(self._bases, bases[new])
-            )
+            starts = n_rows + new
+            bases = values[new] - self.step * starts
+            return RunLengthColumn(self.step, np.append(self._starts, starts), np.append(self._bases, bases))
         plain = np.empty(capacity, np.int64)
         plain[:n_rows], plain[n_rows:stop] = self[:n_rows], values
         return plain

@@ -67,7 +67,7 @@ def read_column(
             return FrameOfReference(array, base, scale, PHYSICAL[kind])
         case "sequential", [], [_, _, _, _] if kind.is_textual:
             return SequentialCodes.read(own, n_rows, capacity, n_strings)
-        case "runs", [0 | 1 as step], [starts, bases] if kind is DataType.INT64:
+        case "runs", [step], [starts, bases] if kind is DataType.INT64 and step >> 63 in (0, -1):
             return RunLengthColumn.read(step, starts, bases, n_rows)
     raise MalformedRowsError(f"a column of type {kind.value} has an invalid encoding")
 

@@ -16,6 +16,7 @@ from crescando.engine.columns.dictionary import Heap, code_dtype
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import ColumnData
 from crescando.engine.columns.frame_of_reference import narrowed, take_encoded
+from crescando.engine.columns.runs import RunLengthColumn
 from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.stored import (
@@ -128,6 +129,8 @@ class EncodedRows(Sequence[Column]):
             n_rows, positions = segment.n_rows, None
             if segment.positions is not None:
                 positions = buffers[segment.positions].array(np.uint64, n_rows)
+            # Runs can stand for any number of rows, which the first column must therefore bound.
+            require(segment.columns[0].encoding != "runs", "the first column cannot have runs")
             columns = [_read_values(each, chunk.layout, buffers, n_rows) for each in segment.columns]
         except (msgspec.MsgspecError, CrescandoError, ValueError, IndexError, RecursionError) as error:
             raise MalformedRowsError(str(error)) from error
@@ -137,11 +140,12 @@ class EncodedRows(Sequence[Column]):
 def _read_values(
     column: stored.Column, layout: stored.Layout, buffers: Sequence[IncomingBuffer], n_rows: int
 ) -> EncodedValues:
-    require(column.encoding != "runs", "only a checkpoint can have runs")
     kind, strings = DataType(column.type), NO_STRINGS
     if column.dictionary is not None:
         strings = read_strings(layout.dictionaries[column.dictionary], buffers, kind)
     data = read_column(column, buffers, n_rows, n_rows, len(strings))
+    if isinstance(data, RunLengthColumn):
+        data = data[:n_rows]
     valid = None if column.validity is None else buffers[column.validity].mask(n_rows)
     if kind.is_textual:
         check_codes(data, valid, n_rows, len(strings))

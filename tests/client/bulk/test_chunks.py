@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter
 
 import numpy as np
 import pyarrow as pa
 import pytest
 
-from crescando.client.bulk.chunks import ChunkBuffer
+from crescando.client.bulk.chunks import ROWS_MAX, ChunkBuffer
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.encoded_rows import EncodedRows
+from crescando.engine.statement.owned_ranges import in_scope
+from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.types import RING_MAX
+
+KEYLESS = TableSchema("t", (ColumnDef("n", DataType.INT64),), "")
 
 
 @pytest.mark.parametrize("n_batches", [1, 2, 7])
@@ -46,3 +52,34 @@ def test_chunks_are_the_rows_in_their_physical_types(n_batches: int, borders: tu
             assert column.values.dtype == PHYSICAL[column.type]
         found.update(zip(*(column.to_list() for column in columns), strict=True))
     assert found == Counter(zip(*(column.to_pylist() for column in rows.columns), strict=True))
+
+
+@pytest.mark.parametrize("n_rows", [1, 2, 3, 64, 1_000, 70_000])
+@pytest.mark.parametrize("borders", [(), (1 << 62, 1 << 63)])
+def test_rows_without_a_key_are_spread_evenly_and_their_positions_take_no_space(
+    n_rows: int, borders: tuple[int, ...]
+) -> None:
+    rows = {"n": np.arange(n_rows) % 100}
+    schema = KEYLESS
+    chunks = ChunkBuffer(schema, schema.column_names, "insert")
+    cut = [*chunks.add(convert_rows(schema, rows), borders), *chunks.flush(borders)]
+
+    values, positions = [], []
+    for chunk in cut:
+        assert len(chunk.payload) < chunk.n_rows + 200
+        numbers, carried = EncodedRows.from_bytes(chunk.payload)
+        own = carried.values.view(np.uint64)
+        assert in_scope(own, chunk.ranges).all()
+        assert len({bisect_right(borders, each) for each in own.tolist()}) == 1
+        values += numbers.to_list()
+        positions += own.tolist()
+    assert values == rows["n"].tolist()
+    assert [position // (RING_MAX // n_rows) for position in positions] == list(range(n_rows))
+
+
+def test_a_large_batch_is_sent_without_waiting_for_the_next() -> None:
+    rows = {"n": np.arange(ROWS_MAX // 2)}
+    schema = KEYLESS
+    chunks = ChunkBuffer(schema, schema.column_names, "insert")
+    assert [each.n_rows for each in chunks.add(convert_rows(schema, rows), ())] == [ROWS_MAX // 2]
+    assert list(chunks.add(convert_rows(schema, {"n": rows["n"][1:]}), ())) == []

@@ -9,9 +9,10 @@ import pytest
 from crescando import segment_format
 from crescando.engine.columns.buffers import MalformedRowsError
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.runs import RunLengthColumn
 from crescando.engine.expressions.constants import validate_column
 from crescando.engine.statement import encoded_rows
-from crescando.engine.statement.encoded_rows import EncodedRows
+from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
@@ -22,6 +23,8 @@ COUNT = np.arange(300)
 CASES = [
     ("int64", COUNT % 7 + np.iinfo(np.int64).min, "frame", 1),
     ("int64", COUNT * 1_000, "frame", 3),
+    ("int64", np.iinfo(np.int64).max - COUNT % 256, "frame", 1),
+    ("int64", COUNT % 257, "frame", 2),
     ("int64", COUNT << 54, "plain", 8),
     ("int16", COUNT, "plain", 2),
     ("int32", COUNT, "frame", 2),
@@ -53,6 +56,15 @@ def test_values_survive(name, values, encoding, width, valid):
     if valid is None:
         (stored,) = msgspec.msgpack.decode(data, type=segment_format.Chunk).layout.segments[0].columns
         assert (stored.encoding, next(iter(stored.parameters), None)) == (encoding, width)
+
+
+def test_runs_are_decoded_only_if_another_column_bounds_their_rows():
+    runs = EncodedValues(DataType.INT64, RunLengthColumn(-7, np.array([0]), np.array([5])))
+    plain = EncodedValues.of(column_of("int64", COUNT, None))
+    received = EncodedRows.from_bytes(EncodedRows(len(COUNT), [plain, runs]).to_bytes())
+    assert received.encoded[1].data.tolist() == (5 - 7 * COUNT).tolist()
+    with pytest.raises(MalformedRowsError, match="first column"):
+        EncodedRows.from_bytes(EncodedRows(1 << 40, [runs]).to_bytes())
 
 
 def read_damaged_chunks():

@@ -189,7 +189,10 @@ _KeyMatches = list[tuple[Segment, I64, I64]]
 
 def drop_losers(staged: StagedRows, winners: Iterable[tuple[int, int]]) -> None:
     """Delete the staged rows of every (partition, attempt) that is not among `winners`."""
-    parts = np.array(sorted(pack_attempt(*winner) for winner in winners), np.int64)
+    attempts = {pack_attempt(*winner) for winner in winners}
+    if attempts.issuperset(attempt for attempt, _ in staged.chunks):
+        return
+    parts = np.array(sorted(attempts), np.int64)
     for segment in staged.all_segments():
         part = segment.data[STAGED_ATTEMPT][: segment.n_rows]
         starts = np.append(True, part[1:] != part[:-1]).nonzero()[0]

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.engine.columns.encoded import ColumnData
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.system_columns import (
     HIDDEN_ORDINAL,
@@ -31,7 +33,8 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.partition import row_positions
+from crescando.engine.statement.owned_ranges import containing
+from crescando.engine.statement.partition import U64, row_positions
 from crescando.engine.statement.shape import Column
 from crescando.engine.storage.table import (
     ScanTable,
@@ -92,14 +95,14 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         schema = table.schema
         supplied = EncodedRows.of(work.columns)
         positions = row_positions(schema, begin.columns, work.columns)
-        range_indexes = table.range_index_of(positions)
+        range_indexes = _range_indexes(table, positions)
         rows: I64 = np.arange(len(range_indexes))
         if len(range_indexes) and int(range_indexes.min()) < 0:
             rows = (range_indexes >= 0).nonzero()[0]
         staged = table.staged[work.load]
         part, first = pack_attempt(work.partition, work.attempt), pack_row(work.chunk, 0)
-        is_duplicate = staged.already_staged(part, first + rows, positions[rows])
-        if is_duplicate.any():
+        if (part, work.chunk) in staged.chunks:
+            is_duplicate = staged.already_staged(part, first + rows, positions[rows])
             counts.add(LoadCount.STAGED, range_indexes[rows[is_duplicate]])
             rows = rows[~is_duplicate]
         if len(rows) < supplied.n_rows:
@@ -123,7 +126,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         values[STAGED_ROW] = EncodedValues(DataType.INT64, first + rows)
         if not schema.primary_key:
             values[HIDDEN_POSITION] = EncodedValues(DataType.INT64, np.full(len(rows), position))
-            values[HIDDEN_ORDINAL] = EncodedValues(DataType.INT64, rows)
+            values[HIDDEN_ORDINAL] = EncodedValues(DataType.INT64, _encoded_ordinals(rows))
         if errors.any():
             bad, kept = errors.nonzero()[0], (errors == 0).nonzero()[0]
             keys = [decoded(key_id).take(bad) for key_id in table.declared_ids]
@@ -139,6 +142,23 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
 
         table = self._tables.get(begin.table)
         return None if table is None else export_staged(table.staged[begin.load], key_range)
+
+
+def _range_indexes(table: ScanTable, positions: U64) -> I64:
+    """Like `ScanTable.range_index_of`, without a search for each row if the chunk lies in one key range."""
+    if len(positions):
+        index = containing(table.ranges, int(positions.min()))
+        if index >= 0 and int(positions.max()) <= table.ranges[index].high:
+            return np.full(len(positions), index)
+    return table.range_index_of(positions)
+
+
+def _encoded_ordinals(rows: I64) -> ColumnData:
+    """Give the ascending row numbers of all chunks one frame, so that segments take them as they are."""
+    base = 1 << 15
+    if not len(rows) or rows[-1] >= 2 * base:
+        return rows
+    return FrameOfReference((rows - base).astype(np.int16), base, 1, rows.dtype)
 
 
 def _may_be_invalid(column: ColumnDef, values: EncodedValues, partition_key: str) -> bool:
