@@ -108,7 +108,7 @@ class SoleReplica:
     def _begin(self, scan: ReplicaScan, engine: ScanEngine) -> None:
         """Take the snapshot of a scan or set its result, without notifying the waiter."""
         scan.position = Position(self._position + 1)
-        shape, parameters, _ = scan.reads[0]
+        shape, parameters = scan.reads[0]
         is_plain = type(shape) is not JoinShape and not scan.reads[1:]
         if is_plain and (rows := self._search(engine, shape, parameters)) is not None:
             scan.is_lookup = True

@@ -32,11 +32,12 @@ from crescando.engine.statement.shape import (
     Projection,
     Shape,
     Term,
+    with_options,
 )
 from crescando.engine.validate import StaleShape, columns_of, parameters_in, terms_of, validate_shape
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.types import Scope
+from crescando.types import FULL_RING, Scope
 
 Types = dict[int, DataType]
 """The columns that a term can use."""
@@ -100,9 +101,11 @@ class JoinPlan:
             raise StatementError("a join must be a read of its driving table")
         clauses = {name: getattr(shape, name) for name in Shape.__struct_fields__}
         output = replace(Shape(**clauses), table=0, names=0)
+        if shape.group_filter is not None:
+            output = with_options(output, group_filter=shape.group_filter)
         self.output = make_plan(output, _schema(self._check(self.root)))
         terms = (*terms_of(output), *(term for each in relations for term in each.terms()))
-        self.parameters = parameters_in(terms)
+        self.parameters = parameters_in(terms + self.output.parameters)
         self.stored: dict[int, set[int]] = {table: set() for table in self.schemas}
         tables = {each.number: each.table for each in relations if not isinstance(each.source, Grouped)}
         for number, column in map(split_id, columns_in(terms)):
@@ -116,6 +119,13 @@ class JoinPlan:
         remote = [x for x in relations if x.number in tables and x.number not in self.placement.in_place]
         self.remote_partitions = [each for each in remote if not self.schemas[each.table].is_reference]
         self.can_be_pruned = not any(carries_positions(self.schemas[x.table]) for x in self.remote_partitions)
+
+    def has_whole_groups(self, scope: Scope, parameters: tuple[Any, ...]) -> bool:
+        """See `ShapePlan.has_whole_groups`."""
+        placement = self.placement
+        if scope == (FULL_RING,) or not placement.is_divisible or self.schemas[self.shape.table].is_reference:
+            return True
+        return any(type(x) is ColumnRef and x.column in placement.aligned for x in self.shape.group_by)
 
     def remote_ranges(self, parameters: tuple[Any, ...]) -> Scope:
         """Return where the rows of `remote_partitions` that one execution needs can be."""

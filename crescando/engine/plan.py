@@ -12,15 +12,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.functions.plugins import has_call
+from crescando.engine.statement.owned_ranges import WHOLE, coverage
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of as columns_of
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
 from crescando.schema import TableSchema
+from crescando.types import FULL_RING, Scope
 
 PATHS_MAX = 16
 """Maximum column paths, and computed paths, per plan; further conjuncts are evaluated without an index.
@@ -166,6 +171,21 @@ class ShapePlan:
     fixes_key: bool
     is_simple: bool
     reduces_rows: bool
+    schema: TableSchema = field(compare=False)
+
+    def has_whole_groups(self, scope: Scope, parameters: tuple[Any, ...]) -> bool:
+        """Return whether the groups that a read finds in a scope have no rows outside it."""
+        schema = self.schema
+        if scope == (FULL_RING,):
+            return True
+        if carries_positions(schema):  # Storage runs no partitioner plug-in.
+            return False
+        key = schema.column(schema.partition_key) if schema.partition_key else None
+        if key is not None and ColumnRef(key.id, key.type) in self.shape.group_by:
+            return True
+        return all(
+            coverage(scope, each) == WHOLE for each in key_ranges(schema, self.shape.where, parameters)
+        )
 
 
 def make_plan(shape: Shape, schema: TableSchema) -> ShapePlan:
@@ -199,6 +219,7 @@ def make_plan(shape: Shape, schema: TableSchema) -> ShapePlan:
         fixes_key=bool(schema.primary_key) and all(schema.column(n).id in equal for n in schema.primary_key),
         is_simple=not residual and _has_simple_output(output),
         reduces_rows=shape.is_grouped or shape.limit is not None,
+        schema=schema,
     )
 
 

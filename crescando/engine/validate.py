@@ -10,7 +10,7 @@ the client prepares it again. A malformed chunk from another process raises `Inv
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from operator import attrgetter
 from typing import Any
@@ -34,9 +34,11 @@ from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import (
+    Aggregate,
     Apply,
     Column,
     ColumnRef,
+    GroupFilter,
     JoinShape,
     Kind,
     Parameter,
@@ -92,6 +94,27 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
     is_older = shape.names and shape.schema_version != schema.version
     if is_older and shape.names != _names_digest(shape, schema, by_position=shape.names < 0):
         raise StaleShape(f"the name or the columns of table {schema.name!r} have changed")
+
+
+def group_schema(keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> TableSchema:
+    """Return the columns that a `GroupFilter` can use, which are named by their ids."""
+    kinds = [each.type for each in keys]
+    kinds += (aggregate_type(x.function, None if x.term is None else x.term.type) for x in aggregates)
+    return TableSchema("groups", tuple(ColumnDef(str(n), kind, True, n) for n, kind in enumerate(kinds)), "")
+
+
+def validate_group_filter(clauses: GroupFilter, schema: TableSchema) -> None:
+    """Check a filter against its `group_schema`; raise `StatementError` if it is malformed."""
+    validator = _ShapeValidator(schema)
+    try:
+        for term in clauses.terms():
+            validator.term(term)
+    except StaleShape as error:
+        raise StatementError(f"the filter of the groups is malformed: {error}") from None
+    if clauses.having is not None and clauses.having.type is not DataType.BOOL:
+        raise TypeMismatchError("HAVING must be of type bool")
+    if clauses.limit is not None and clauses.limit.type is not DataType.INT64:
+        raise TypeMismatchError("LIMIT must be an int64")
 
 
 def with_name_check(shape: Shape, schema: TableSchema, *, by_position: bool = False) -> Shape:
@@ -200,7 +223,7 @@ def scalar_checker(shape: Shape, declared: tuple[Parameter, ...]) -> Callable[[t
 
 def parameters_of(shape: Shape) -> tuple[Parameter, ...]:
     """Return the distinct parameters of a shape, ordered by index."""
-    return parameters_in(terms_of(shape))
+    return parameters_in(terms_of(shape) + (shape.group_filter.terms() if shape.group_filter else ()))
 
 
 def parameters_in(terms: tuple[Term, ...]) -> tuple[Parameter, ...]:
@@ -381,6 +404,10 @@ class _ShapeValidator:
             self.term(key)
         for aggregate in shape.aggregates:
             aggregate_type(aggregate.function, None if aggregate.term is None else self.term(aggregate.term))
+        if shape.group_filter is not None:
+            if not shape.is_grouped or (shape.group_filter.terms() and not shape.group_by):
+                raise StatementError("only a read with GROUP BY can filter its groups")
+            validate_group_filter(shape.group_filter, group_schema(shape.group_by, shape.aggregates))
 
     def _clauses(self, shape: Shape) -> None:
         """Check that the shape has exactly the clauses that its kind allows."""

@@ -904,7 +904,9 @@ def are_same(first: object, second: object) -> bool:
 
 
 def exclude(request: Request, skipped: list[Predicate]) -> Request:
-    """Restrict a read to the rows that match none of `skipped`."""
+    """Restrict a read to the rows that match none of `skipped`. Local rows may then join any group."""
+    if request.shape.group_filter is not None:
+        request = replace(request, shape=replace(request.shape, group_filter=None))
     if not skipped:
         return request
     where, parameters = excluding(request, skipped)

@@ -245,6 +245,8 @@ class ReadSet:
         terms = outputs_of(shape) or _columns(request)[:1]
         outputs = shape.projections or tuple(Projection(str(index), term) for index, term in enumerate(terms))
         plain = replace(shape, projections=outputs, aggregates=(), group_by=(), order=(), limit=None)
+        if shape.group_filter is not None:
+            plain = replace(plain, group_filter=None)
         outcome = yield from self.run(replace(request, shape=plain))
         return outcome if shape.projections else outcome_of(shape, physical_rows(outcome), outcome.position)
 

@@ -25,6 +25,7 @@ from crescando.engine.scan.programs import (
     teams,
     totals,
 )
+from crescando.engine.scan.read import group_filters
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
 from tests.sql.paths import duckdb_runs, in_duckdb
@@ -198,7 +199,8 @@ SMALL_LIMITS = [
     (rows, "_RANKED_ROWS_MIN", 0),
     (lookups, "ENTRIES_MAX", 1),
     (operands, "NODES_MAX", 1),
-    (totals, "PRUNED_GROUPS_MIN", 0),
+    (group_filters, "FILTERED_GROUPS_MIN", 0),
+    (totals, "FILTERED_CHUNK_GROUPS", 4),
     (kept, "SPAN_MIN", -(10**9)),
     (sampling, "ZONED_ROWS_MIN", 0),
     (sampling, "CLUSTERING_MIN", 0),

@@ -7,11 +7,11 @@ from typing import Any
 
 from crescando.client.futures.pending import Pending
 from crescando.engine.statement.row_errors import NO_MEMORY
-from crescando.engine.statement.shape import FirstGroups, Shape
+from crescando.engine.statement.shape import Shape
 from crescando.errors import QueryMemoryError
 
-Reads = Sequence[tuple[Shape, tuple[Any, ...], FirstGroups | None]]
-"""The shape and parameters of each read, and which of its groups are wanted."""
+Reads = Sequence[tuple[Shape, tuple[Any, ...]]]
+"""The shape and parameters of each read."""
 
 
 class DirectScan(Pending, gc=False, eq=False, kw_only=True):

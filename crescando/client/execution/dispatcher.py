@@ -502,7 +502,7 @@ class Dispatcher:
         if self._is_closed or self._process != MARK[0]:
             return None
         if not self.reuse.is_on:
-            reads = [(shape_without_reuse(shape), parameters, first) for shape, parameters, first in reads]
+            reads = [(shape_without_reuse(shape), parameters) for shape, parameters in reads]
         return self.backend.scan_now(reads, self.party is None)
 
     def send_together(self, requests: Sequence[Request]) -> Any:

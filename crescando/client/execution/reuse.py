@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from crescando.client.execution.direct import DirectScan
 from crescando.client.futures.pending import Pending
-from crescando.engine.statement.shape import JoinShape, NoReuseShape, Shape
+from crescando.engine.statement.shape import JoinShape, Shape, with_options
 from crescando.protocol.requests import ReadOutcome, Request, RequestBatch
 
 OBSERVED_READS: ContextVar[list[Pending] | None] = ContextVar("observed_reads", default=None)
@@ -40,10 +40,7 @@ def shape_without_reuse(shape: Shape) -> Shape:
     if (found := _shapes.get(id(shape))) is None:
         if len(_shapes) >= _SHAPES_MAX:
             _shapes.clear()
-        marked = (
-            replace(shape, may_reuse=False) if isinstance(shape, JoinShape) else NoReuseShape(*astuple(shape))
-        )
-        found = _shapes[id(shape)] = shape, marked
+        found = _shapes[id(shape)] = shape, with_options(shape, may_reuse=False)
     return found[1]
 
 

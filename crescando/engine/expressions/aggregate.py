@@ -143,6 +143,22 @@ class States(msgspec.Struct, frozen=True, array_like=True):
             None if self.values is None else self.values.slice(low, high),
         )
 
+    def renumbered(self, numbers: I64) -> States:
+        """Return the states with group i as ``numbers[i]``, or without it if that is negative.
+
+        The other numbers must ascend.
+        """
+        group = numbers[self.group]
+        is_kept = group >= 0
+        return States(
+            self.function,
+            self.type,
+            group[is_kept],
+            self.limb[is_kept] if len(self.limb) else self.limb,
+            self.digit[is_kept] if len(self.digit) else self.digit,
+            None if self.values is None else self.values.keep(is_kept),
+        )
+
     def weights(self, n_groups: int) -> I64:
         """Return the approximate size of each group's entries in bytes."""
         per_entry = 17 + column_bytes(self.values) // max(len(self.group), 1)

@@ -81,7 +81,7 @@ class Chooser:
         if kernels.compiled("programs") is None:
             return None
         tables, found = self._tables, list[PreparedShape]()
-        for shape, parameters, _ in reads:
+        for shape, parameters in reads:
             if shape.kind is not Kind.READ or shape.table not in tables:
                 return None
             known = self._shapes.find(shape, tables)
@@ -168,7 +168,7 @@ class Chooser:
         return found
 
     def _scanning_plan(self, shape: Shape) -> ShapePlan | None:
-        plan = self._shapes.find(shape, self._tables).plan if type(shape) is Shape else None
+        plan = self._shapes.find(shape, self._tables).plan if type(shape) is not JoinShape else None
         if not isinstance(plan, ShapePlan) or plan.fixes_key or names_keys(plan, self._tables[shape.table]):
             return None
         return plan

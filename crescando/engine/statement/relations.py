@@ -184,6 +184,8 @@ class Placement:
     ----------
     is_divisible : bool
         Whether each part of the driving table yields its own part of the result.
+    aligned : set of int
+        The columns that equal the partition key of the driving table.
     remote : set of int
         The tables that a process needs whole.
     references : set of int
@@ -199,13 +201,11 @@ class Placement:
         self._schemas = schemas
         self.remote: set[int] = set()
         self.in_place: set[int] = set()
-        self.is_divisible = self._is_divisible(relation)
+        self.aligned = self._aligned(relation)
+        self.is_divisible = isinstance(relation.source, Stored) or bool(self.aligned)
         self.gathers = not (self.is_divisible or schemas[relation.table].is_reference)
         self._visit(relation, self.is_divisible)
         self.references = {table for table in self.remote if schemas[table].is_reference}
-
-    def _is_divisible(self, relation: Relation) -> bool:
-        return isinstance(relation.source, Stored) or bool(self._aligned(relation))
 
     def _aligned(self, relation: Relation) -> set[int]:
         """Return the columns that equal the partition key of the driving table."""

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from enum import Enum
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 import numpy as np
@@ -130,6 +130,25 @@ class Sort(msgspec.Struct, frozen=True, array_like=True):
     is_descending: bool
 
 
+class GroupFilter(msgspec.Struct, frozen=True, array_like=True):
+    """The clauses that the client applies to the groups of a read; see `scan.read.group_filters`.
+
+    Its columns are the keys followed by the aggregates. A process that has whole groups may omit those that
+    fail `having`, or that lie beyond the first `limit` in the `order` of (term, is descending) pairs.
+
+    Even without clauses, it promises that the client adds no rows of its own. A process that answers for the
+    whole ring may then send the count of distinct values instead of the values.
+    """
+
+    having: Term | None = None
+    order: tuple[tuple[Term, bool], ...] = ()
+    limit: Parameter | None = None
+
+    def terms(self) -> tuple[Term, ...]:
+        """Return its expressions."""
+        return tuple(x for x in (self.having, *(term for term, _ in self.order), self.limit) if x is not None)
+
+
 class Returned(msgspec.Struct, frozen=True, array_like=True):
     """One RETURNING column of a write: from the old row if `is_before`, otherwise from the new row."""
 
@@ -188,6 +207,9 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
     may_reuse: ClassVar[bool] = True
     """Whether a read may keep and reuse partial results. Only subclasses encode it."""
 
+    group_filter: ClassVar[GroupFilter | None] = None
+    """The groups that a read needs. Only subclasses encode it, and an engine may ignore it."""
+
     @property
     def is_grouped(self) -> bool:
         """Whether a read returns groups or aggregates instead of rows."""
@@ -238,17 +260,18 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
             raise msgspec.DecodeError(
                 f"a statement can have at most {SHAPE_BYTES_MAX} bytes, not {len(data)}"
             )
-        return _SUBCLASS_DECODERS.get(data[:1], _SHAPE_DECODER).decode(data)
+        return _decoder_of(data).decode(data)
 
     def digest(self) -> bytes:
         """Return the shape's id: the 128-bit digest of its canonical encoding."""
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
 
 
-class NoReuseShape(Shape, frozen=True, array_like=True):
-    """A read of one table from a session that has switched off reuse."""
+class ReadShape(Shape, frozen=True, array_like=True):
+    """A read of one table with optional fields; see `with_options`."""
 
-    may_reuse: bool = False  # type: ignore[misc]
+    may_reuse: bool = True  # type: ignore[misc]
+    group_filter: GroupFilter | None = None  # type: ignore[misc]
 
 
 class JoinShape(Shape, frozen=True, array_like=True):
@@ -279,6 +302,7 @@ class JoinShape(Shape, frozen=True, array_like=True):
     floats: bool = False
     may_reuse: bool = True  # type: ignore[misc]
     assumed: tuple[tuple[int, int], ...] = ()
+    group_filter: GroupFilter | None = None  # type: ignore[misc]
 
     @property
     def checked_tables(self) -> tuple[int, ...]:
@@ -286,15 +310,11 @@ class JoinShape(Shape, frozen=True, array_like=True):
         return *self.tables, *dict(self.assumed)
 
 
-class FirstGroups(NamedTuple):
-    """A hint that only the first `n_groups` are wanted, in the order of one key or aggregate.
-
-    `source` is an index into the keys followed by the aggregates.
-    """
-
-    source: int
-    is_descending: bool
-    n_groups: int
+def with_options(shape: Shape, **options: Any) -> Shape:
+    """Return a read with other values in some of the fields that only subclasses encode."""
+    if type(shape) is Shape:
+        return ReadShape(*msgspec.structs.astuple(shape), **options)
+    return msgspec.structs.replace(shape, **options)
 
 
 if TYPE_CHECKING:
@@ -540,14 +560,22 @@ def _accept_array(_type: Any, value: Any) -> Any:
 
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array, order="deterministic")
 _SHAPE_DECODER = msgspec.msgpack.Decoder(Shape)
-_SUBCLASS_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Shape]] = {
-    _ENCODER.encode([None] * len(each.__struct_fields__))[:1]: msgspec.msgpack.Decoder(each)
-    for each in (NoReuseShape, JoinShape)
-}
-"""A subclass is recognized by its number of fields, so that stored shapes keep their encoding. The first byte
-has that number up to 15, and only a join has more."""
+_READ_DECODER = msgspec.msgpack.Decoder(ReadShape)
+_JOIN_DECODER = msgspec.msgpack.Decoder(JoinShape)
+_FIELDS_DECODER = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_N_FIELDS = len(Shape.__struct_fields__)
+_LONGER_ARRAYS = frozenset(_ENCODER.encode([None] * n)[:1] for n in range(_N_FIELDS + 1, 17))
+"""The first byte of an array has its length up to 15, and is the same for all longer ones."""
+_BOOLEANS = _ENCODER.encode(False), _ENCODER.encode(True)
 _CONSTANTS_DECODER = msgspec.msgpack.Decoder(tuple[Any, ...], ext_hook=_decode_array)
 _COLUMNS_DECODER = msgspec.msgpack.Decoder(tuple[Column, ...], ext_hook=_decode_array, dec_hook=_accept_array)
+
+
+def _decoder_of(data: bytes) -> msgspec.msgpack.Decoder[Any]:
+    """Recognize a subclass by its first own field, so that stored shapes keep their meaning."""
+    if data[:1] not in _LONGER_ARRAYS or len(fields := _FIELDS_DECODER.decode(data)) <= _N_FIELDS:
+        return _SHAPE_DECODER
+    return _READ_DECODER if bytes(fields[_N_FIELDS]) in _BOOLEANS else _JOIN_DECODER
 
 
 # A `Row` has the same encoding as its columns, but is written and read without creating arrays.

@@ -13,6 +13,7 @@ from dataclasses import replace
 from types import NoneType
 from typing import Any
 
+from crescando.expressions.binder.group_filters import WantedGroups
 from crescando.expressions.binder.template import AggregateCall, Template
 from crescando.expressions.expression import (
     Aliased,
@@ -124,8 +125,14 @@ def template_key(template: Template) -> tuple[Hashable, tuple[Value, ...]]:
         template.returning,
         template.limit is not None and _expression_key(template.limit, constants),
         template.where is not None and _expression_key(template.where, constants),
+        template.wanted is not None and _wanted_key(template.wanted, constants),
     )
     return key, tuple(constants)
+
+
+def _wanted_key(wanted: WantedGroups, constants: list[Value]) -> Hashable:
+    terms = [_expression_key(each, constants) for each in wanted.terms()]
+    return wanted.having is None, tuple([is_descending for _, is_descending in wanted.order]), *terms
 
 
 def _expression_key(expression: Any, constants: list[Value]) -> Hashable:
@@ -175,6 +182,7 @@ def with_expressions(template: Template, convert: Callable[[Expr], Expr]) -> Tem
         group_by=tuple((name, convert(term)) for name, term in template.group_by),
         limit=None if template.limit is None else convert(template.limit),
         where=None if template.where is None else convert(template.where),
+        wanted=None if template.wanted is None else template.wanted.converted(convert),
     )
 
 

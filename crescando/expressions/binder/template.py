@@ -27,12 +27,14 @@ from crescando.engine.statement.shape import (
     Returned,
     Shape,
     Sort,
+    with_options,
 )
 from crescando.engine.validate import validate_shape, with_name_check
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.fast_bind import FastFill, fast_fill, signature_of
 from crescando.expressions.binder.generated import generated_error, generated_from, with_generated_assignments
+from crescando.expressions.binder.group_filters import WantedGroups, bind_group_filter
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.expressions.binder.sizes import are_all_short, are_short, checked_size
 from crescando.expressions.expression import ColumnName, Expr, Identifier
@@ -95,11 +97,15 @@ class Template:
     returning: tuple[ReturnedColumn, ...] = ()
     isolation: Isolation = "sequential"
     """Applies only to reads."""
+    wanted: WantedGroups | None = None
+    """The groups that a grouped read needs."""
 
     def keys(self) -> tuple[int | str, ...]:
         """Return the placeholder keys: those of the outputs, then SET, then WHERE."""
         terms = [term for _, term in (*self.outputs, *self.group_by, *self.assignments)]
         terms.extend(call.term for _, call in self.aggregates if call.term is not None)
+        if self.wanted is not None:
+            terms += self.wanted.terms()
         return placeholders([*terms, *(term for term in (self.where, self.limit) if term is not None)])
 
 
@@ -132,21 +138,23 @@ class BoundPlan:
 def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> BoundPlan:
     """Bind a template to a schema for the types of `values`, or raise `StatementError`."""
     row_key = tuple(map(schema.column, schema.declared_key)) or schema.columns
-    return _bind(Binder(schema, values, row_key), template, schema)
+    return _bind(Binder(schema, values, row_key), template, schema, values)
 
 
 def check_template(template: Template, schema: TableSchema) -> None:
     """Raise the errors of `bind_template` that do not depend on the values of placeholders."""
     binder = Binder(schema, {})
     try:
-        _bind(binder, template, schema)
+        _bind(binder, template, schema, {})
     except TypeMismatchError:
         # The mismatch may be due to a guessed type, so wait for the values.
         if not binder.has_guessed:
             raise
 
 
-def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
+def _bind(
+    binder: Binder, template: Template, schema: TableSchema, values: Mapping[int | str, Value]
+) -> BoundPlan:
     projections = tuple(
         Projection(name, binder.projection(term)) for name, term in _outputs(template, schema)
     )
@@ -173,6 +181,9 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
     is_keyless = _assigns_any(template, schema, schema.key_columns)
     validate_shape(shape, replace(schema, partition_key="", primary_key=()) if is_keyless else schema)
     shape = replace(shape, names=-1) if generates else with_name_check(shape, schema)
+    if template.wanted is not None:
+        clauses = bind_group_filter(binder, values, template.wanted, group_by, aggregates)
+        shape = with_options(shape, group_filter=clauses)
     # A process applies a write to all its rows, so replicas would diverge if a plug-in pruned wrongly.
     prunes = shape.kind is Kind.READ or not carries_positions(schema)
     resolver = RangeResolver(schema, where if prunes else None)

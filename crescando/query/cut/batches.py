@@ -40,10 +40,10 @@ def direct_form(
     for read, values in reads:
         if not isinstance(read, JoinTemplate):
             request, finish = read.bind(ParamValues(values))
-            bound.append((request.shape, request.parameters, read.first_groups(values)))
+            bound.append((request.shape, request.parameters))
         elif (sizes := statistics.known_sizes(read.schemas)) is not None:
             join, parameters, finish = read.bind(ParamValues(values), sizes)
-            bound.append((join.shape, parameters, read.first_groups(values)))
+            bound.append((join.shape, parameters))
         else:
             return None
         finishers.append(finish)

@@ -67,8 +67,8 @@ class SharedJoin(CutPlan):
         """See `SqlPlan.direct_reads`."""
         if (sizes := self._statistics.known_sizes(self.template.schemas)) is None:
             return None
-        bound, parameters, finish = self.template.bind(values := self.timed_values(params), sizes)
-        return DirectReads(((bound.shape, parameters, self.template.first_groups(values)),), (finish,))
+        bound, parameters, finish = self.template.bind(self.timed_values(params), sizes)
+        return DirectReads(((bound.shape, parameters),), (finish,))
 
     def prefers_cut(self, params: Params) -> bool:
         """Return whether the placement of its tables makes several reads cheaper than this join."""

@@ -15,7 +15,8 @@ from crescando.client.execution.local_rows import LocalGroups, Values, sorted_ro
 from crescando.client.execution.merge import Resent, merged_groups
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.shape import Column, ColumnRef, FirstGroups, Kind, Projection, Shape
+from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
+from crescando.expressions.binder.group_filters import WantedGroups
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import (
@@ -26,13 +27,13 @@ from crescando.expressions.expression import (
     Placeholder,
     identity_of,
     with_children,
+    with_columns,
 )
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import canonical_column
 from crescando.memory.pool import POOL, SMALL_BYTES
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultPage
 from crescando.protocol.result_block import TupleBlock
-from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.late_sort_keys import sort_column
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
@@ -94,9 +95,7 @@ class GroupClauses:
         self._evaluates = self.having is not None or None in self._sources
         self._evaluates |= any(each.source is None for each in self._sort_keys)
         self._selection = self._plain_selection()
-        self._ranking = self._find_ranking() if select.has_limit else None
-        self.is_ranked = self._ranking is not None
-        """Whether a limit keeps the first groups in the order of a key or an aggregate."""
+        self._has_limit = select.has_limit
         self._shapes: tuple[Shape, Shape] | None = None
         self._wide_until_s = 0.0
 
@@ -175,23 +174,19 @@ class GroupClauses:
             *(() if self.having is None else (self.having,)),
         ]
 
-    def first_groups(self, bounds: tuple[Expr, Expr], values: ParamValues) -> FirstGroups | None:
-        """Return which groups storage can keep, if `is_ranked`."""
-        offset, limit = row_bounds(bounds, values)
-        key = self._ranking
-        if limit is None or key is None or key.source is None:
-            return None
-        return FirstGroups(key.source, key.is_descending, offset + limit)
-
-    def _find_ranking(self) -> _SortKey | None:
-        """Return the first sort key, if the groups that it puts last cannot affect the result."""
-        if self.having is not None or self.is_distinct or any(map(may_fail, self.terms())):
-            return None
-        keys = self._sort_keys[:2]
-        if keys[1:] and keys[0].is_null_test and keys[0].source == keys[1].source:
-            del keys[0]
-        is_stored = bool(keys) and keys[0].source is not None and keys[0].source < len(self._inputs)
-        return keys[0] if is_stored and not keys[0].is_null_test else None
+    def wanted(self, limit: Expr) -> WantedGroups | None:
+        """Return the groups that storage must send, or None for all. `limit` includes the offset."""
+        has_limit = self._has_limit and not self.is_distinct
+        if not self.keys or (self.having is None and not has_limit):
+            counts_values = any(each.function == "count_distinct" for each in self.aggregates.values())
+            return WantedGroups() if counts_values else None
+        wanted = WantedGroups(self.having)
+        if has_limit:
+            # The keys break ties. Outputs come last only so that storage notices their errors.
+            last = [*map(ColumnName, self.keys), *filter(may_fail, self.outputs)]
+            wanted = WantedGroups(self.having, (*self.order, *((each, False) for each in last)), limit)
+        indexes = {name: ColumnName(str(at)) for at, name in enumerate(self._inputs)}
+        return wanted.converted(lambda term: with_columns(term, lambda column: indexes[column.name]))
 
     def finish(self, values: ParamValues, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
         """Build the result of a read."""

@@ -23,7 +23,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.merge import Finish, count_row_answer, rows_answer
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Column, FirstGroups, Kind
+from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import TableChangedError
 from crescando.expressions.binder.template import AggregateCall, Params, Template
 from crescando.expressions.expression import (
@@ -163,6 +163,7 @@ class TableQuery(RequestPlan):
                 select.where,
                 aggregates=tuple((f"a{n}", each) for n, each in enumerate(groups.aggregates.values())),
                 group_by=tuple((f"k{n}", each) for n, each in enumerate(groups.keys.values())),
+                wanted=groups.wanted(Literal(rows_needed(offset, limit)) if is_fixed else _LIMIT),
             )
             is_fixed = is_fixed and not placeholders(groups.terms())
         self._binding = self.bound(template, is_lazy=is_lazy)
@@ -216,12 +217,7 @@ class TableQuery(RequestPlan):
 
     def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads:
         request, finish = self.bind(params)
-        return DirectReads(((request.shape, request.parameters, self.first_groups(params)),), (finish,))
-
-    def first_groups(self, params: Params | ParamValues) -> FirstGroups | None:
-        """Return which groups are wanted, unless all are."""
-        groups = self._groups
-        return groups.first_groups(self._bounds, self.values(params)) if groups and groups.is_ranked else None
+        return DirectReads(((request.shape, request.parameters),), (finish,))
 
     def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
         request, finish = self.bind(params)

@@ -6,7 +6,6 @@ import crescando
 from crescando.composition import hosting
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.executors import Chooser
-from crescando.engine.scan.programs import compiler
 from crescando.engine.scan.results import ResultBuilder
 from crescando.errors import ReadFailedError
 
@@ -41,14 +40,14 @@ def test_the_other_reads_and_the_process_survive(monkeypatch, caplog):
 
 
 def test_the_client_repeats_a_join_whose_program_has_a_fault(monkeypatch, caplog):
-    faults, group_pages = [IndexError(1234567)], compiler.group_pages
+    faults, group_pages = [IndexError(1234567)], pages.group_pages
 
     def faulty(*arguments):
         if faults:
             raise faults.pop()
         return group_pages(*arguments)
 
-    monkeypatch.setattr(compiler, "group_pages", faulty)
+    monkeypatch.setattr("crescando.engine.scan.programs.groups.group_pages", faulty)
     monkeypatch.setattr(hosting, "SURVIVES_SCAN_FAULTS", True)
     with crescando.open() as store:
         store.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT)")

@@ -19,12 +19,12 @@ from crescando.engine.plan import calls_in
 from crescando.engine.scalar.terms import Prepared, prepare_term
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
-from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDeclinedError
+from crescando.engine.scan.programs.facts import Facts, OutdatedError, OverLimitError, ProgramDeclinedError
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
-from crescando.engine.statement.shape import FirstGroups, Parameter, Term
+from crescando.engine.statement.shape import Parameter, Term
 from crescando.types import FULL_RING, Scope
 
 _NONE: frozenset[int] = frozenset()
@@ -61,7 +61,6 @@ class Request(NamedTuple):
     number: int = 0
     position: int = 0
     is_final: bool = True
-    first_groups: FirstGroups | None = None
     may_reuse: bool = True
 
 
@@ -92,8 +91,10 @@ class Binding:
         "may_wait",
         "members",
         "n_bytes",
+        "n_passes",
         "n_reused_rows",
         "parameters",
+        "pass_number",
         "peak_bytes",
         "products",
         "request",
@@ -119,6 +120,8 @@ class Binding:
         """Whether other reads proceed while it waits for their results."""
         self.is_wait_over: Callable[[], bool] | None = None
         """Polls the read whose results it is waiting for, if any."""
+        self.n_passes, self.pass_number = 1, 0
+        """See `groups`."""
         self._constants: Constants | None = None
 
     @property
@@ -139,7 +142,7 @@ class Binding:
         if n_bytes <= UNRESERVED_BYTES:
             return
         if n_bytes > self.resources.read_bytes_max:
-            raise ProgramDeclinedError(
+            raise OverLimitError(
                 f"{JOIN_TOO_LARGE} {self.resources.read_bytes_max >> 20} MiB of memory on one storage "
                 "process; filter its tables, or select fewer columns or groups"
             )

@@ -8,14 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import pairwise
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.aggregate import Accumulator, count_states
 from crescando.engine.expressions.values import Value, new_dictionary
 from crescando.engine.join_plan import columns_in, indexes_in, terms_below
 from crescando.engine.kernels import program_format as ops
@@ -23,9 +20,10 @@ from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, TRUE, wr
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
 from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.filters import TableFilter, all_keys
+from crescando.engine.scan.programs.groups import GroupOutput, HasWholeGroups
 from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
 from crescando.engine.scan.programs.operands import OperandEmitter
-from crescando.engine.scan.programs.pages import Page, group_pages, row_pages
+from crescando.engine.scan.programs.pages import Page, row_pages
 from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable, array_slots
 from crescando.engine.scan.programs.program import (
     Preparation,
@@ -40,7 +38,7 @@ from crescando.engine.scan.programs.reuse.questions import ReusableScan, can_be_
 from crescando.engine.scan.programs.reuse.refresh import refreshed
 from crescando.engine.scan.programs.routes import Methods, Route, stored_column
 from crescando.engine.scan.programs.rows import OutputRows
-from crescando.engine.scan.programs.scans import Code, ProgramScan
+from crescando.engine.scan.programs.scans import Code, ProgramScan, Steps
 from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.scan.programs.totals import ProgramTotals, value_of_total
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
@@ -70,6 +68,7 @@ class Outline(NamedTuple):
     is_divisible: bool
     partitioned: Collection[int]
     kept: KeptResults
+    has_whole_groups: HasWholeGroups
 
 
 @dataclass(slots=True)
@@ -117,27 +116,21 @@ class Compiler:
         rows = self._scan(root, None)
         if self._sample.members and rows.translator.sets == TRUE:
             rows.translator.keep_sets(TRUE)
-        finish: Callable[[ProgramScan], list[list[Page]]]
+        run_last: Callable[[Binding], Steps[list[list[Page]]]]
         if output.is_grouped:
-            totals = ProgramTotals(rows.translator, output.group_by, output.aggregates)
-            counted = [DataType.INT64 if each.term is None else each.term.type for each in output.aggregates]
-            finish = partial(_group_pages, totals, counted)
+            last, run_last = self._end_with_groups(rows)
         else:
             projected = OutputRows(rows.translator, output, root.first_rows, is_join=self._sample.is_join)
-            finish = partial(_row_pages, projected, tuple(each.name for each in output.projections))
             if projected.tightened is not None:
                 rows.tests.append(self._filters[root.number].test(projected.tightened, all_keys))
-        last = self._assemble(rows, None if output.limit is None else output.limit.index)
-        run_last: ScanRunner = partial(finished, last)
-        if output.is_grouped:
-            run_last = self._grouping(last, rows, output.group_by, output.aggregates)
+            last = self._assemble(rows, None if output.limit is None else output.limit.index)
+            run_last = partial(_row_pages, last, projected, tuple(each.name for each in output.projections))
         program = Program(
             preparations=self._preparations,
             last=last,
             run_last=run_last,
             can_keep=self._can_keep,
             stages=self._stages,
-            finish=finish,
             n_bytes=self._n_bytes,
             route=self._route,
             not_null={table: each.not_null for table, each in self._tables.items()},
@@ -145,9 +138,19 @@ class Compiler:
             equal=self._comparands.equal,
             differing=self._differing if self._sample.members else None,
             is_for_numpy=kernels.compiled("programs") is None,
+            has_passes=self._sample.n_passes > 1,
         )
         program.pin(self._sample.parameters)
         return program
+
+    def _end_with_groups(self, rows: _Input) -> tuple[Code, Callable[[Binding], Steps[list[list[Page]]]]]:
+        output, n_passes = self._outline.output, self._sample.n_passes
+        groups = GroupOutput(rows.translator, output, self._outline.has_whole_groups, self._filters, n_passes)
+        code = self._assemble(rows)
+        scan: ScanRunner = partial(finished, code)
+        if n_passes == 1:
+            scan = self._grouping(code, rows, output.group_by, output.aggregates)
+        return code, partial(groups.run, scan)
 
     def _scan(self, relation: Relation, restriction: _Restriction | None) -> _Input:
         """Begin the scan that produces the rows of a relation."""
@@ -355,26 +358,9 @@ def _null_row(kind: DataType) -> Value:
     return Value(kind, np.zeros(1, np.int64), np.zeros(1, np.bool_), None, dictionary)
 
 
-def _group_pages(totals: ProgramTotals, counted: Sequence[DataType], scan: ProgramScan) -> list[list[Page]]:
-    binding = scan.binding
-    n_groups, keys, found, offsets = totals.finish(scan, are_final=binding.request.is_final)
-    states = [
-        total.states() if isinstance(total, Accumulator) else count_states(cast(I64, total), kind)
-        for total, kind in zip(found, counted, strict=True)
-    ]
-    if offsets is None:
-        return [group_pages(binding.request, n_groups, keys, states)]
-    return [
-        group_pages(
-            member.request,
-            end - first,
-            [each.slice(first, end) for each in keys],
-            [each.of_groups(first, end).compacted() for each in states],
-        )
-        for member, (first, end) in zip(binding.members, pairwise(offsets.tolist()), strict=True)
-    ]
-
-
-def _row_pages(projected: OutputRows, names: tuple[str, ...], scan: ProgramScan) -> list[list[Page]]:
+def _row_pages(
+    code: Code, projected: OutputRows, names: tuple[str, ...], execution: Binding
+) -> Steps[list[list[Page]]]:
+    scan = yield from finished(code, execution)
     reads = zip(scan.binding.members or (scan.binding,), projected.finish(scan), strict=True)
     return [row_pages(binding.request, names, *rows, scan.binding.charge) for binding, rows in reads]

@@ -12,7 +12,12 @@ from crescando.engine.guard import GUARD, call_with
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
-from crescando.engine.scan.programs.facts import OutdatedError, ProgramDeclinedError, UnsupportedError
+from crescando.engine.scan.programs.facts import (
+    MorePassesError,
+    OutdatedError,
+    ProgramDeclinedError,
+    UnsupportedError,
+)
 from crescando.engine.scan.programs.prepared import AVERAGED, PreparedShape
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.scan.programs.states import Lease
@@ -192,6 +197,10 @@ def _steps(prepared: PreparedShape, binding: Binding) -> Steps[list[list[Page]]]
             return (yield from prepared.program(binding).run(binding))
         except NoRoomError:
             pass
+        except MorePassesError as error:
+            binding.n_passes = error.n_passes
+            if binding.reservation is not None:
+                binding.reservation.release()
         except OutdatedError:
             prepared.programs = []
         except UnsupportedError:

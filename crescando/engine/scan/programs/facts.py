@@ -1,4 +1,4 @@
-"""What the executions of a shape have learned about its data, and the two ways to abandon a program."""
+"""What the executions of a shape have learned about its data, and the ways to abandon a program."""
 
 from __future__ import annotations
 
@@ -15,6 +15,18 @@ class ProgramDeclinedError(Exception):
 
     A join fails with that message. A read of one table is repeated in a cycle, which also finds the row.
     """
+
+
+class OverLimitError(ProgramDeclinedError):
+    """This execution needs more than `Resources.read_bytes_max`."""
+
+
+class MorePassesError(Exception):
+    """The groups of this execution do not fit in memory, so it starts again with `n_passes`."""
+
+    def __init__(self, n_passes: int) -> None:
+        super().__init__(n_passes)
+        self.n_passes = n_passes
 
 
 class UnsupportedError(ProgramDeclinedError):

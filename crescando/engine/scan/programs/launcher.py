@@ -13,14 +13,14 @@ from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.states import Lease, StateCache, TableState, TableStates
-from crescando.engine.statement.shape import FirstGroups, Operation, Shape
+from crescando.engine.statement.shape import Operation, Shape
 from crescando.engine.storage.table import ScanTable
 from crescando.errors import CrescandoError
 
 if TYPE_CHECKING:
     from crescando.engine.scan.programs.description import ProgramDescription
 
-Read = tuple[Shape, tuple[Any, ...], FirstGroups | None]
+Read = tuple[Shape, tuple[Any, ...]]
 
 
 class Launcher:
@@ -39,8 +39,9 @@ class Launcher:
     def begin(self, prepared: PreparedShape, operation: Operation, copies: TableStates) -> Execution:
         """Begin a valid read on the current state of the tables."""
         lease, states = self._open(prepared, copies)
-        # A transaction adds the rows that it has written to a read of one table, but never to a join.
-        is_final = prepared.is_join and operation.scope == WHOLE_SCOPE
+        # A transaction may add the rows that it has written, except to a join or a read with a group filter.
+        is_complete = prepared.is_join or operation.shape.group_filter is not None
+        is_final = is_complete and operation.scope == WHOLE_SCOPE
         request = Request(
             operation.parameters,
             states,
@@ -55,12 +56,11 @@ class Launcher:
     def begin_whole(self, found: Sequence[PreparedShape], reads: Sequence[Read]) -> list[Execution]:
         """Begin some valid reads of whole tables that have no log position."""
         executions: list[Execution] = []
-        for prepared, (shape, parameters, first_groups) in zip(found, reads, strict=True):
+        for prepared, (shape, parameters) in zip(found, reads, strict=True):
             lease, states = self._open(prepared, {})
             request = Request(
                 parameters,
                 states,
-                first_groups=first_groups,
                 may_reuse=self.resources.may_reuse and shape.may_reuse,
             )
             executions += (Execution(prepared, request, self.resources, lease, self._counters),)

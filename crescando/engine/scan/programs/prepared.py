@@ -104,7 +104,9 @@ class PreparedShape:
         self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: TableFilter(key, tables[key], plans.get(number)) for number, key in keys.items()}
         methods = Methods(root, never_in_place)
-        self.outline = Outline(root, output, filters, methods, is_divisible, in_place, kept)
+        self.outline = Outline(
+            root, output, filters, methods, is_divisible, in_place, kept, plan.has_whole_groups
+        )
         self.facts, self.work, self.team_work = Facts(), 0, 0
         self.program_s, self.n_apart, self.reusing_share = 0.0, 0, 0.0
         self._n_repetitive_crowds = self._n_trials = 0

@@ -48,12 +48,12 @@ class Program:
 
     preparations: list[Preparation]
     last: Code
-    run_last: ScanRunner
+    run_last: Callable[[Binding], Steps[list[list[Page]]]]
+    """Runs the last scan, and builds the pages."""
     can_keep: bool
     """Whether one of its scans can keep results; see `reuse`."""
     stages: list[ScanStage]
     """All its scans in their order, for EXPLAIN."""
-    finish: Callable[[ProgramScan], list[list[Page]]]
     n_bytes: int
     route: Route
     not_null: dict[int, set[int]]
@@ -64,6 +64,8 @@ class Program:
     """The parameters in which the members of its team may differ; None if it is for one read."""
     is_for_numpy: bool
     """Whether its tiles have the size that suits the NumPy kernel."""
+    has_passes: bool
+    """Whether its last scan keeps only the rows of one pass; see `groups`."""
     _pick: Callable[[tuple[Any, ...]], Any] | None = None
     _encoded: bytes = b""
 
@@ -81,6 +83,8 @@ class Program:
             else not (binding.members and binding.differing <= self.differing)
         ):
             return False
+        if self.has_passes != (binding.n_passes > 1):
+            return False
         for table, columns in self.not_null.items():
             if columns & binding.states[table].nullable:
                 return False
@@ -97,4 +101,4 @@ class Program:
         """Return the pages of an execution's read, or those of each member of its team."""
         for prepare in self.preparations:
             yield from prepare(binding)
-        return self.finish((yield from self.run_last(binding)))
+        return (yield from self.run_last(binding))

@@ -33,12 +33,12 @@ from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.division import listed_pairs
 from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDeclinedError, UnsupportedError
-from crescando.engine.scan.programs.first_groups import can_be_first
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, ProgramScan
+from crescando.engine.scan.read.group_filters import GroupColumns, GroupSelector
 from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, FirstGroups, Term
+from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 
@@ -51,10 +51,11 @@ _SINGLE_WORD_MAX = 1 << 36
 _FINISHING_FACTOR = 4
 """Turning groups and listed values into states takes up to this many times their memory."""
 
-PRUNED_GROUPS_MIN = 1 << 12
-"""Fewer groups are all returned, even if only the first are wanted."""
+FILTERED_CHUNK_GROUPS = 1 << 17
+"""A filter is applied to so many groups at a time, whose values stay in the cache."""
 
-_BITMAP_VALUES_MAX = 1 << 24
+_BITMAP_VALUES_MAX, _BITMAP_CODES_MAX = 1 << 24, 1 << 28
+"""Distinct values within such a span can be counted in a bitmap. The codes of a dictionary are dense."""
 
 _NUMBERED = Form.CODE, Form.ROW
 
@@ -172,24 +173,28 @@ class ProgramTotals:
         self._totals = list(map(emitter.aggregate, aggregates))
         if group_keys.has_members:
             emitter.begin(group_keys.number())
-        self._are_words = (
-            translator.assembler.output.n_regions == ops.LISTS and not emitter.has_evaluated_sums
-        )
+        self.are_words = translator.assembler.output.n_regions == ops.LISTS and not emitter.has_evaluated_sums
         """Whether every total follows from the words of its group."""
         self._initial = np.array(translator.assembler.output.initial_group, np.int64)[:, None]
 
-    def finish(self, scan: ProgramScan, *, are_final: bool, are_held: bool = False) -> Found:
-        """Return the groups."""
+    def finish(
+        self,
+        scan: ProgramScan,
+        *,
+        are_final: bool,
+        are_held: bool = False,
+        selector: GroupSelector | None = None,
+    ) -> Found:
+        """Return the groups, or those that a `selector` keeps. That needs `are_words`, and no team."""
         words, positions, offsets = scan.region(ops.GROUPS).reshape(-1, len(self._initial)).T, None, None
         if scan.frame[ops.N_NUMBERED] > ROWS_MAX:
             raise ProgramDeclinedError(_TOO_MANY_ROWS)
         regions = ops.GROUPS, *range(ops.LISTS, scan.code.output.n_regions, 2)
         n_bytes = 8 * sum([scan.frame.item(ops.REGIONS + ops.REGION_WORDS * x + ops.USED) for x in regions])
-        wanted = None if are_held or words.shape[1] < PRUNED_GROUPS_MIN else scan.binding.request.first_groups
-        if wanted is not None and self._are_words:
-            words = self._first_groups(Groups(scan, words, words.shape[1], True, True, None), wanted)
+        if selector is not None:
+            words = self._remaining(scan, words, selector)
         elif n_bytes > UNRESERVED_BYTES // _FINISHING_FACTOR:
-            scan.binding.charge((2 if are_held and self._are_words else _FINISHING_FACTOR) * n_bytes)
+            scan.binding.charge((2 if are_held and self.are_words else _FINISHING_FACTOR) * n_bytes)
         if self._member_word is not None:
             words, positions, offsets = self._by_member(words, self._member_word, len(scan.binding.members))
         elif not (words.size or self._keys):
@@ -198,18 +203,25 @@ class ProgramTotals:
         keys = [_key(operand, word, groups) for operand, word in self._keys]
         return Found(groups.n_groups, keys, [each(groups) for each in self._totals], offsets)
 
-    def _first_groups(self, groups: Groups, wanted: FirstGroups) -> I64:
-        """Return the words of the groups that can be among the first, wherever NULL sorts."""
-        binding, n_keys = groups.scan.binding, len(self._keys)
-        binding.charge(_FINISHING_FACTOR * 16 * groups.n_groups)
-        if wanted.source < n_keys:
-            value = _key(*self._keys[wanted.source], groups)
-        else:
-            value = value_of_total(self._totals[wanted.source - n_keys](groups), groups.n_groups)
-        kept = can_be_first(value, wanted.n_groups, is_descending=wanted.is_descending)
-        words = groups.words if kept is None else groups.words[:, kept]
-        binding.charge(_FINISHING_FACTOR * words.nbytes)
-        return words
+    def _remaining(self, scan: ProgramScan, words: I64, selector: GroupSelector) -> I64:
+        """Return the words of the groups that a filter keeps. Only those will need states and strings."""
+
+        def kept(own: I64) -> I64:
+            groups = Groups(scan, own, own.shape[1], True, True, None)
+            return own[:, selector.remaining(GroupColumns(groups.n_groups, partial(self._column, groups)))]
+
+        chunks = []
+        for first in range(0, words.shape[1], FILTERED_CHUNK_GROUPS):
+            chunks.append(kept(words[:, first : first + FILTERED_CHUNK_GROUPS]))
+            scan.binding.check()
+            scan.binding.charge(_FINISHING_FACTOR * chunks[-1].nbytes)
+        words = np.concatenate([words[:, :0], *chunks], axis=1)
+        return kept(words) if chunks[1:] and words.size and selector.clauses.limit is not None else words
+
+    def _column(self, groups: Groups, index: int) -> Value:
+        if index < len(self._keys):
+            return _key(*self._keys[index], groups)
+        return value_of_total(self._totals[index - len(self._keys)](groups), groups.n_groups)
 
     def _by_member(self, words: I64, word: int, n_members: int) -> tuple[I64, I64, I64]:
         """Order the groups; also return their new positions, and the first of each member."""
@@ -389,8 +401,9 @@ class _AggregateEmitter:
         if operand.origin is not None and operand.form is not Form.FLOAT:
             operand = self._translator.bounded(term, operand)
         keys, size = order_key(self._translator, operand), operand.high - operand.low + 1
-        low = operand.low if size <= _BITMAP_VALUES_MAX else 0
-        region = self._list(keys.plus(-low), operand.valid, size if size <= _BITMAP_VALUES_MAX else 0)
+        has_bitmap = size <= (_BITMAP_CODES_MAX if operand.form is Form.CODE else _BITMAP_VALUES_MAX)
+        low = operand.low if has_bitmap else 0
+        region = self._list(keys.plus(-low), operand.valid, size if has_bitmap else 0)
 
         def total(groups: Groups) -> Total:
             if not groups.are_final:

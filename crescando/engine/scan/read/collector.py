@@ -37,6 +37,7 @@ from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.row_errors import RowFailures
 from crescando.engine.scan.read import leading, paging
+from crescando.engine.scan.read.filtering import filter_reads
 from crescando.engine.scan.read.paging import (
     RESULT_BYTES_MAX,
     RESULT_TOO_LARGE,
@@ -378,6 +379,10 @@ class Collector:
         self._flush()
         senders, positions = self._layout()
         offsets, keys, states = grouping.finish(positions, sum(len(subset) for _, subset in senders))
+        if self._group.plan.shape.group_filter is not None:
+            offsets, keys, states = filter_reads(
+                self._group, self._evaluator, positions, offsets, keys, states
+            )
         n_groups = int(offsets[-1])
         keys = keys or [empty(term.type) for term in self._group.plan.shape.group_by]
         sizes = row_sizes(keys, n_groups)

@@ -22,8 +22,9 @@ from crescando.engine.statement.relations import (
     Stored,
     can_be_keys,
 )
-from crescando.engine.statement.shape import Apply, FirstGroups, JoinShape, Kind, Projection, Sort, Term
+from crescando.engine.statement.shape import Apply, JoinShape, Kind, Projection, Sort, Term
 from crescando.errors import TypeMismatchError
+from crescando.expressions.binder.group_filters import bind_group_filter
 from crescando.expressions.binder.key_ranges import RangeResolver, Ranges
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
@@ -174,6 +175,7 @@ class JoinTemplate:
         self._bound: dict[Hashable, BoundJoin] = {}
         self._gathers: bool | None = None
         self._groups = groups = GroupClauses(query) if query.is_grouped or query.is_distinct else None
+        self._wanted = None if groups is None else groups.wanted(_LIMIT)
         self._outputs = [term for _, term in query.items]
         self._order: list[tuple[int, bool]] = []
         if groups is None:
@@ -228,11 +230,6 @@ class JoinTemplate:
                     self._outputs.append(term)
                 self._order.append((known.index(identity_of(term)), is_descending))
 
-    def first_groups(self, values: ParamValues) -> FirstGroups | None:
-        """Return which groups are wanted, unless all are."""
-        groups = self._groups
-        return groups.first_groups(self.query.bounds, values) if groups and groups.is_ranked else None
-
     def bind(
         self, values: ParamValues, sizes: Mapping[int, int]
     ) -> tuple[BoundJoin, tuple[Any, ...], Finish[Answer]]:
@@ -251,19 +248,22 @@ class JoinTemplate:
                 return bound, fill(bound.slots, values), finish
         binder = _TreeBinder(values)
         tree = TreeBuilder(magnitudes, binder.is_lookup).branch(self.query.tables, self.query.conditions)
-        bound = BoundJoin(tree, self._shape(binder, tree), self.schemas, binder.slots)
+        bound = BoundJoin(tree, self._shape(binder, tree, values), self.schemas, binder.slots)
         if len(bound.shape.encode()) > _UNCHECKED_BYTES_MAX:
             bound.validate()
         if binder.is_reusable:
             self._bound = {**self._bound, key: bound} if len(self._bound) < PLANS_MAX else {}
         return bound, tuple(slot.stored for slot in binder.slots), finish
 
-    def _shape(self, binder: _TreeBinder, tree: Branch) -> JoinShape:
+    def _shape(self, binder: _TreeBinder, tree: Branch, values: ParamValues) -> JoinShape:
         root, groups = binder.relation(tree), self._groups
         clauses: dict[str, Any] = {}
         if groups is not None:
             clauses["group_by"] = tuple(map(binder.key, groups.keys.values()))
             clauses["aggregates"] = tuple(binder.aggregate("", each) for each in groups.aggregates.values())
+            if self._wanted is not None:
+                keys, aggregates = clauses["group_by"], clauses["aggregates"]
+                clauses["group_filter"] = bind_group_filter(binder, values, self._wanted, keys, aggregates)
         else:
             names = [name for name, _ in self.query.items] + [""] * len(self._order)
             clauses["projections"] = tuple(map(Projection, names, map(binder.projection, self._outputs)))

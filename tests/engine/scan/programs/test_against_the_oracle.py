@@ -55,7 +55,7 @@ def play(seed, counts):
             effect = oracle.execute(operation)
             if shape.kind is not Kind.READ:
                 engine.execute([operation])
-            elif executions := engine.begin_reads([(shape, parameters, None)]):
+            elif executions := engine.begin_reads([(shape, parameters)]):
                 begun.append((operation, effect, executions[0]))
         while running := [each for *_, each in begun if not each.is_done]:
             advance(running, world.random.choice((1, 1_000, 10**6)))

@@ -72,7 +72,7 @@ def test_a_fault_fails_only_the_read_that_causes_it(store, monkeypatch, sql, own
 def test_a_cycle_answers_a_read_of_one_table_whose_program_has_a_fault(store, monkeypatch):
     recorded = Recorded(store, OTHERS[:1])
     expected = recorded.alone()
-    monkeypatch.setattr(compiler, "group_pages", lambda *_: [][0])
+    monkeypatch.setattr("crescando.engine.scan.programs.groups.group_pages", lambda *_: [][0])
 
     assert recovered(recorded.batch()) == (expected, 1)
 

@@ -272,7 +272,7 @@ def test_dropping_a_table_evicts_only_its_shapes(store, run, monkeypatch):
 
 
 def test_a_shape_is_declined_once_its_table_is_dropped():
-    engine, reads = filled(ScanEngine()), [(shape_of(), (), None)]
+    engine, reads = filled(ScanEngine()), [(shape_of(), ())]
     with using("numba"):
         assert engine.begin_reads(reads)
 

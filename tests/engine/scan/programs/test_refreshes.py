@@ -63,7 +63,7 @@ def scanned(store, engine, query):
 def begun(store, engine, n_reads):
     """Return the executions of a question that has been asked once."""
     (read,) = Recorded(store, [moved(TOTALS)]).reads
-    reads = [(read.shape, read.parameters, None)] * n_reads
+    reads = [(read.shape, read.parameters)] * n_reads
     return engine._programs.begin_whole(engine._chooser.direct(reads), reads)
 
 

@@ -1,12 +1,11 @@
-"""Totals from zones, the first groups, and shared sums give the answers of a cycle."""
+"""Totals from zones and shared sums give the answers of a cycle."""
 
-from random import Random
 from unittest.mock import patch
 
 import pytest
 
 import crescando
-from crescando.engine.scan.programs import totals, zone_totals
+from crescando.engine.scan.programs import zone_totals
 from crescando.engine.scan.programs.scans import ProgramScan
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
@@ -67,30 +66,6 @@ def test_a_planted_bug_in_deleted_rows_is_found(store):
         pytest.raises(AssertionError),
     ):
         check_totals_under_writes(store)
-
-
-def test_only_the_groups_that_can_be_first_are_finished(store):
-    random, n_pruned = Random(0), 0
-    sorts = "count(*)", "sum(n)", "avg(total)", "max(rate)", "min(seen)", "sum(absent)", "t.k", "min(name)"
-    sorts += "avg(n * 1000 - 5000)", "sum(n * 1e22)"
-    for _ in range(40):
-        sort, direction = random.choice(sorts), random.choice(("", "DESC", "NULLS FIRST", "DESC NULLS LAST"))
-        source = random.choice(("t", "t JOIN (SELECT id FROM t WHERE id % 9 > 0) u USING (id)"))
-        with spy(totals, "can_be_first") as chosen:
-            compared(
-                store,
-                f"SELECT t.k, {sort}, sum(total) FROM {source} GROUP BY 1 ORDER BY 2 {direction}, 1 "
-                f"LIMIT {random.randrange(12)} OFFSET {random.choice((0, 5))}",
-            )
-        n_pruned += chosen.called
-    assert n_pruned > 25
-
-
-@pytest.mark.parametrize("clause", ["HAVING count(*) < 5 ORDER BY 2 DESC, 1", "ORDER BY sum(n) IS NULL, 1"])
-def test_other_clauses_get_all_groups(store, clause):
-    with spy(totals, "can_be_first") as chosen:
-        compared(store, f"SELECT k, count(*), sum(n) FROM t GROUP BY 1 {clause} LIMIT 3")
-    assert not chosen.called
 
 
 def test_sums_that_differ_in_a_constant_share_a_word(store):

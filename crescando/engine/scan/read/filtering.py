@@ -1,0 +1,34 @@
+"""Apply the group filters of the reads of a cycle; see `scan.read.group_filters`."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.aggregate import States
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.read import group_filters
+from crescando.engine.scan.read.group_filters import GroupColumns, GroupSelector, take_groups
+
+
+def filter_reads(
+    group: ShapeGroup, evaluator: Evaluator, slots: I64, offsets: I64, keys: list[Value], states: list[States]
+) -> tuple[I64, list[Value], list[States]]:
+    """Return the result of `Grouping.finish` for some `slots`, without the groups that are not needed."""
+    clauses, n_groups = group.plan.shape.group_filter, int(offsets[-1])
+    if clauses is None or not clauses.terms() or n_groups < max(group_filters.FILTERED_GROUPS_MIN, 1):
+        return offsets, keys, states
+    is_kept, parameters = np.ones(n_groups, np.bool_), group.members.rows()
+    for read in np.flatnonzero(slots >= 0).tolist():
+        first, end = offsets[slots[read] : slots[read] + 2].tolist()
+        is_large = end - first >= max(group_filters.FILTERED_GROUPS_MIN, 1)
+        if is_large and group.plan.has_whole_groups(group.members.scope_of(read), parameters[read]):
+            own = [each.slice(first, end) for each in keys], [each.of_groups(first, end) for each in states]
+            selector = GroupSelector(clauses, group.constants, read, evaluator)
+            is_kept[first:end] = False
+            is_kept[first + selector.remaining(GroupColumns.of(end - first, *own))] = True
+    kept = np.flatnonzero(is_kept)
+    _, keys, states = take_groups(n_groups, keys, states, kept)
+    return kept.searchsorted(offsets), keys, states
