@@ -6,6 +6,7 @@ import crescando
 from crescando.composition import hosting
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.executors import Chooser
+from crescando.engine.scan.programs import pages
 from crescando.engine.scan.results import ResultBuilder
 from crescando.errors import ReadFailedError
 
