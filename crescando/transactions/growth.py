@@ -36,6 +36,9 @@ UNCHECKED_BYTES = 1 << 20
 WORKING_FACTOR = 2
 """Storage holds the computed strings, and their copy in the table."""
 
+AMPLE_FACTOR = 16
+"""With room for this many times all new strings, counting the distinct ones is not worth another scan."""
+
 _LONG_LENGTH = 256
 
 _ONE_KEY = (KeyRange(0, 0),)
@@ -58,7 +61,11 @@ def admit(
     n_bytes = 0
     try:
         for each in measurements:
-            n_bytes += yield from each.new_bytes()
+            n_bytes += yield from each.total_bytes()
+        if n_bytes > SMALL_BYTES and not (yield from _has_ample_room(dispatcher, updates[0], n_bytes)):
+            n_bytes = 0
+            for each in measurements:
+                n_bytes += yield from each.distinct_bytes()
     finally:
         if unfinished := tuple(each.sent for each in measurements if not each.sent.done()):
             dispatcher.backend.cancel(unfinished)
@@ -73,6 +80,16 @@ def admit(
             yield from pause(RETRY_S)
         yield from require_room(dispatcher, updates[0], n_bytes)  # Another update may have run.
     return reservation
+
+
+def _has_ample_room(dispatcher: Dispatcher, update: Request, n_bytes: int) -> Steps[bool]:
+    if dispatcher.has_replica and POOL.available_bytes() < AMPLE_FACTOR * n_bytes:
+        return False
+    try:
+        yield from require_room(dispatcher, update, AMPLE_FACTOR * n_bytes)
+    except MemoryFullError:
+        return False
+    return True
 
 
 def require_room(dispatcher: Dispatcher, update: Request, n_bytes: int) -> Steps[None]:
@@ -165,10 +182,12 @@ class _Measurement:
         self._where = update.shape.where
         self._null = Parameter(len(update.parameters), DataType.BOOL)
         self._seed = Parameter(len(update.parameters) + 1, DataType.INT64)
+        self._by_size: list[tuple[int, int]] = []
+        """Each length of the new values with its number of rows, the longest first."""
         self.sent = self._count_by_size()
 
-    def new_bytes(self) -> Steps[int]:
-        """Return the bound."""
+    def total_bytes(self) -> Steps[int]:
+        """Return the bytes of all new values."""
         from crescando.transactions.layout import condition, conjunction
 
         self._dispatcher.backend.flush()
@@ -179,14 +198,18 @@ class _Measurement:
             self._where = conjunction(x if is_total(x) else condition("or", x, self._null) for x in tests)
             self.sent = self._count_by_size()
         sizes, counts = yield from self._columns()
-        by_size = sorted(zip([each or 0 for each in sizes], counts, strict=True), reverse=True)
-        if (n_bytes := sum(size * count for size, count in by_size)) <= SMALL_BYTES:
+        self._by_size = sorted(zip([each or 0 for each in sizes], counts, strict=True), reverse=True)
+        return sum(size * count for size, count in self._by_size)
+
+    def distinct_bytes(self) -> Steps[int]:
+        """After `total_bytes`, return a closer bound, since a column stores equal values once."""
+        if (n_bytes := sum(size * count for size, count in self._by_size)) <= SMALL_BYTES:
             return n_bytes
-        # A column stores equal values once. Assume that the distinct ones are the longest.
+        # Assume that the distinct values are the longest.
         self.sent = self._count_changed()
         [[n_left]] = yield from self._columns()
         n_bytes = 0
-        for size, count in by_size:
+        for size, count in self._by_size:
             n_bytes, n_left = n_bytes + size * min(count, n_left), max(n_left - count, 0)
         return n_bytes
 
