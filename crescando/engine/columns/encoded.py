@@ -65,6 +65,9 @@ def describe_column(column: ColumnData, descriptor: Descriptor, capacity: int) -
 
 U8 = NDArray[np.uint8]
 
+DENSE_ROWS_MIN, DENSE_SPAN_MAX = 256, 64
+"""So many bits, at most this far apart on average, are written faster by unpacking all between them."""
+
 
 class BitColumn(EncodedColumn):
     """A Boolean column with one bit per row, least significant bit first. Reads return ordinary masks."""
@@ -100,6 +103,13 @@ class BitColumn(EncodedColumn):
             current = self[rows]
             if not np.count_nonzero(~current if values is None else current != values):
                 return
+            if len(rows) >= DENSE_ROWS_MIN:
+                span = slice(int(rows.min()), int(rows.max()) + 1)
+                if span.stop - span.start <= DENSE_SPAN_MAX * len(rows):
+                    bits = self[span]
+                    bits[rows - span.start] = True if values is None else values
+                    self.put(span, bits)
+                    return
             byte_indices, bit = rows >> 3, np.uint8(1) << (rows & 7).astype(np.uint8)
             new_bits = bit if values is None else np.where(values, bit, np.uint8(0))
             np.bitwise_and.at(self.packed, byte_indices, ~bit)

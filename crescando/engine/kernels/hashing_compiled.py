@@ -11,12 +11,14 @@ from numpy.typing import NDArray
 from crescando.engine.kernels.base import I64, U8, U64, Mask
 from crescando.engine.kernels.hashing import FACTOR, SHIFT
 from crescando.engine.kernels.jit import compiled, inlined, readable
-from crescando.engine.kernels.unaligned import load_bytes, load_word
+from crescando.engine.kernels.unaligned import load_bytes, load_word, prefetch
 
 _STATE = types.uint64[::1]
 _COLUMN = readable(types.uint64), readable(types.boolean), types.uint64
 _SLICES = readable(types.uint8), readable(types.int64), readable(types.int64)
 _MIX_1, _MIX_2 = np.uint64(0xBF58_476D_1CE4_E5B9), np.uint64(0x94D0_49BB_1331_11EB)
+_PREFETCH = 12
+"""The prefetch distance in strings, as in `strings_compiled`."""
 
 
 @inlined
@@ -65,6 +67,8 @@ def hash_keyed(heap: U8, starts: I64, lengths: I64, keys: U64) -> U64:
     """See `hashing.hash_keyed`."""
     totals = np.empty(starts.size, np.uint64)
     for row in range(starts.size):
+        if row + _PREFETCH < starts.size:
+            prefetch(heap, starts[row + _PREFETCH])
         key = keys[row if keys.size > 1 else 0]
         at, stop = starts[row], starts[row] + lengths[row]
         total, mask = np.uint64(lengths[row]), key

@@ -331,7 +331,9 @@ class Segment(SegmentData):
         elif len(rows) <= _LISTED_ROWS_MAX:
             changed = set((rows // size).tolist())
         else:
-            changed = np.bincount(rows // size).nonzero()[0].tolist()
+            is_changed = np.zeros(self.capacity // size + 1, np.bool_)
+            is_changed[rows // size] = True
+            changed = is_changed.nonzero()[0].tolist()
         for column_id in column_ids:
             version = self.versions[column_id] = self.versions.get(column_id, 0) + 1
             self._zones.note_update(column_id, changed, version)

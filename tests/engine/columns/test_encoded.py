@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.engine.columns import encoded
 from crescando.engine.columns.encoded import BitColumn
 from crescando.engine.kernels import packing
 from crescando.engine.storage.segment import Block, Segment
@@ -23,8 +24,12 @@ def made(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
 
 
+@pytest.mark.parametrize("dense_rows_min", [1, 256])
 @pytest.mark.parametrize("is_set", [True, False])
-def test_bits_are_what_a_mask_would_be(is_set: bool) -> None:
+def test_bits_are_what_a_mask_would_be(
+    is_set: bool, dense_rows_min: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(encoded, "DENSE_ROWS_MIN", dense_rows_min)
     rng = np.random.default_rng(1)
     bits, mask = BitColumn.of(N, is_set), np.full(N, is_set)
     for turn in range(300):

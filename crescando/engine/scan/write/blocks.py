@@ -16,7 +16,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors, Value
 from crescando.engine.scan.match import extents
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.matcher import BLOCK_ROWS, Matcher
+from crescando.engine.scan.match.matcher import BLOCK_ROWS, Matched, Matcher
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.write_set import store_if_changed
@@ -26,7 +26,7 @@ from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 
 BLOCKS_PER_DICTIONARY = 8
-"""A dictionary that grows with each block may be ranked again for the next, so its size bounds theirs."""
+"""Each block may rank a growing dictionary again, so it has at least its strings divided by this as rows."""
 
 
 class BlockWriter:
@@ -66,40 +66,38 @@ class BlockWriter:
 
     def write(self, block: Block) -> None:
         """Update or delete the matching rows of a block."""
-        rows = self._match(block)
-        if len(rows) and self._group.plan.shape.kind is Kind.UPDATE:
-            frame = RowFrame(block, self._group.constants, rows, 0, self._evaluator)
-            values, errors = assigned_values(self._table, self._group.plan.shape, frame)
-            if errors is not None and errors.any():
-                bad, kept = errors.nonzero()[0], (errors == 0).nonzero()[0]
-                self._reject(block, rows[bad], errors[bad])
-                rows, values = rows[kept], {column: value.take(kept) for column, value in values.items()}
-            self._apply(block, rows, values)
-        else:
-            self._apply(block, rows, None)
-
-    def _match(self, block: Block) -> I64:
-        """Return the ascending rows on which the predicate is true, and reject those on which it fails."""
-        matches = np.zeros(block.n_rows, np.bool_)
-        for found in self._matcher.match(block, None, None, block.live()):
-            self.n_matched += len(found.rows)
-            if found.errors is not None and found.errors.any():
-                has_failed = found.errors != 0
-                self._reject(block, found.rows[has_failed], found.errors[has_failed])
-                found = found.pick(~has_failed)
-            matches[found.rows] = True
         self.n_scanned += block.n_rows
-        return matches.nonzero()[0]
+        chunks = list(self._matcher.match(block, None, None, block.live()))
+        if not chunks:
+            return
+        found, shape = Matched.join(chunks), self._group.plan.shape
+        self.n_matched += len(found.rows)
+        rows = found.rows[self._reject(block, found.rows, found.errors)]
+        if not len(rows):
+            return
+        if shape.kind is Kind.DELETE:
+            self._apply(block, rows, None)
+            return
+        frame = RowFrame(block, self._group.constants, rows, 0, self._evaluator)
+        values, errors = assigned_values(self._table, shape, frame)
+        kept = self._reject(block, rows, errors)
+        if isinstance(kept, slice):
+            self._apply(block, rows, values)
+        elif len(kept):
+            self._apply(block, rows[kept], {column: value.take(kept) for column, value in values.items()})
 
-    def _reject(self, block: Block, rows: I64, causes: Errors) -> None:
-        keys = [block.take(key, rows) for key in self._table.declared_ids]
-        order, range_indexes = np.full(len(rows), self._order), np.full(len(rows), block.segment.range_index)
-        self._tally.rejected(order, range_indexes, keys, causes)
+    def _reject(self, block: Block, rows: I64, errors: Errors | None) -> I64 | slice:
+        """Count the rows with an error as rejected, and return the indices of the others."""
+        if errors is None or not errors.any():
+            return slice(None)
+        bad = errors.nonzero()[0]
+        keys = [block.take(key, rows[bad]) for key in self._table.declared_ids]
+        order, range_indexes = np.full(len(bad), self._order), np.full(len(bad), block.segment.range_index)
+        self._tally.rejected(order, range_indexes, keys, errors[bad])
+        return (errors == 0).nonzero()[0]
 
     def _apply(self, block: Block, rows: I64, values: dict[int, Value] | None) -> None:
         """Store the new values of some rows, or without `values` delete them."""
-        if not len(rows):
-            return
         group, recorder, exists_after = self._group, self._recorder, values is not None
         returned = self._tally.returned(group)
         before = {} if returned is None else returned.outputs_from(block, rows, True, is_before=True)
