@@ -30,7 +30,7 @@ class AggregateSignature(NamedTuple):
     has_constant: bool = False
     """Whether its second argument must be a constant."""
     method: Method | None = None
-    """None if only DuckDB computes it."""
+    """None if the interpreter does not compute it."""
     in_storage: bool = False
     """Whether a read or a shared join can compute it."""
     in_duckdb: str = ""
@@ -39,6 +39,8 @@ class AggregateSignature(NamedTuple):
     """Whether every executor has the same result for any order of the rows."""
     is_positional: bool = False
     """Whether a window without ORDER BY must still pass it the rows in the order of the input."""
+    is_statistic: bool = False
+    """Whether a shared join derives it from sums of its arguments and their products."""
     counts_rows: bool = False
     """Whether it exceeds the number of rows that sort earlier, so that a bound on it limits the rows."""
 
@@ -59,6 +61,7 @@ def _each(
     return dict.fromkeys(names.split(), AggregateSignature(arguments, returns, **facts))
 
 
+_STATISTIC = {"is_statistic": True}
 _STORED = {"in_storage": True, "ignores_order": True}
 _PERCENTILE = {"method": "percentile", "has_constant": True}
 
@@ -67,10 +70,14 @@ SIGNATURES = {
     **_each("sum avg", None, returns=None, method="sum", **_STORED),
     **_each("min", None, returns=None, method="min", **_STORED),
     **_each("max", None, returns=None, method="max", **_STORED),
-    **_each("stddev stddev_pop stddev_samp variance var_pop var_samp", _FLOAT, returns=_FLOAT),
-    **_each("corr covar_pop covar_samp regr_slope regr_intercept", _FLOAT, _FLOAT, returns=_FLOAT),
-    **_each("regr_avgx regr_avgy regr_r2 regr_sxx regr_sxy regr_syy", _FLOAT, _FLOAT, returns=_FLOAT),
-    **_each("regr_count", _FLOAT, _FLOAT, returns=_INT),
+    **_each("stddev stddev_pop stddev_samp variance var_pop var_samp", _FLOAT, returns=_FLOAT, **_STATISTIC),
+    **_each(
+        "corr covar_pop covar_samp regr_slope regr_intercept", _FLOAT, _FLOAT, returns=_FLOAT, **_STATISTIC
+    ),
+    **_each(
+        "regr_avgx regr_avgy regr_r2 regr_sxx regr_sxy regr_syy", _FLOAT, _FLOAT, returns=_FLOAT, **_STATISTIC
+    ),
+    **_each("regr_count", _FLOAT, _FLOAT, returns=_INT, **_STATISTIC),
     **_each("percentile_cont", _FLOAT, _FLOAT, returns=_FLOAT, is_ordered_set=True, **_PERCENTILE, **_STORED),
     **_each("percentile_disc", None, _FLOAT, returns=None, is_ordered_set=True, **_PERCENTILE, **_STORED),
     **_each("mode", None, returns=None, is_ordered_set=True, method="mode"),

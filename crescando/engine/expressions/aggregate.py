@@ -614,6 +614,8 @@ def finish(states: States, n_groups: int) -> Column:
     Raise `ReadFailedError` if an integer sum exceeds int64, or a decimal sum 18 digits.
     """
     kind = _result_type(states.function, states.type)
+    if states.function == "sum_remainder":
+        return _remainders(states, n_groups)
     is_summed = states.function == "count" or states.function in SUMS
     if is_summed and (compiled := kernels.compiled("sums")):
         finished = _packed_sums if kind.is_wide_decimal else _number_sums
@@ -653,6 +655,15 @@ def finish(states: States, n_groups: int) -> Column:
         divisors = [n * 10**states.type.scale for n in np.maximum(count, 1).tolist()]
         numbers = np.array([total / n for total, n in zip(totals, divisors, strict=True)], np.float64)
     return Column(kind, numbers, None if valid.all() else valid)
+
+
+def _remainders(states: States, n_groups: int) -> Column:
+    """Return what rounding takes from each sum of floats."""
+    states = msgspec.structs.replace(states, function="sum")
+    rounded, difference = finish(states, n_groups), Accumulator("sum", states.type)
+    difference.add_states(states, 0)
+    difference.add(np.arange(n_groups), n_groups, Value(rounded.type, -rounded.values, rounded.valid))
+    return finish(difference.states(), n_groups)
 
 
 def _number_sums(compiled: Any, states: States, n_groups: int, kind: DataType) -> Column | None:

@@ -14,6 +14,8 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine.kernels.products import product_error
+
 
 class Pair:
     """A number as the unevaluated sum of two floats, or of two arrays. `high` is the nearest float."""
@@ -39,9 +41,7 @@ class Pair:
         return self + -other
 
     def __mul__(self, other: Pair) -> Pair:
-        (a_high, a_low), (b_high, b_low) = _split(self.high), _split(other.high)
-        high = self.high * other.high
-        low = a_high * b_high - high + a_high * b_low + a_low * b_high + a_low * b_low
+        high, low = self.high * other.high, product_error(self.high, other.high)
         return two_sum(high, low + (self.high * other.low + self.low * other.high))
 
     def __truediv__(self, other: Pair) -> Pair:
@@ -68,13 +68,6 @@ def two_sum(a: Any, b: Any) -> Pair:
     total = a + b
     part = total - a
     return Pair(total, (a - (total - part)) + (b - part))
-
-
-def _split(a: Any) -> tuple[Any, Any]:
-    """Split into halves of 26 bits, whose products are exact."""
-    scaled = a * 134_217_729.0
-    high = scaled - (scaled - a)
-    return high, a - high
 
 
 def polynomial(coefficients: Sequence[Pair], x: Pair) -> Pair:

@@ -410,10 +410,11 @@ _OPERATORS = {
     for name in names.split()
 }
 
-SUMS = frozenset({"sum", "avg", "wide_sum", "wide_avg", "checked_sum", "checked_avg"})
+SUMS = frozenset({"sum", "avg", "wide_sum", "wide_avg", "checked_sum", "checked_avg", "sum_remainder"})
 """``wide_sum(x)`` is ``sum(widen(x))``, but reads a column in its stored form.
 
 ``checked_sum(x)``, written ``sum(float8up(x))``, fails if finite floats have an infinite sum.
+``sum_remainder(x)`` is the exact sum of floats less ``sum(x)``. Only joins use it.
 """
 
 DISTINCT_SUMS = {f"{each}_distinct": each for each in SUMS}
@@ -508,7 +509,7 @@ def aggregate_type(function: str, term: DataType | None) -> DataType:
         return term
     if not term.is_numeric:
         raise TypeMismatchError(f"{function!r} takes numbers, not {term.value}")
-    if function.startswith("checked") and not term.is_float:
+    if function.startswith(("checked", "sum_remainder")) and not term.is_float:
         raise TypeMismatchError(f"{function!r} takes floats, not {term.value}")
     if term.is_wide_decimal or (function.startswith("wide") and term.is_exact):
         return VARDECIMAL if function.endswith("avg") else _wide(term.scale, (term,))

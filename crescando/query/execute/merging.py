@@ -16,6 +16,7 @@ from crescando.expressions.expression import (
     call,
     references,
 )
+from crescando.query.execute.statistics import statistic
 from crescando.query.logical import plan, walk
 from crescando.query.logical.laziness import indexed_columns, may_fail
 from crescando.query.logical.obstacles import fraction_of
@@ -121,6 +122,11 @@ class Select:
         return call(target.name)
 
     def _aggregate(self, target: plan.Aggregation, location: plan.Location) -> Expr:
+        if target.signature.is_statistic:
+            terms, condition = list(map(self.term, target.arguments)), walk.optional(self.term, target.filter)
+            if any(map(has_aggregate, terms if condition is None else [*terms, condition])):
+                raise location.error("aggregates cannot be nested", "42803")
+            return statistic(target.name, terms, condition, aggregate)
         name, term = target.name, self.term(target.arguments[0]) if target.arguments else Literal(1)
         if target.signature.method == "sum":
             if isinstance(term, Call) and term.op in _SUM_FORMS and len(term.args) == 1:

@@ -49,6 +49,8 @@ def obstacle_to_read(query: plan.Query) -> str | None:
     for call in query.pipeline.calls:  # A plug-in engine may lack these, and a read has no fallback.
         if call.within or (call.is_distinct and call.signature.method == "sum"):
             return "it has a percentile, or a sum or mean of distinct values"
+        if call.signature.is_statistic:
+            return f"it has {call.name}()"
     return None
 
 
@@ -98,6 +100,9 @@ def _unsupported(operand: plan.Operand, has_one_row: bool) -> str | None:
                 return f"{operand.name}() has ORDER BY or IGNORE NULLS"
             if operand.within and fraction_of(operand) is None:
                 return "a percentile's fraction is not a literal between 0 and 1"
+        case plan.Aggregation(window=None) if operand.signature.is_statistic:
+            if operand.is_distinct or operand.order or operand.ignores_nulls:
+                return f"{operand.name}() has DISTINCT, ORDER BY or IGNORE NULLS"
         case plan.Invocation(name) if name in CLOCKS or (name in DRAWS and has_one_row):
             return None
         case plan.Aggregation(window=None) | plan.Invocation():

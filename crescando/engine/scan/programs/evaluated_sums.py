@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
 from crescando.engine.kernels import program_format as ops
@@ -84,6 +85,14 @@ class EvaluatedSums:
             self.accumulator(aggregate, binding).add(groups, int(scan.frame[ops.N_GROUPS]), value)
         scan.count_evaluated(4 * len(kept) * len(self._terms))
         scan.skip()
+
+
+def with_equal_terms(translator: OperandEmitter, aggregates: Sequence[Aggregate]) -> Sequence[Aggregate]:
+    """Let the sums of variances share the arguments that they repeat, whose constants were bound apart."""
+    if all(each.function != "sum_remainder" for each in aggregates):
+        return aggregates
+    known: dict[str, Parameter] = {}
+    return [replace(x, term=_unified(x.term, translator, known)) if x.term else x for x in aggregates]
 
 
 def _unified(term: Term, translator: OperandEmitter, known: dict[str, Parameter]) -> Term:

@@ -8,7 +8,7 @@ Benchmark for the threshold: ``bench-shared``.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
+from functools import partial, reduce
 from math import gcd
 from typing import Any
 
@@ -22,7 +22,7 @@ from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import n_nodes
-from crescando.engine.scan.programs import arithmetic, teams
+from crescando.engine.scan.programs import arithmetic, floats, teams
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.calls import EvaluatorCall, single_units
@@ -111,7 +111,7 @@ class OperandEmitter:
             return self.column(term)
         found = None
         if n_nodes(term) <= NODES_MAX:
-            found = self._computed(term) or self._memo(term)
+            found = self._computed(term) or self._float(term) or self._memo(term)
         return found or self._call(term, None)
 
     def key(self, term: Term) -> Operand:
@@ -338,6 +338,25 @@ class OperandEmitter:
         if (kind.is_timestamp or kind is DataType.DATE) and term.op in ("case", "coalesce"):
             return self._choice(term)
         return arithmetic.fitted(self._arithmetic(term), kind) if kind.is_numeric else None
+
+    def _float(self, term: Term) -> Operand | None:
+        """Return a float that is NULL where other values are, or a product of two such floats."""
+        if not isinstance(term, Apply):
+            return None
+        if term.op in floats.PRODUCTS and all(map(floats.tested_for_null, term.args)):
+            if (term, None) not in self._called:
+                results = floats.exact_product(self.assembler, term, *map(self.operand, term.args))
+                for op, result in zip(floats.PRODUCTS, results, strict=True):
+                    self._called[Apply(op, term.args, term.type), None] = result
+            return self._called[term, None]
+        if not (tested := floats.tested_for_null(term)) or has_call([term]):
+            return None
+        _, branch, otherwise = term.args
+        if (null := self._constant(otherwise)) is None or null.known()[0]:
+            return None
+        found = self.operand(branch if branch.type is term.type else Apply("cast", (branch,), term.type))
+        valid = reduce(self.assembler.both, [self.operand(each).valid for each in tested])
+        return found._replace(valid=valid, origin=None)
 
     def _constant(self, term: Term) -> Value | None:
         """Return the value of an expression without columns, unless it fails, and pin its parameters."""

@@ -31,7 +31,7 @@ from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.division import listed_pairs
-from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums
+from crescando.engine.scan.programs.evaluated_sums import EvaluatedSums, with_equal_terms
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
@@ -166,6 +166,7 @@ class ProgramTotals:
             group_keys.placed,
             group_keys.n_words - 1 if group_keys.has_members else None,
         )
+        aggregates = with_equal_terms(translator, aggregates)
         emitter = _AggregateEmitter(translator, aggregates)
         # The arguments of a team are computed before its rows are spread. Otherwise few registers are needed.
         if not group_keys.has_members:
