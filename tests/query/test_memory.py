@@ -27,7 +27,7 @@ from tests.scale import quick_cases, quick_cover
 MIB, N_ROWS = 1 << 20, 600_000
 
 LARGE = {
-    "groups": "SELECT id, sum(v) FROM t GROUP BY id HAVING sum(v) < 0",
+    "groups": "SELECT id, sum(v) FROM t GROUP BY id ORDER BY id OFFSET 599990",
     "rows": "SELECT * FROM t",
     "join": "SELECT count(*) FROM t a JOIN (SELECT id, sum(v) AS s FROM t GROUP BY id) b ON b.s = a.v",
 }
