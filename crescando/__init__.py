@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
     from crescando.client.data.answer import Answer
     from crescando.client.data.inference import schema_from
+    from crescando.client.execution.answer_stream import AnswerStream
     from crescando.client.execution.dispatcher import LockSettings
     from crescando.client.execution.handles import (
         ReadHandle,
@@ -71,6 +72,7 @@ __version__ = "0.6.0"
 __all__ = [
     "AdvisoryLocks",
     "Answer",
+    "AnswerStream",
     "ChangeBatch",
     "Check",
     "ColumnDef",
@@ -136,6 +138,7 @@ _EXPORTS = {
     "client.bulk.tickets": "LoadOutcome LoadTicket PartReceipt",
     "client.data.answer": "Answer",
     "client.data.inference": "schema_from",
+    "client.execution.answer_stream": "AnswerStream",
     "client.execution.dispatcher": "LockSettings",
     "client.execution.handles": "ReadHandle TransactionHandle WriteBatchHandle WriteHandle",
     "client.execution.outcome": "WriteResult",

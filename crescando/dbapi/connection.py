@@ -11,9 +11,11 @@ from typing import Any, NamedTuple, Self
 from crescando._signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.client.data.answer import Answer
 from crescando.client.data.parameter_sets import statement_sets
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
+from crescando.dbapi.streamed_rows import StreamedRows
 from crescando.expressions.binder.template import Params
 from crescando.query.dialects import NATIVE, checked_dialect
 from crescando.query.executor import UnbatchableError
@@ -274,7 +276,7 @@ class Connection:
 
     def _execute(self, sql: str, parameters: Params, target: Any = None) -> Any:
         executor = (target or self._target())._executors.of(self.dialect)
-        return executor.run(sql, parameters, self.timeout_s, self._is_atomic)
+        return executor.run(sql, parameters, self.timeout_s, self._is_atomic, may_stream=True)
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
@@ -324,6 +326,8 @@ class ColumnDescription(NamedTuple):
 class Cursor:
     """Executes statements and holds the last result. It is an iterator and a context manager.
 
+    A large result is read from a snapshot as its rows are fetched, even after a write or a commit.
+
     Attributes
     ----------
     connection : Connection
@@ -331,8 +335,6 @@ class Cursor:
     description : tuple or None
         Seven items per result column. The name, the `~crescando.DataType`, and a decimal's precision and
         scale are set. None if the statement has no result set.
-    rowcount : int
-        The number of rows returned or written; -1 for other statements.
     arraysize : int
         The default size for `fetchmany`.
     """
@@ -344,14 +346,34 @@ class Cursor:
         self.arraysize = 1
         self._is_closed = False
         self._rows: Iterator[tuple[Any, ...]]
+        self._stream: StreamedRows | None = None
         self._clear()
+
+    @property
+    def rowcount(self) -> int:
+        """The number of rows returned or written; -1 for other statements.
+
+        To count a result that is larger than a page, this reads all its remaining rows into memory.
+        """
+        if self._stream is None:
+            return self._rowcount
+        with translated():
+            return self._stream.count()
+
+    @rowcount.setter
+    def rowcount(self, value: int) -> None:
+        self._rowcount = value
 
     def execute(self, operation: str, parameters: Params = ()) -> Self:
         """Execute one statement, with a sequence for ``?`` and ``$1`` or a mapping for ``:name``."""
         self._start(operation)
         with translated():
             result = self.connection._run(operation, parameters)
-        if result is not None:
+        if isinstance(result, AnswerStream):
+            self._stream = StreamedRows(result)
+            self.description = tuple(map(_described, result.names, result.types))
+            self._rows = chain.from_iterable(self._stream)
+        elif result is not None:
             self._collect([result])
         return self
 
@@ -365,7 +387,7 @@ class Cursor:
         with translated():
             result = self.connection._run_many(operation, statement_sets(operation, seq_of_parameters))
         if isinstance(result, int):
-            self.rowcount = result
+            self._rowcount = result
         else:
             self._collect(result)
         return self
@@ -395,6 +417,8 @@ class Cursor:
     def close(self) -> None:
         """Discard the result and close the cursor."""
         self._is_closed, self._rows = True, iter(())
+        if self._stream is not None:
+            self._rowcount, self._stream = self._stream.close(), None
 
     def __iter__(self) -> Self:
         return self
@@ -415,8 +439,11 @@ class Cursor:
 
     def _clear(self) -> None:
         self.description: tuple[ColumnDescription, ...] | None = None
-        self.rowcount = -1
+        self._rowcount = -1
         self._rows = iter(())
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None
 
     def _start(self, operation: str) -> None:
         self._check()
@@ -425,13 +452,13 @@ class Cursor:
             raise ProgrammingError(f"a statement must be a str, not {type(operation).__name__}")
 
     def _collect(self, results: Iterable[Any]) -> None:
-        self.rowcount, answers = 0, []
+        self._rowcount, answers = 0, []
         for result in results:
             if isinstance(result, Answer):
-                self.rowcount += len(result)
+                self._rowcount += len(result)
                 answers.append(result)
             else:
-                self.rowcount += result.affected
+                self._rowcount += result.affected
                 if result.returned is not None:
                     answers.append(result.returned)
         if answers:
@@ -442,6 +469,8 @@ class Cursor:
         self._check()
         if self.description is None:
             raise ProgrammingError("the cursor has no result set; execute a query, or add RETURNING")
+        if self._stream is not None and self._stream.error is not None:
+            raise self._stream.error.with_traceback(None)
         return self._rows
 
 

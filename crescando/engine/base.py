@@ -397,6 +397,23 @@ class PinnedRead(Protocol):
         ...
 
 
+class StreamingRead(PinnedRead, Protocol):
+    """A `PinnedRead` that scans only as far as its next page needs, if it has one sub-range."""
+
+    @property
+    def share_done(self) -> float:
+        """An estimate of the share of its result that it has returned."""
+        ...
+
+    def seek(self, offset: int, bytes_max: int) -> None:
+        """Announce the next `give`. `look` then returns True as soon as that page is ready."""
+        ...
+
+
+class RestartedError(Exception):
+    """A pinned read has lost its place, and must be repeated. Its rows may then have another order."""
+
+
 class ReadFault(NamedTuple):
     """The failure of a pinned read: the row error with the smallest key."""
 

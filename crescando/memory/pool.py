@@ -68,7 +68,8 @@ DENIALS_MAX = 3
 """A query whose claims have been denied this often is refused, even if others are still running."""
 
 _ADVICE = (
-    f"select fewer rows, columns or groups, or raise {host_memory.VARIABLE} or the operating system's limit"
+    "select fewer rows, columns or groups, read an unsorted result in pages with stream() or a cursor, "
+    f"or raise {host_memory.VARIABLE} or the operating system's limit"
 )
 
 

@@ -30,6 +30,12 @@ def widened(column: Column) -> Column:
     return replace(column, values=column.values.astype(PHYSICAL[column.type], copy=False))
 
 
+def widened_bytes(column: Column) -> int:
+    """Return the memory of a column once it is widened."""
+    n_valid = 0 if column.valid is None else len(column)
+    return len(column) * PHYSICAL[column.type].itemsize + n_valid + column.strings.n_bytes
+
+
 def _narrowest(values: NDArray[Any]) -> NDArray[Any]:
     if values.dtype == np.float64:
         with np.errstate(all="ignore"):

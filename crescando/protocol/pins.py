@@ -255,7 +255,8 @@ class HoldingRequest(msgspec.Struct, frozen=True, array_like=True, tag="hold"):
 class FetchPinned(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     """Requests the next rows of a part, starting at `strip` and `offset`; see `engine.base.PinnedRead`.
 
-    `shape` and `parameters` are the read, encoded by `engine.statement.shape`.
+    `shape` and `parameters` are the read, encoded by `engine.statement.shape`. A client that numbers its
+    reads in `reader` needs to send the parameters of a join only with the first request.
     """
 
     pin: PinId
@@ -265,6 +266,7 @@ class FetchPinned(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     n_strips: int
     strip: int
     offset: int
+    reader: int = 0
 
 
 class RenewPin(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
@@ -297,6 +299,7 @@ class PinnedRows(msgspec.Struct, frozen=True, array_like=True, tag="fetched"):
     columns: tuple[Column, ...]
     strip: int
     offset: int
+    share_done: float = 0.0
 
 
 class PinFault(msgspec.Struct, frozen=True, array_like=True, tag="fault"):
@@ -306,7 +309,8 @@ class PinFault(msgspec.Struct, frozen=True, array_like=True, tag="fault"):
     ----------
     kind : str
         ``unknown`` (to this process), ``over`` (the pin has ended), ``busy`` (retry later), ``read`` (the
-        read failed on a row) or ``invalid`` (a malformed request).
+        read failed on a row), ``restarted`` (the read must be repeated from the start of its strip) or
+        ``invalid`` (a malformed request).
     key : tuple of scalar
         The key of the row on which the read failed.
     """

@@ -22,6 +22,7 @@ import msgspec
 from crescando._signals import refuse_blocking
 from crescando._threads import CANNOT_WAIT, Future
 from crescando.catalog.sources import gap_warnings
+from crescando.client.data.answer import Answer
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
@@ -34,12 +35,15 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, ch
 from crescando.client.futures.workers import WorkerPool
 from crescando.engine.budget import INLINE
 from crescando.engine.functions import plugins
+from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import (
     ClosedError,
     DeadlineError,
     NotSupportedError,
     PredicateError,
     QueryMemoryError,
+    ReadFailedError,
+    ReadLostError,
     RefusedError,
     StatementError,
     TableChangedError,
@@ -53,6 +57,7 @@ from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.cut import plan_select
 from crescando.query.execute.direct import DECLINED, DirectHandle, begin_directly, wait_for
+from crescando.query.execute.first_page import FirstPageHandle
 from crescando.query.execute.joins.scheduler import JoinScheduler
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import (
@@ -78,6 +83,7 @@ from crescando.transactions.mode import Mode
 from crescando.transactions.retry import finish, retrying
 
 if TYPE_CHECKING:
+    from crescando.client.execution.answer_stream import AnswerStream
     from crescando.query.cut.plan import CutPlan
     from crescando.query.cut.shared_join import SharedJoin
     from crescando.query.describe import ParameterTypes
@@ -190,11 +196,22 @@ class _LiftedPlan(SqlPlan):
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
         self.is_immediate, self.may_scan = plan.is_immediate, plan.may_scan
         self.shared, self._text, self.literals = plan, text, literals
-        self.functions = plan.functions
+        self.functions, self.is_capped = plan.functions, plan.is_capped
+        if plan.capped is not None:
+            self.capped = _LiftedPlan(plan.capped, text, literals, catalog)
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
         context = PlanContext(dispatcher.home, parsed_from(self._text), self.catalog, self.is_exact)
-        return plan_statement(context).guard_names()
+        plan = plan_statement(context).guard_names()
+        return plan.capped if self.is_capped and plan.capped else plan
+
+    def open_stream(self, run: StatementRun, params: Any) -> AnswerStream | None:
+        try:
+            return self.shared.open_stream(run, self.literals)
+        except TableChangedError:
+            raise
+        except StatementError:  # The capped attempt has run as written too.
+            return self.as_written(run.dispatcher).open_stream(run, params)
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         if not params:
@@ -296,12 +313,25 @@ class Executor:
         """Whether no statement is queued for the worker."""
         return not self._queued
 
-    def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
-        """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting."""
+    def run(
+        self,
+        text: str,
+        params: Params,
+        timeout_s: float | None,
+        is_atomic: bool | None = None,
+        *,
+        may_stream: bool = False,
+        may_write: bool = True,
+    ) -> Any:
+        """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting.
+
+        See `StatementRun` for the other options.
+        """
         params = _copied(params)
         if (control := parse_control(text)) is not None:
-            return self.run_control(control, params, timeout_s)
+            return self.run_control(control, params, timeout_s) if may_write else refuse_non_query()
         run = self.new_run(timeout_s, is_atomic)
+        run.may_stream, run.may_write = may_stream, may_write
         return self.blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
     def run_control(self, control: Control, params: Params, timeout_s: float | None) -> Any:
@@ -529,7 +559,9 @@ class Executor:
 
         return self._defer(self._dispatcher, self._queue, self._queued, work)
 
-    def run_or_submit(self, text: Source, params: Any, planned_for: PlannedFor | None) -> Any:
+    def run_or_submit(
+        self, text: Source, params: Any, planned_for: PlannedFor | None, may_stream: bool = False
+    ) -> Any:
         """See `SqlRunner.run_or_submit`. The caller must not change `params` afterwards."""
         if type(text) is Bound and not self._queued:
             dispatcher, kept, values = self.dispatcher, text.planned, params
@@ -542,17 +574,37 @@ class Executor:
                 and kept.planned_for is planned_for
                 and kept.cache is dispatcher.statements
             ):
-                if (
-                    started := self._start_directly(kept.plan, values, text, params, planned_for)
-                ) is not None:
-                    return started
+                plan = kept.plan.capped if may_stream and kept.plan.capped else kept.plan
+                started = self._start_directly(plan, values, text, params, planned_for)
                 try:
-                    if (started := kept.plan.run_or_submit(dispatcher, values)) is not None:
-                        return started
+                    started = plan.run_or_submit(dispatcher, values) if started is None else started
+                except LargeResultError:
+                    return self._open_stream(dispatcher, text, params, planned_for)
                 except StatementError:
                     pass  # It had no effect. `submit` checks the catalog, and quotes the user's constants.
-                return self.submit(text, params, planned_for)
-        return self.submit(text, params, planned_for, may_skip_log=True)
+                if started is None:
+                    return self.submit(text, params, planned_for, may_stream=may_stream)
+                return self._or_stream(started, text, params, planned_for) if plan.is_capped else started
+        return self.submit(text, params, planned_for, may_skip_log=True, may_stream=may_stream)
+
+    def _or_stream(self, started: Any, text: Source, params: Params, planned_for: PlannedFor | None) -> Any:
+        """Return the result of a capped query, or a handle that opens a stream if it exceeds the cap."""
+        if type(started) is Answer:
+            return started
+        open_stream = carried(partial(self._open_stream, self.dispatcher, text, params, planned_for))
+        return FirstPageHandle(self._home, started, open_stream)
+
+    def _open_stream(
+        self, dispatcher: Dispatcher, text: Source, params: Params, planned_for: PlannedFor | None
+    ) -> StatementHandle:
+        def work(run: StatementRun) -> Any:
+            run.duckdb_workers = self._workers.readers
+            guard = ClientGuard(run.check_query)
+            return guard.run(
+                self._retrying, text, run, lambda plan: plan.functions.run(plan.stream_large, run, params)
+            )
+
+        return self._defer(dispatcher, self._workers.waiters, self._reading, work, planned_for)
 
     def _start_directly(
         self, plan: SqlPlan, values: Any, text: Source, params: Params, planned_for: PlannedFor | None
@@ -565,11 +617,13 @@ class Executor:
             return None
         direct, scan = begun
         if not scan._is_done:
-            resume = partial(CLOCK.get().run, self._resume, direct, text, params, planned_for)
+            resume = partial(CLOCK.get().run, self._resume, direct, text, params, planned_for, plan.is_capped)
             return DirectHandle(
                 dispatcher, scan, plan.functions.bound_to(resume) if plan.functions else resume
             )
-        return None if scan._value is None else self._resume(direct, text, params, planned_for, scan._value)
+        if scan._value is None:
+            return None
+        return self._resume(direct, text, params, planned_for, plan.is_capped, scan._value)
 
     def _resume(
         self,
@@ -577,6 +631,7 @@ class Executor:
         text: Source,
         params: Params,
         planned_for: PlannedFor | None,
+        may_stream: bool,
         outcomes: Sequence[ReadOutcome] | None,
     ) -> Any:
         """After the scan of a query, return its result or a handle, without blocking."""
@@ -587,7 +642,7 @@ class Executor:
         except DECLINED:
             outcomes = None
         if outcomes is None:
-            return self.submit(text, params, planned_for)
+            return self.submit(text, params, planned_for, may_stream=may_stream)
         if answer is not None:
             return answer
 
@@ -614,11 +669,12 @@ class Executor:
         or_enqueue: bool = True,
         *,
         may_skip_log: bool = False,
+        may_stream: bool = False,
     ) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`.
 
         Without `or_enqueue`, return None instead of queuing it for the worker. A query that `may_skip_log`
-        can also return its result.
+        can also return its result. See also `StatementRun.may_stream`.
         """
         dispatcher = self.dispatcher
         if type(params) is not tuple:
@@ -634,36 +690,47 @@ class Executor:
                 plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact)
                 if type(text) is Bound:
                     _keep_plan(text, plan, catalog, planned_for, dispatcher)
-                if (
-                    may_skip_log
-                    and (started := self._start_directly(plan, params, text, params, planned_for)) is not None
-                ):
-                    return started
-                if plan.is_immediate and not dispatcher.atomic_statements:
-                    return plan.submit(dispatcher, params)
-                if plan.is_immediate and (handle := plan.submit_atomic(dispatcher, params)) is not None:
-                    return handle
-                if (handle := plan.try_submit(dispatcher, params)) is not None:
-                    return handle
-                # In a transaction, a query must not see the writes that follow it.
-                if not plan.is_write and dispatcher.home is dispatcher:
-                    return self._query(dispatcher, text, detached(params), plan, planned_for)
-                if _is_shared_join(_shared(plan)) and dispatcher.may_bypass():
-                    handle = self._query(dispatcher.home, text, detached(params), plan, planned_for)
-                    return dispatcher.track(handle)
+                plan = plan.capped if may_stream and plan.capped else plan
+                started = (
+                    self._start_directly(plan, params, text, params, planned_for) if may_skip_log else None
+                )
+                if started is None and plan.is_immediate:
+                    submit = plan.submit_atomic if dispatcher.atomic_statements else plan.submit
+                    started = submit(dispatcher, params)
+                if started is None and (started := plan.try_submit(dispatcher, params)) is None:
+                    started = self._query_if_free(dispatcher, text, params, plan, planned_for)
+                if started is not None:
+                    return self._or_stream(started, text, params, planned_for) if plan.is_capped else started
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise
         if not or_enqueue:
             return None
         params = detached(params)
-        return self._defer(
-            dispatcher,
-            self._queue,
-            self._queued,
-            lambda run: self._retrying(text, run, partial(self._start, text, params, run)),
-            planned_for,
-        )
+
+        def start(run: StatementRun) -> Any:
+            run.may_stream = may_stream
+            return self._retrying(text, run, partial(self._start, text, params, run))
+
+        return self._defer(dispatcher, self._queue, self._queued, start, planned_for)
+
+    def _query_if_free(
+        self,
+        dispatcher: Dispatcher,
+        text: Source,
+        params: Params,
+        plan: SqlPlan,
+        planned_for: PlannedFor | None,
+    ) -> Any:
+        """Start a query that need not wait in the queue; return None for any other statement."""
+        # In a transaction, a query must not see the writes that follow it.
+        if not plan.is_write and dispatcher.home is dispatcher:
+            return self._query(dispatcher, text, detached(params), plan, planned_for)
+        if _is_shared_join(_shared(plan)) and dispatcher.may_bypass():
+            handle = self._query(dispatcher.home, text, detached(params), plan, planned_for)
+            # The commit would take the error of the cap for the statement's.
+            return handle if plan.is_capped else dispatcher.track(handle)
+        return None
 
     def catalog(self) -> Catalog:
         """Return the tables that the next statement would be planned for."""
@@ -810,6 +877,8 @@ class Executor:
     def _start(self, text: Source, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
         """Hold the queue only until later statements are certain to see this one's changes."""
         run.check()
+        if run.may_stream and plan.capped is not None:
+            return self._execute(run, params, plan)
         submit = plan.submit_atomic if run.is_atomic else plan.submit
         if plan.is_immediate and (handle := submit(run.dispatcher, params)) is not None:
             return run.track(handle)
@@ -837,9 +906,28 @@ class Executor:
 
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         guard = ClientGuard(run.check_query)
+        if plan.is_write and not run.may_write:
+            refuse_non_query()
         if plan.is_write and not plan.is_immediate:
             return run_procedure(partial(guard.run, self._run_plan, run, params, plan), run.abandon)
-        return guard.run(self._run_plan, run, params, plan)
+        try:
+            return guard.run(self._run_plan, run, params, plan.capped or plan)
+        except LargeResultError:
+            pass
+        return guard.run(plan.functions.run, self._run_large, run, params, plan)
+
+    def _run_large(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+        """Execute a query that has exceeded its cap."""
+        if run.may_stream:
+            return plan.stream_large(run, params)
+        try:
+            if (stream := plan.open_stream(run, params)) is not None:
+                return stream.read_all()
+        except QueryMemoryError:
+            raise
+        except (ReadLostError, ReadFailedError):
+            pass  # An ordinary read needs no snapshot, and finds the failing row with the smallest key.
+        return plan.run(run, params)
 
     def _run_plan(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         if plan.may_scan:
@@ -934,6 +1022,11 @@ class Executor:
             future.cancel()  # Later statements must not wait for one that no worker has received.
             raise
         return handle
+
+
+def refuse_non_query() -> NoReturn:
+    """Refuse a statement for which the caller expects rows, before it has any effect."""
+    raise StatementError("only a query can be streamed; run other statements with sql()", sqlstate="42809")
 
 
 class UnbatchableError(StatementError):

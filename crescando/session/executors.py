@@ -9,6 +9,8 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.query.dialects import POSTGRES
 
 if TYPE_CHECKING:
+    from crescando.client.execution.answer_stream import AnswerStream
+    from crescando.expressions.binder.template import Params
     from crescando.query.executor import Executor
     from crescando.query.postgres.executor import PostgresExecutor
 
@@ -32,6 +34,13 @@ class Executors:
 
             self._postgres = PostgresExecutor(native)
         return self._postgres
+
+    def stream(self, dialect: str, text: str, params: Params, timeout_s: float | None) -> AnswerStream:
+        """Execute a query; see `Session.stream`."""
+        from crescando.client.execution.answer_stream import AnswerStream
+
+        result = self.of(dialect).run(text, params, timeout_s, may_stream=True, may_write=False)
+        return result if isinstance(result, AnswerStream) else AnswerStream.of(result)
 
     def _new_native(self) -> Executor:
         from crescando.query.executor import Executor

@@ -12,6 +12,7 @@ from crescando.catalog.names import resolve_name
 from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.data.parameter_sets import statement_sets
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
 from crescando.errors import StatementError
@@ -49,6 +50,10 @@ class SerializableTransaction:
         """Execute a statement in this transaction; see `Session.sql`."""
         result: SqlResult = self._executors.of(self._dialect).run(text, params, timeout_s)
         return result
+
+    def stream(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> AnswerStream:
+        """Execute a query in this transaction, and return the pages of its result; see `Session.stream`."""
+        return self._executors.stream(self._dialect, text, params, timeout_s)
 
     def sql_nowait(self, text: str, params: Params = ()) -> SqlHandle:
         """Like `sql`, but return a handle that can be awaited."""

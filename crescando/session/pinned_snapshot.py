@@ -8,6 +8,7 @@ from crescando.client.bulk import pin
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.table import Table
 from crescando.errors import PluginError
 from crescando.expressions.binder.template import Params
@@ -66,6 +67,10 @@ class Pinned(pin.Pinned):
         """
         answer: Answer = self._executors.of(self._dialect).run(text, params, timeout_s)
         return answer
+
+    def stream(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> AnswerStream:
+        """Execute a query on the snapshot, and return the pages of its result; see `Session.stream`."""
+        return self._executors.stream(self._dialect, text, params, timeout_s)
 
     @cached_property
     def _executors(self) -> Executors:

@@ -28,6 +28,7 @@ from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin, read_pinned
 from crescando.client.data.answer import Answer
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party, ViewPlanner
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
@@ -293,6 +294,41 @@ class Session:
         """
         result: SqlResult = self._executors.of(self._dialect).run(text, params, timeout_s)
         return result
+
+    def stream(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> AnswerStream:
+        """Execute a query, and return an iterator over the pages of its result.
+
+        The rows of one table or of a join are read from a snapshot as the pages are requested, so they need
+        not fit into memory. A query that sorts or groups is computed first.
+
+        Parameters
+        ----------
+        text : str
+            A query.
+        params : sequence or mapping
+            See `sql`.
+        timeout_s : float, optional
+            Seconds to wait for each page. Defaults to the session's timeout.
+
+        Raises
+        ------
+        StatementError
+            If the statement is invalid or not a query. Nothing has changed.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     store.sql("CREATE TABLE items AS SELECT 1 AS id")
+        ...     with store.stream("SELECT id FROM items") as pages:
+        ...         [page.rows() for page in pages]
+        [[(1,)]]
+        """
+        return self._executors.stream(self._dialect, text, params, timeout_s)
+
+    def arrow_reader(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Any:
+        """Like `stream`, but return a ``pyarrow.RecordBatchReader``; see `AnswerStream.to_arrow_reader`."""
+        return self.stream(text, params, timeout_s=timeout_s).to_arrow_reader()
 
     def sql_nowait(
         self, text: str, params: Params = (), *, planned_for: Mapping[str, TableSchema | None] | None = None

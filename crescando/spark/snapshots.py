@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from crescando.catalog.names import resolve_name
-from crescando.client.bulk.pin import keep_alive
+from crescando.client.bulk.part_reader import keep_alive
 from crescando.errors import CrescandoError, SnapshotExpiredError, SpecError
 from crescando.expressions.binder.arguments import expr, read_template
 from crescando.expressions.binder.template import Prepared

@@ -353,13 +353,38 @@ class TransactionDispatcher(Dispatcher):
 
         Return the snapshot to read, if any, and whether the query's inputs must be recorded for the commit.
         """
+        basis = yield from self._begin_own_read(tables)
+        return None if self._work.n_writing else basis
+
+    def begin_stream(self, tables: Sequence[TableSchema]) -> Steps[tuple[Snapshot | None, bool] | None]:
+        """Like `begin_join`, for a query that reads a snapshot and passes its inputs to `record_reads`."""
+        if (basis := (yield from self._begin_own_read([each.name for each in tables]))) is None:
+            return None
+        snapshot, is_validated = basis
+        if snapshot is not None and any(each.id in self._sender.private for each in tables):
+            return None
+        return snapshot, is_validated or bool(self._work.n_writing)
+
+    def record_reads(self, snapshot: Snapshot, requests: Sequence[Request]) -> None:
+        """Have the commit validate reads of a snapshot. Only later statements wait for their digests."""
+        with self.lock:
+            overlays = list(map(self._work.overlay_for, requests))
+            reads = [x.reads.start_check(snapshot, y) for x, y in zip(overlays, requests, strict=True)]
+
+        def steps() -> Steps[list[Any]]:
+            for overlay, read in zip(overlays, reads, strict=True):
+                yield from overlay.reads.finish_check(read)
+                overlay.is_used = True
+            return [None]
+
+        self._enqueue(steps(), False)
+
+    def _begin_own_read(self, tables: Collection[str]) -> Steps[tuple[Snapshot | None, bool] | None]:
         self.check_usable()
         self._has_begun = True
         if self._work.needs_snapshot or self._queue or (self._locker and self._locker.lenders):
             yield from self._enqueue(_no_steps(), False).outcome_steps()
-        if self._work.n_writing or any(
-            self._work.overlays[each].log for each in tables if each in self._work.overlays
-        ):
+        if any(self._work.overlays[each].log for each in tables if each in self._work.overlays):
             return None
         if self.draft is not None:
             yield from self.draft.create_deferred(filter(None, map(self.catalog().get, tables)))

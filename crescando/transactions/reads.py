@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.local_rows import outcome_of, outputs_of, physical_rows
 from crescando.client.execution.together import ATTEMPTS, SCATTERED, are_consecutive
 from crescando.client.futures.pending import Pending
@@ -24,6 +25,7 @@ from crescando.engine.expressions.row_hash import WORD, hash_each, hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.fallible import fallible_parts
 from crescando.engine.functions import plugins
+from crescando.engine.statement.row_errors import LargeResultError
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
 from crescando.engine.validate import columns_of, terms_of
 from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
@@ -167,6 +169,9 @@ class ReadSet:
             yield from read.sent
             try:
                 outcomes: list[ReadOutcome] = [each.result() for each in read.sent]
+            except LargeResultError:  # The application does not see it, and the stream is recorded.
+                self.sender.cancel(read.sent)
+                raise
             except ReadFailedError:
                 return (yield from self._repeat_failed(read))
             positions = [each.position for each in outcomes]
@@ -188,6 +193,26 @@ class ReadSet:
         if read.checks_inputs:
             raise ConflictError(SCATTERED)
         return (yield from self._finish_locally(read.request))
+
+    def start_check(self, snapshot: Snapshot, request: Request) -> RecordedRead:
+        """Begin to record a read that the caller runs on a snapshot. `finish_check` must follow.
+
+        The caller may stop before a row that fails, so the check must not fail on any.
+        """
+        check, checks_inputs = self._check(request)
+        if any(any(fallible_parts(each)) for each in terms_of(request.shape)):
+            check, checks_inputs = replace(check, shape=_input_check(request, len(request.parameters))), True
+        read = RecordedRead(
+            request, check, (), (), checks_inputs=checks_inputs, positions=(snapshot.position,)
+        )
+        if self.sender.snapshot is None:  # Otherwise it is the same state, and the check can be postponed.
+            read.sent = (self.sender.send_to(snapshot, check),)
+        return read
+
+    def finish_check(self, read: RecordedRead) -> Steps[None]:
+        """Wait for the digest of a read from `start_check`, and record it."""
+        yield from read.sent
+        self._record(read, digest_of(read.sent[0].result()) if read.sent else None, read.positions)
 
     def _record(self, read: RecordedRead, digest: int | None, positions: Sequence[int]) -> None:
         read.digest, read.positions, read.sent = digest, positions, ()

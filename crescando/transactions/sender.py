@@ -98,6 +98,15 @@ class Sender:
             self.cancel(pendings)
         return pendings
 
+    def send_to(self, snapshot: Snapshot, request: Request) -> Pending:
+        """Submit a read to another snapshot, which is retained until the read ends."""
+        self.check_running()
+        share = snapshot.shared(self.home) or snapshot
+        (pending,) = share.send([request])
+        pending.add_done_callback(lambda _: share.release())
+        self._sent.append(pending)
+        return pending
+
     def send_commit(self, request: Request) -> Pending:
         """Like `send`, for a commit. It is recorded first, so that an interrupt cannot hide it."""
         self.check_running()

@@ -10,8 +10,8 @@ import pytest
 import crescando
 from crescando import agg
 from crescando.client.table import Table
+from crescando.engine import paging as cutting
 from crescando.engine.scan import results as answers
-from crescando.engine.scan.read import paging as cutting
 from crescando.types import FULL_RING
 from tests.client.tables import FLIGHTS
 

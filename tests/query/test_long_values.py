@@ -10,7 +10,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 import crescando
-from crescando.client.bulk import pin
+from crescando.client.bulk import part_reader
 from crescando.engine import guard
 from crescando.engine.expressions import batches
 from crescando.engine.functions import vectors
@@ -221,13 +221,13 @@ def test_a_mapped_file_does_not_count_as_used(tmp_path):
 def test_a_cancelled_rewrite_fetches_no_further_page(store, monkeypatch):
     fetches, handle = [], Future()
 
-    def fetch(*arguments, original=pin._PartReader._fetch):
+    def fetch(*arguments, original=part_reader.FetchPinned):
         fetches.append(arguments)
         handle.result(60).cancel()
         return original(*arguments)
 
     store.sql("CREATE TABLE rewritten AS SELECT g AS id, 'é' || g AS name FROM generate_series(1, 20000) g")
-    monkeypatch.setattr(pin._PartReader, "_fetch", fetch)
+    monkeypatch.setattr(part_reader, "FetchPinned", fetch)
     handle.set_result(store.sql_nowait("ALTER TABLE rewritten ALTER name TYPE text USING rpad(name, 100000)"))
     with pytest.raises(ReadCancelledError):
         handle.result().result()

@@ -6,8 +6,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.scan.read import collector, paging
-from crescando.errors import ReadFailedError, TransactionTooLargeError
+from crescando.errors import TransactionTooLargeError
 from crescando.roles.limits import ClientLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions import overlay, returned_size
@@ -84,14 +83,6 @@ def test_a_large_result_is_returned_or_nothing_changes(store, monkeypatch, verdi
     assert sorted(write(store).rows()) == [row[2:] for row in ROWS]
     assert sorted(store.sql("SELECT * FROM t").rows()) != ROWS
     assert verdicts == [False, False]
-
-
-def test_rows_beyond_the_limit_of_a_read_stay(store, monkeypatch):
-    monkeypatch.setattr(paging, "PAGE_BYTES", 10_000)
-    monkeypatch.setattr(collector, "RESULT_BYTES_MAX", 100_000)
-    with pytest.raises(ReadFailedError, match="narrow the predicate"):
-        store.sql("DELETE FROM t RETURNING *")
-    assert store.table("t").count() == N
 
 
 def test_upserts_that_return_stored_strings_are_measured(store, verdicts):

@@ -1,8 +1,7 @@
 """Create and read pinned snapshots, which any session or process can use.
 
 A pin is ordered in the log after its session's earlier operations; the storage processes then report
-which ranges they hold. A part is read out of band, one sub-range (*strip*) at a time. Each is buffered
-until it is complete, so that another replica can take over without missing or repeating rows.
+which ranges they hold. `part_reader` reads the parts.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-import numpy as np
 from msgspec import msgpack
 from msgspec.structs import replace
 
@@ -21,22 +19,25 @@ from crescando._clock import time
 from crescando._signals import ends_work
 from crescando._threads import Future
 from crescando.catalog.names import resolve_name
+from crescando.client.bulk.part_reader import (
+    REPLICA_TIMEOUT_S,
+    RETRY_S,
+    PartReader,
+    empty_answer,
+    is_done_within,
+    response_of,
+)
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, wait
-from crescando.engine import guard
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.read_failures import failed_at
 from crescando.engine.statement.ranges import intersect
-from crescando.engine.statement.shape import Column, Shape, decode_parameters, encode_parameters
+from crescando.engine.statement.shape import Shape, decode_parameters, encode_parameters
 from crescando.errors import (
     ClosedError,
     CrescandoError,
     DeadlineError,
     InvariantError,
-    ReadLostError,
     RefusedError,
     SnapshotExpiredError,
     SpecError,
@@ -44,10 +45,8 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.expressions.binder.template import Params, Prepared
-from crescando.protocol.narrowing import widened
 from crescando.protocol.pins import (
     LEASE_S_MAX,
-    FetchPinned,
     HoldingRequest,
     PinCommand,
     PinFault,
@@ -56,7 +55,6 @@ from crescando.protocol.pins import (
     PinId,
     PinnedPart,
     PinnedRange,
-    PinnedRows,
     PinResponse,
     PinTicket,
     ReleasePin,
@@ -78,17 +76,8 @@ LEASE_S_DEFAULT = 600.0
 EXTRA_REPLICAS_S = 1.0
 """Once every range has a confirmed replica, how long to wait for the remaining replicas."""
 
-REPLICA_TIMEOUT_S = 10.0
-"""How long to wait for one replica before trying another, not counting transfers."""
-
 CLOSE_TIMEOUT_S = 1.0
 """How long `close` waits for confirmations. The lease ends the pin on processes that miss the release."""
-
-RETRY_S = 0.05
-"""Pause before retrying replicas that were unreachable or busy."""
-
-BUFFER_BYTES = 64 << 20
-"""Buffer limit for one sub-range. Beyond it, rows are streamed and the read cannot change replicas."""
 
 TABLE_DROPPED = "table was dropped"
 """The start of the routers' refusal of a table id that no longer exists."""
@@ -308,7 +297,7 @@ def _gather_holdings(
             if not future.done():
                 continue
             del in_flight[process]
-            answer = _response_of(future)
+            answer = response_of(future)
             if isinstance(answer, PinHeld):
                 holdings[process] = answer.holding
             elif isinstance(answer, PinFault) and answer.kind == "over":
@@ -332,7 +321,7 @@ def _gather_holdings(
                 f"timed out waiting for a replica of every range to confirm the pin: {reasons}"
             )
         if in_flight:
-            _wait_for(next(iter(in_flight.values())), RETRY_S)
+            is_done_within(next(iter(in_flight.values())), RETRY_S)
         else:
             time.sleep(RETRY_S)
             missing = [process for process in deadline.wait(backend.holders()) if process not in holdings]
@@ -422,172 +411,14 @@ def decode_read(data: bytes) -> Request:
 def read_part(
     dispatcher: Dispatcher, ticket: PinTicket, part: PinnedPart, request: Request, timeout_s: float
 ) -> Iterator[Answer]:
-    """Read a part page by page with the result of `bind_read`."""
-    if not intersect(request.ranges, (part.key_range,)):
-        return iter((_empty_answer(ticket, request.shape),))
-    return _PartReader(dispatcher, ticket, part, request.shape, request.parameters, timeout_s).pages()
-
-
-def keep_alive(dispatcher: Dispatcher, ticket: PinTicket) -> None:
-    """Renew the lease, if due, on all holders, so that parts that are still unread do not expire."""
-    if dispatcher.renewals.is_due(ticket.pin, ticket.lease_s):
-        for holder in ticket.holders:
-            # Replies are ignored: a read reports a lost pin anyway.
-            dispatcher.backend.ask_pinned(holder, RenewPin(ticket.pin, ticket.lease_s))
-
-
-class _PartReader:
-    """One read of one part, with failover. The first of `_owners` is the replica in use."""
-
-    def __init__(
-        self,
-        dispatcher: Dispatcher,
-        ticket: PinTicket,
-        part: PinnedPart,
-        shape: Shape,
-        parameters: tuple[Any, ...],
-        timeout_s: float,
-    ) -> None:
-        self._dispatcher = dispatcher
-        self._ticket = ticket
-        self._part = part
-        self._shape = shape
-        self._encoded = shape.encode(), encode_parameters(shape, parameters)
-        self._timeout_s = timeout_s
-        self._owners = list(part.owners)
-        self._faults: dict[ProcessId, str] = {}
-        self._gone: set[ProcessId] = set()
-        """Replicas that no longer hold the pin."""
-        self._is_busy = False
-        """Whether the latest reply was "busy"."""
-        self._members: Future[tuple[ProcessId, ...]] | None = None
-
-    def _fetch(self, strip: int, offset: int) -> Future[PinResponse]:
-        keep_alive(self._dispatcher, self._ticket)
-        part = self._part
-        fetch = FetchPinned(self._ticket.pin, *self._encoded, part.key_range, part.n_strips, strip, offset)
-        return self._dispatcher.backend.ask_pinned(self._owners[0], fetch)
-
-    def pages(self) -> Iterator[Answer]:
-        """Yield the rows in pages of bounded size, or one empty page if there are none."""
-        strip, offset = 0, 0
-        buffered: list[Answer] = []
-        n_buffered, n_yielded, is_streaming = 0, 0, False
-        deadline = Deadline(self._timeout_s)
-        fetch = self._fetch(strip, offset)
-        while strip < self._part.n_strips:
-            if buffered:  # Many pages may be fetched before the caller gets control.
-                guard.check()
-            answer = self._wait(fetch, deadline, is_streaming=is_streaming)
-            if not isinstance(answer, PinnedRows):
-                if is_streaming and self._is_busy and deadline.left_s():
-                    # No other replica can resume in the middle of a sub-range.
-                    time.sleep(RETRY_S)
-                    fetch = self._fetch(strip, offset)
-                    continue
-                if is_streaming:
-                    raise ReadLostError(
-                        f"{self._owners[0]} failed after returning part of a sub-range larger than "
-                        f"{BUFFER_BYTES >> 20} MiB ({self._faults[self._owners[0]]}); "
-                        "discard the rows and read the part again"
-                    )
-                self._fail_over(deadline)
-                offset, buffered, n_buffered = 0, [], 0
-                fetch = self._fetch(strip, offset)
-                continue
-            deadline = Deadline(self._timeout_s)
-            if (answer.strip, answer.offset) <= (strip, offset):
-                raise InvariantError(
-                    f"{self._owners[0]} returned rows from before the point at which the read resumed"
-                )
-            strip, offset = answer.strip, answer.offset
-            if strip < self._part.n_strips:
-                # Prefetch while the caller consumes this page.
-                fetch = self._fetch(strip, offset)
-            columns = tuple(map(widened, answer.columns))
-            buffered.append(Answer.of(self._ticket.position, answer.names, columns))
-            n_buffered += sum(map(column_bytes, columns))
-            is_streaming = bool(offset) and (is_streaming or n_buffered > BUFFER_BYTES)
-            if not offset or is_streaming:
-                for page in buffered:
-                    if len(page):
-                        n_yielded += 1
-                        yield page
-                buffered, n_buffered = [], 0
-                # Time spent in the caller does not count towards the timeout.
-                deadline = Deadline(self._timeout_s)
-        if not n_yielded:
-            yield _empty_answer(self._ticket, self._shape)
-
-    def _wait(
-        self, fetch: Future[PinResponse], deadline: Deadline, *, is_streaming: bool
-    ) -> PinnedRows | None:
-        """Return the fetched rows, or record the replica's fault and return None."""
-        owner = self._owners[0]
-        self._is_busy = False
-        if not self._await_page(fetch, deadline, is_streaming=is_streaming):
-            self._faults[owner] = f"{owner} is not responding"
-            return None
-        answer = _response_of(fetch)
-        if isinstance(answer, PinnedRows):
-            return answer
-        if isinstance(answer, Exception):
-            self._faults[owner] = str(answer)
-            return None
-        if not isinstance(answer, PinFault):
-            raise InvariantError(f"{owner} returned {answer!r} instead of rows")
-        if answer.kind == "read":
-            raise failed_at(self._shape, answer.text, answer.key)
-        if answer.kind == "invalid":
-            raise StatementError(f"{owner}: {answer.text}")
-        self._is_busy = answer.kind == "busy"
-        if not self._is_busy:
-            self._gone.add(owner)
-        self._faults[owner] = answer.text
-        return None
-
-    def _await_page(self, fetch: Future[PinResponse], deadline: Deadline, *, is_streaming: bool) -> bool:
-        """Wait for a page; return False at the deadline, or once another replica is the better choice."""
-        backend = self._dispatcher.backend
-        others = [] if is_streaming else [each for each in self._owners[1:] if each not in self._gone]
-        patience = Deadline(backend.idle_timeout(REPLICA_TIMEOUT_S))
-        while not _wait_for(fetch, min(deadline.left_s(), RETRY_S)):
-            is_stranded = backend.is_silent(self._owners[0]) and not all(map(backend.is_silent, others))
-            if is_stranded or not deadline.left_s() or (others and not patience.left_s()):
-                return False
-            keep_alive(self._dispatcher, self._ticket)
-        return True
-
-    def _has_departed(self, owner: ProcessId) -> bool:
-        """Return whether a process is known to have left. This never waits, since pins need no leader."""
-        asked = self._members
-        if asked is not None and not asked.done():
-            return False
-        if asked is not None and not asked.exception() and owner not in asked.result():
-            return True
-        self._members = self._dispatcher.backend.holders()
-        return False
-
-    def _fail_over(self, deadline: Deadline) -> None:
-        """Switch to the next replica, or raise `SnapshotExpiredError` if none is left or time has run out."""
-        if not self._is_busy and self._has_departed(self._owners[0]):
-            self._gone.add(self._owners[0])
-        left = [owner for owner in self._owners if owner not in self._gone]
-        tried = all(owner in self._faults for owner in left)
-        if not left or (tried and not deadline.left_s()):
-            raise SnapshotExpiredError("; ".join(self._faults.values()))
-        self._owners.append(self._owners.pop(0))
-        while self._owners[0] in self._gone:
-            self._owners.append(self._owners.pop(0))
-        if tried:
-            time.sleep(RETRY_S)
-
-
-def _empty_answer(ticket: PinTicket, shape: Shape) -> Answer:
-    """Return an empty answer with the read's columns."""
-    outputs = shape.projections
-    columns = [Column(each.term.type, np.zeros(0, PHYSICAL[each.term.type]), None) for each in outputs]
-    return Answer.of(ticket.position, tuple(each.name for each in outputs), columns)
+    """Read a part page by page with the result of `bind_read`. If it has no rows, yield one empty page."""
+    is_empty = True
+    if intersect(request.ranges, (part.key_range,)):
+        for page in PartReader(dispatcher, ticket, part, request, timeout_s).pages():
+            is_empty = False
+            yield page
+    if is_empty:
+        yield empty_answer(ticket, request.shape)
 
 
 class _Deadline(Deadline):
@@ -606,26 +437,6 @@ def _result_of(future: Future[T]) -> Steps[T]:
     return future.result()
 
 
-def _wait_for(future: Future[Any], timeout_s: float) -> bool:
-    """Wait up to `timeout_s` for a future; return whether it is done."""
-
-    def steps() -> Steps[None]:
-        yield future
-
-    try:
-        wait(steps(), max(0.0, timeout_s), what="a pinned snapshot")
-    except DeadlineError:
-        return False
-    return True
-
-
-def _response_of(future: Future[PinResponse]) -> PinResponse | CrescandoError:
-    try:
-        return future.result()
-    except CrescandoError as error:
-        return error
-
-
 def _broadcast(
     dispatcher: Dispatcher,
     processes: Sequence[ProcessId],
@@ -639,8 +450,8 @@ def _broadcast(
     futures = {process: dispatcher.backend.ask_pinned(process, command) for process in processes}
     answers: dict[ProcessId, PinResponse | CrescandoError] = {}
     for process, future in futures.items():
-        if _wait_for(future, end_s - time.monotonic()):
-            answers[process] = _response_of(future)
+        if is_done_within(future, end_s - time.monotonic()):
+            answers[process] = response_of(future)
         else:
             answers[process] = DeadlineError(f"{process} is not responding")
     return answers

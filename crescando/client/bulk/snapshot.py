@@ -46,6 +46,11 @@ class Snapshot:
         self._shares: list[PinReplicas | None] = [pin]
         """One item for each snapshot that `shared` has related to this one. The last to pop has the pin."""
 
+    @property
+    def replicas(self) -> PinReplicas:
+        """What is known of the processes that hold it."""
+        return self._pin
+
     def shared(self, dispatcher: Dispatcher) -> Snapshot | None:
         """Return the same state for another session of this client, or None if it has been released."""
         other = Snapshot(dispatcher, self._pin)

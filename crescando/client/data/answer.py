@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from html import escape
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.pandas import converted_values, frame
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.errors import UnknownColumnError, counted
+from crescando.expressions.values.columns import take
+from crescando.protocol.narrowing import widened
 from crescando.protocol.result_block import ResultPage
 from crescando.schema import DataType
 from crescando.types import Position
@@ -73,6 +77,22 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     @property
     def _columns(self) -> tuple[Column, ...]:
         return self._page.columns
+
+    def _pages(self) -> Sequence[Page]:
+        """Return the rows as one or more pages, without joining or widening those that it has."""
+        page = self._page
+        is_paged = type(block := page.block) is PagedBlock and len(page) == len(block)
+        return cast(PagedBlock, block).pages if is_paged else [page.columns]
+
+    def _no_rows(self) -> list[Column]:
+        return [Column(kind, np.zeros(0, PHYSICAL[kind])) for kind in self.types]
+
+    def _apart(self, start: int, stop: int) -> Answer:
+        """Like `slice`, but without the strings of other rows, which a conversion would decode too."""
+        columns = [column.slice(start, stop) for column in self._columns]
+        rows = np.arange(len(columns[0]))
+        columns = [take(each, rows) if each.type.is_textual else each for each in columns]
+        return Answer.of(self.position, self.names, columns, self.latest)
 
     @property
     def types(self) -> tuple[DataType, ...]:
@@ -146,7 +166,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         ModuleNotFoundError
             If pandas is not installed.
         """
-        return frame(self.names, self._columns)
+        return frame(self.names, self._pages())
 
     def to_arrow(self) -> Any:
         """Return a pyarrow Table.
@@ -161,9 +181,10 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         """
         import pyarrow as pa
 
-        from crescando.client.data.arrow_results import result_array
+        from crescando.client.data.arrow_results import paged_array
 
-        return pa.Table.from_arrays(list(map(result_array, self.names, self._columns)), list(self.names))
+        columns = zip(*self._pages(), strict=True)
+        return pa.Table.from_arrays(list(map(paged_array, self.names, columns)), list(self.names))
 
     def to_polars(self) -> Any:
         """Return a Polars DataFrame with the types of `to_arrow`.
@@ -181,7 +202,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         return self.to_arrow().__arrow_c_stream__(requested_schema)
 
     def __repr__(self) -> str:
-        head = Answer.of(self.position, self.names, [column.slice(0, ROWS_SHOWN) for column in self._columns])
+        head = Answer.of(self.position, self.names, self._head())
         lines = [self.names, *(tuple(map(_format_cell, row)) for row in head.rows())]
         widths = [max(map(len, cells)) for cells in zip(*lines, strict=True)]
         table = "\n".join(
@@ -192,7 +213,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         return f"{table}{more}\n[{self._summary()}]"
 
     def _repr_html_(self) -> str:
-        columns = [python_values(column.slice(0, ROWS_SHOWN)) for column in self._columns[:HTML_COLUMNS]]
+        columns = list(map(python_values, self._head()[:HTML_COLUMNS]))
         head = _html_row("th", self.names[:HTML_COLUMNS])
         body = "".join(_html_row("td", row) for row in zip(*columns, strict=True))
         summary = self._summary()
@@ -205,6 +226,11 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             f'<table class="tex2jax_ignore mathjax_ignore"><thead>{head}</thead><tbody>{body}</tbody></table>'
             f"<p>{summary}</p>"
         )
+
+    def _head(self) -> list[Column]:
+        first = self._pages()[0]
+        columns = first if len(first[0]) >= min(len(self), ROWS_SHOWN) else self._columns
+        return [take(widened(x.slice(0, ROWS_SHOWN)), np.arange(min(len(x), ROWS_SHOWN))) for x in columns]
 
     def _summary(self) -> str:
         upto = f" to {self.latest}" if self.latest != self.position else ""

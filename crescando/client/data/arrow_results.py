@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from decimal import Decimal
 from itertools import accumulate, chain
 from typing import Any
 
 import numpy as np
 
-from crescando.client.data.arrow_stored import stored_arrow
+from crescando.client.data.arrow_stored import expanded_bytes, large_type, stored_arrow
 from crescando.datatypes import intervals
 from crescando.datatypes.array_literals import Shifted
 from crescando.datatypes.arrays import LAYOUTS
@@ -21,7 +21,12 @@ from crescando.engine.expressions.decimal128 import to_decimal128
 from crescando.engine.expressions.values import to_column
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
+from crescando.expressions.values.columns import concatenate
+from crescando.protocol.narrowing import widened
 from crescando.schema import DataType
+
+_BATCH_BYTES_MAX = 64 << 20
+"""Arrow repeats equal strings, so a batch can be much larger than its page."""
 
 
 def result_array(name: str, column: Column, as_string: Callable[[DataType], bool] = lambda _: False) -> Any:
@@ -62,6 +67,35 @@ def result_array(name: str, column: Column, as_string: Callable[[DataType], bool
         objects = list(map(own.to_python, stored))
         values = _decimals(pa, objects) if kind is VARDECIMAL else pa.array(objects, target)
     return values.take(indices)
+
+
+def paged_array(name: str, pieces: Sequence[Column]) -> Any:
+    """Like `result_array` for the pages of one column. The result may be chunked."""
+    import pyarrow as pa
+
+    kind = pieces[0].type
+    if len(pieces) == 1 or not kind.is_textual or kind.is_packed:  # The type of some depends on all values.
+        return result_array(name, widened(concatenate(pieces)))
+    chunks = [result_array(name, widened(each)) for each in pieces]
+    if len({each.type for each in chunks}) > 1:
+        chunks = [each.cast(large_type(pa, kind)) for each in chunks]
+    return pa.chunked_array(chunks)
+
+
+def record_batches(names: Sequence[str], columns: Sequence[Column]) -> list[Any]:
+    """Return some rows as one or more batches, whose schema does not depend on their values."""
+    import pyarrow as pa
+
+    n_rows = len(columns[0])
+    if n_rows > 1 and expanded_bytes(columns) > _BATCH_BYTES_MAX:
+        halves = [
+            [each.slice(*rows) for each in columns] for rows in ((0, n_rows // 2), (n_rows // 2, n_rows))
+        ]
+        return [batch for half in halves for batch in record_batches(names, half)]
+    arrays = [
+        result_array(*each, lambda kind: kind is VARDECIMAL) for each in zip(names, columns, strict=True)
+    ]
+    return [pa.RecordBatch.from_arrays(arrays, list(names))]
 
 
 def durations(column: Column) -> Any:

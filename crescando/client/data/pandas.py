@@ -9,21 +9,28 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.client.data.paged import Page
 from crescando.datatypes import BY_CLASS
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
+from crescando.expressions.values.columns import concatenate
+from crescando.protocol.narrowing import widened
 from crescando.schema import DataType
 
+_SEPARATE_MAX = 50
 
-def frame(names: Sequence[str], columns: Sequence[Column]) -> Any:
-    """Return columns as a DataFrame; see `Answer.to_pandas` for the dtypes."""
+
+def frame(names: Sequence[str], pages: Sequence[Page]) -> Any:
+    """Return one or more pages as a DataFrame; see `Answer.to_pandas` for the dtypes."""
     import pandas as pd
 
-    series = [pd.Series(_array(pd, column), copy=False) for column in columns]
+    series = [pd.Series(_array(pd, pieces), copy=False) for pieces in zip(*pages, strict=True)]
     # Named afterwards, because names can repeat.
-    built = pd.concat(series, axis=1) if series else pd.DataFrame()
+    built = pd.DataFrame(dict(enumerate(series)), copy=False)
     built.columns = pd.Index(list(names))
-    return built
+    # pandas warns of a frame with a hundred separate arrays, but joining those of a large one is expensive.
+    return built.copy() if len(series) >= _SEPARATE_MAX else built
 
 
 def converted_values(column: Column) -> NDArray[Any]:
@@ -37,23 +44,48 @@ def converted_values(column: Column) -> NDArray[Any]:
     return np.fromiter(python_values(column), object, len(column))
 
 
-def _array(pd: Any, column: Column) -> Any:
-    has_null = column.valid is not None and not column.valid.all()
-    missing = ~column.valid if column.valid is not None and has_null else None
-    if column.type is DataType.STRING:
-        strings, kind = np.array(column.to_list(), object), pd.api.types.pandas_dtype("str")
-        # Before pandas 3, "str" is NumPy's dtype, which would turn None into a string.
-        return strings if isinstance(kind, np.dtype) else pd.array(strings, dtype=kind)
-    if column.type.is_timestamp:
-        instants = column.values.astype("datetime64[us]")
+def _array(pd: Any, pieces: Sequence[Column]) -> Any:
+    """Return the values of a column in new arrays."""
+    kind = pieces[0].type
+    if kind is DataType.STRING:
+        return _strings(pd, pieces)
+    if not kind.is_timestamp and (kind.is_textual or kind.descriptor.to_python):
+        objects = converted_values(widened(concatenate(pieces)))
+        # pandas would infer durations from objects, and drop the months of intervals.
+        return pd.Series(objects, dtype=objects.dtype, copy=False) if kind.is_packed else objects
+    values, missing = np.concatenate([each.values for each in pieces], dtype=PHYSICAL[kind]), _missing(pieces)
+    if kind.is_timestamp:
+        instants = values.view("datetime64[us]")
         if missing is not None:
             instants[missing] = np.datetime64("NaT")
-        return pd.DatetimeIndex(instants).tz_localize("UTC" if column.type is DataType.TIMESTAMP else None)
-    if column.type.is_textual or column.type.descriptor.to_python:
-        values = converted_values(column)
-        # pandas would infer durations from objects, and drop the months of intervals.
-        return pd.Series(values, dtype=values.dtype, copy=False) if column.type.is_packed else values
+        return pd.DatetimeIndex(instants, copy=False).tz_localize(
+            "UTC" if kind is DataType.TIMESTAMP else None
+        )
     if missing is None:
-        return column.values.copy()
+        return values
     kinds = {"b": pd.arrays.BooleanArray, "i": pd.arrays.IntegerArray, "f": pd.arrays.FloatingArray}
-    return kinds[column.values.dtype.kind](column.values.copy(), missing)
+    return kinds[values.dtype.kind](values, missing)
+
+
+def _missing(pieces: Sequence[Column]) -> NDArray[np.bool_] | None:
+    if all(each.valid is None or each.valid.all() for each in pieces):
+        return None
+    return np.concatenate([np.zeros(len(x), np.bool_) if x.valid is None else ~x.valid for x in pieces])
+
+
+def _strings(pd: Any, pieces: Sequence[Column]) -> Any:
+    kind = pd.api.types.pandas_dtype("str")
+    if not isinstance(kind, np.dtype):
+        from crescando.client.data.arrow_results import paged_array
+
+        return kind.__from_arrow__(paged_array("", pieces))
+    # Before pandas 3, strings are objects. The rows of a page share those that are equal.
+    objects, start = np.empty(sum(map(len, pieces)), object), 0
+    for each in pieces:
+        strings = each.strings
+        choices = np.empty(len(strings) + 1, object)  # The last is None.
+        choices[:-1] = strings.decode(strings.starts, strings.lengths)
+        codes = each.values if each.valid is None else np.where(each.valid, each.values, -1)
+        objects[start : start + len(each)] = choices[codes]
+        start += len(each)
+    return pd.Series(objects, dtype=object, copy=False)

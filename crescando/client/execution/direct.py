@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.client.futures.pending import Pending
-from crescando.engine.statement.row_errors import NO_MEMORY
+from crescando.engine.statement.row_errors import LARGE_RESULT, NO_MEMORY, LargeResultError
 from crescando.engine.statement.shape import Shape
 from crescando.errors import QueryMemoryError
 
@@ -36,8 +36,10 @@ class DirectScan(Pending, gc=False, eq=False, kw_only=True):
     n_reused_rows: int = 0
     n_scanned_rows: int = 0
 
-    def check_memory(self) -> None:
-        """Raise if it was refused for a lack of memory, which the log's path would have too."""
+    def check_size(self) -> None:
+        """Raise if it was refused for memory or for its cap, as it would be on the log's path too."""
+        if self.failure == LARGE_RESULT:
+            raise LargeResultError(LARGE_RESULT)
         if self.failure is not None and self.failure.startswith(NO_MEMORY):
             raise QueryMemoryError(self.failure)
 

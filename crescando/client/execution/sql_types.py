@@ -54,9 +54,13 @@ class SqlRunner(Protocol):
         ...
 
     def run_or_submit(
-        self, text: Any, params: Any, planned_for: Mapping[str, TableSchema | None]
+        self, text: Any, params: Any, planned_for: Mapping[str, TableSchema | None], may_stream: bool = False
     ) -> Answer | WriteResult | SqlHandle:
-        """Like `Session.sql_nowait`, but a statement that completes at once may return its result."""
+        """Like `Session.sql_nowait`, but a statement that completes at once may return its result.
+
+        If it `may_stream`, the handle of a query can yield an `AnswerStream` instead of a large `Answer`. No
+        other statement may then start until the handle has yielded its result.
+        """
         ...
 
     def begin(self, level: str | None, is_read_only: bool = False) -> None:

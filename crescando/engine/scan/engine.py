@@ -53,7 +53,7 @@ from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
 from crescando.engine.scan.pins import ScanPin, ScanVersion
 from crescando.engine.scan.program_reads import LONG_WORK, ProgramBatch
-from crescando.engine.scan.programs.binding import Resources
+from crescando.engine.scan.programs.binding import Resources, RowSink
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.launcher import Launcher, Read
@@ -562,6 +562,19 @@ class ScanEngine(OldEngineMethods):
             batch.add_floating(read, partial(self._begin_floating, prepared, read))
         else:
             batch.add(read, self._programs.begin(prepared, read, copies))
+
+    def _begin_join(self, read: Operation, sink: RowSink) -> Execution:
+        """Begin a join that passes its rows to a sink, or raise `StatementError`."""
+        plan = (known := self._shapes.find(read.shape, self._tables)).plan
+        if not isinstance(plan, JoinPlan):
+            raise StatementError(str(plan))
+        if plan.root.first_rows is not None:
+            raise StatementError("a join that keeps the first rows of partitions cannot be read in pages")
+        try:
+            copies = self._joins.admit(plan, read, self._ranges)
+        except (StaleShape, JoinRefusedError) as error:
+            raise StatementError(str(error)) from None
+        return self._programs.begin(known.prepare(self._tables, copies), read, copies, sink)
 
     def _begin_floating(self, prepared: PreparedShape, read: Operation) -> tuple[Operation, Execution]:
         """Begin a join on the current state, whose position its result reports."""

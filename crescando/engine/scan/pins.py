@@ -13,12 +13,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol, cast
 
-from crescando.engine.base import Cancelled, Results
+from crescando.engine.base import Cancelled, Results, StreamingRead
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.parallel import Workers
 from crescando.engine.plan import ShapePlan
-from crescando.engine.scan.bulk.pinned import ScanPinnedRead
 from crescando.engine.scan.generations import Generations, PendingScan
+from crescando.engine.scan.programs.binding import RowSink
+from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.owned_ranges import NONE, coverage
 from crescando.engine.statement.shape import JoinShape, Operation, Shape
@@ -36,6 +36,8 @@ class SnapshotReader(Protocol):
     _generations: Generations
 
     def _attach(self, version: ScanVersion) -> None: ...
+
+    def _begin_join(self, read: Operation, sink: RowSink) -> Execution: ...
 
     def execute(self, operations: Sequence[DataEntry], cancelled: Cancelled | None) -> list[Results]:
         """Execute reads."""
@@ -101,7 +103,6 @@ class PinSource(Protocol):
 
     _evaluator: Evaluator
     _versions: TableVersions[ScanVersion]
-    _workers: Workers
 
     def _plan(self, shape: Shape, table: ScanTable) -> ShapePlan | Exception: ...
 
@@ -122,19 +123,38 @@ class ScanPin:
 
     def read(
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
-    ) -> ScanPinnedRead:
+    ) -> StreamingRead:
         """Validate and start a read of one key range."""
         from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
+        from crescando.engine.scan.bulk.pinned import ScanPinnedRead
 
         if shape.table not in self._versions:
             raise StatementError(f"table {shape.table} is not pinned")
         engine, table = self._engine, self._versions[shape.table].snapshot.table
+        operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
+        if isinstance(shape, JoinShape):
+            return self._read_join(shape, operation, n_strips)
         planned, ranges = engine._plan(shape, table), table.ranges
         plan = check_pinned_read(shape, parameters, table.schema, planned, key_range, n_strips)
         chosen = [index for index, owned in enumerate(ranges) if coverage((key_range,), owned) != NONE]
         parts = [(segment, ranges[index]) for index in chosen for segment in table.segments[index]]
-        operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
-        return ScanPinnedRead(table, parts, plan, operation, n_strips, engine._evaluator, engine._workers)
+        return ScanPinnedRead(table, parts, plan, operation, n_strips, engine._evaluator)
+
+    def _read_join(self, shape: JoinShape, operation: Operation, n_strips: int) -> StreamingRead:
+        from crescando.engine.scan.bulk.pinned_join import JoinPinnedRead
+
+        if n_strips != 1 or shape.is_grouped or shape.limit is not None or shape.is_capped:
+            raise StatementError(
+                "a join can be read in pages only with one sub-range, and without groups or LIMIT"
+            )
+        begin = partial(self._reader_of_joins([shape])._begin_join, operation)
+        return JoinPinnedRead(shape, begin, self.weigh(shape.table, operation.scope)[0])
+
+    def _reader_of_joins(self, shapes: Sequence[JoinShape]) -> SnapshotReader:
+        reader = self._join_reader = self._join_reader or self._engine._new_reader()
+        for table in {x for each in shapes for x in each.checked_tables} & self._versions.keys():
+            reader._attach(self._versions[table])
+        return reader
 
     def execute(self, reads: Sequence[DataEntry], cancelled: Cancelled | None = None) -> list[Results]:
         """Execute reads; see `PinnedQueries`."""
@@ -161,11 +181,7 @@ class ScanPin:
         results: list[Results] = []
         if joins := [each for each in reads if isinstance(each.shape, JoinShape)]:
             reads = [each for each in reads if not isinstance(each.shape, JoinShape)]
-            reader = self._join_reader = self._join_reader or self._engine._new_reader()
-            for table in {
-                x for each in joins for x in cast("JoinShape", each.shape).checked_tables
-            } & self._versions.keys():
-                reader._attach(self._versions[table])
+            reader = self._reader_of_joins([cast("JoinShape", each.shape) for each in joins])
             results += (
                 reader.execute_or_defer(joins, cancelled) if defers else reader.execute(joins, cancelled)
             )

@@ -32,7 +32,7 @@ from crescando.engine.scan.programs.states import Lease, TableState
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.relations import NO_JOINS
-from crescando.engine.statement.row_errors import SCAN_FAULT
+from crescando.engine.statement.row_errors import LARGE_RESULT, SCAN_FAULT
 from crescando.engine.statement.shape import Operation
 from crescando.types import ProcessId
 
@@ -224,8 +224,10 @@ class ProgramBatch:
                     self._forget(read)
                 elif execution is not read.execution:  # Only the members that fail alone may fail.
                     self._jobs[read.execution] = [read]
-                elif execution.prepared.is_join or (
-                    execution.is_out_of_memory and not read.operation.shape.has_only_totals
+                elif (
+                    execution.prepared.is_join
+                    or execution.failure == LARGE_RESULT
+                    or (execution.is_out_of_memory and not read.operation.shape.has_only_totals)
                 ):
                     self._fail(read, execution.failure or SCAN_FAULT)
                 else:

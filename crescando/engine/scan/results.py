@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from crescando.engine.base import Failed, Partials, Results, Rows
+from crescando.engine.paging import PAGE_BYTES
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.read.paging import PAGE_BYTES
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.row_errors import MEMORY_DENIED

@@ -33,6 +33,13 @@ MEMORY_DENIED = (
 
 SCAN_FAULT = "internal error in a scan; report it with the log of the storage process"
 
+LARGE_RESULT = "the result is larger than a page"
+"""The failure of a read that `Shape.is_capped`."""
+
+
+class LargeResultError(ReadFailedError):
+    """A capped read has more than a page of rows. The client streams them, so users never receive this."""
+
 
 def sqlstate_of(cause: str) -> str:
     """Return the code for the message of a `Cause`; that of a data exception for an engine's own message."""
@@ -51,6 +58,8 @@ def read_failed(cause: str, location: str) -> ReadFailedError:
     """Return the error of a read; `location` follows the cause in the message, unless no row is at fault."""
     if cause.startswith(NO_MEMORY):
         return QueryMemoryError(cause)
+    if cause == LARGE_RESULT:
+        return LargeResultError(cause)
     return ReadFailedError(cause + location, sqlstate=sqlstate_of(cause), cause=cause)
 
 

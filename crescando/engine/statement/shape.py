@@ -210,6 +210,9 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
     group_filter: ClassVar[GroupFilter | None] = None
     """The groups that a read needs. Only subclasses encode it, and an engine may ignore it."""
 
+    is_capped: ClassVar[bool] = False
+    """Whether a read may fail with `LARGE_RESULT` once its rows exceed a page. Its client then streams it."""
+
     @property
     def is_grouped(self) -> bool:
         """Whether a read returns groups or aggregates instead of rows."""
@@ -272,6 +275,7 @@ class ReadShape(Shape, frozen=True, array_like=True):
 
     may_reuse: bool = True  # type: ignore[misc]
     group_filter: GroupFilter | None = None  # type: ignore[misc]
+    is_capped: bool = False  # type: ignore[misc]
 
 
 class JoinShape(Shape, frozen=True, array_like=True):
@@ -303,6 +307,7 @@ class JoinShape(Shape, frozen=True, array_like=True):
     may_reuse: bool = True  # type: ignore[misc]
     assumed: tuple[tuple[int, int], ...] = ()
     group_filter: GroupFilter | None = None  # type: ignore[misc]
+    is_capped: bool = False  # type: ignore[misc]
 
     @property
     def checked_tables(self) -> tuple[int, ...]:

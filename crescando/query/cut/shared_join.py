@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
 from crescando.query.cut.plan import CutPlan
@@ -25,6 +26,9 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.obstacles import obstacle_to_read, obstacle_to_storage
 from crescando.query.rewrite.rules import Rewritten
 from crescando.query.typer.operators import GenericTyping
+
+if TYPE_CHECKING:
+    from crescando.client.execution.answer_stream import AnswerStream
 
 
 def as_one_join(written: plan.Query, rewritten: Rewritten | None) -> JoinTemplate | str:
@@ -57,6 +61,9 @@ class SharedJoin(CutPlan):
     def __init__(self, context: PlanContext, whole: AnalyticPlan, template: JoinTemplate) -> None:
         super().__init__(context, whole)
         self.template = template
+        if template.returns_all_rows:
+            self.capped = twin = self._capped_twin()
+            twin.template = template.capped()
 
     @property
     def uncut(self) -> SqlPlan:
@@ -92,9 +99,19 @@ class SharedJoin(CutPlan):
     def joined(self, run: StatementRun, params: Params) -> Answer | None:
         """Execute the join in storage, or return None."""
         if run.may_join and (statement := self.statement(params)):
-            with suppress(*FALLBACK_ERRORS):
+            try:
                 return JoinScheduler.of(run.dispatcher).answer(run.dispatcher, run, statement)
+            except LargeResultError:
+                raise
+            except FALLBACK_ERRORS:
+                pass
         return None
+
+    def open_stream(self, run: StatementRun, params: Params) -> AnswerStream | None:
+        """See `SqlPlan.open_stream`."""
+        from crescando.query.execute.joins.streaming import stream_join
+
+        return stream_join(run, self.catalog, self.template, self.timed_values(params))
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """See `SqlPlan.run`."""

@@ -51,7 +51,7 @@ def wait_for(run: StatementRun, scan: DirectScan) -> Sequence[ReadOutcome] | Non
         raise ReadCancelledError(_CANCELLED)
     outcomes: Sequence[ReadOutcome] | None = scan._value
     if outcomes is None:
-        scan.check_memory()
+        scan.check_size()
     return outcomes
 
 
@@ -89,7 +89,7 @@ class DirectHandle(_Handle[Answer]):
             if self._is_cancelled and self._scan._value is None:
                 raise ReadCancelledError(_CANCELLED)
             if self._scan._value is None:
-                self._scan.check_memory()
+                self._scan.check_size()
             self._next = self._resume(self._scan._value)
             if self._is_cancelled:
                 self.cancel()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Sequence, Sized
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import msgspec
 import numpy as np
@@ -17,6 +18,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.prepared import shared_plan
 from crescando.engine.functions import plugins
+from crescando.engine.statement.row_errors import LargeResultError
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError, TableChangedError, counted
 from crescando.expressions.binder.normalize import Uncacheable
@@ -30,6 +32,9 @@ from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
 from crescando.sql.clock import current_time
 from crescando.sql.tree import Parsed
+
+if TYPE_CHECKING:
+    from crescando.client.execution.answer_stream import AnswerStream
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 """The input of expressions that have no table."""
@@ -86,6 +91,9 @@ class SqlPlan:
         Whether it is a query that `direct_reads` may accept.
     has_run : bool
         Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
+    capped : SqlPlan or None
+        If its result can be streamed, a twin that raises `LargeResultError` instead of returning more than
+        a page; see `streaming`.
     declined : tuple of str
         For EXPLAIN, why the planner has taken none of the paths that precede this one.
     functions : Definitions
@@ -100,6 +108,8 @@ class SqlPlan:
     needs_duckdb = False
     may_scan = False
     has_run = False
+    capped: SqlPlan | None = None
+    is_capped = False
     declined: tuple[str, ...] = ()
 
     def __init__(self, context: PlanContext) -> None:
@@ -128,6 +138,31 @@ class SqlPlan:
         """Execute the statement and return its result."""
         run.check(is_change=self.is_write)
         return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
+
+    def stream(self, run: StatementRun, params: Any) -> AnswerStream:
+        """Execute a query and return the pages of its result."""
+        from crescando.client.execution.answer_stream import AnswerStream
+
+        try:
+            return AnswerStream.of((self.capped or self).run(run, params))
+        except LargeResultError:
+            pass
+        return self.stream_large(run, params)
+
+    def stream_large(self, run: StatementRun, params: Any) -> AnswerStream:
+        """Like `stream`, for a result that is known to exceed a page."""
+        from crescando.client.execution.answer_stream import AnswerStream
+
+        return self.open_stream(run, params) or AnswerStream.of(self.run(run, params))
+
+    def open_stream(self, run: StatementRun, params: Any) -> AnswerStream | None:
+        """Read the result from a snapshot in pages, or return None if this execution needs `run`."""
+        return None
+
+    def _capped_twin(self) -> Self:
+        twin = copy.copy(self)
+        twin.is_capped = True
+        return twin
 
     def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
         """Bind a query without blocking; return None or raise `StatementError` if it needs the log."""

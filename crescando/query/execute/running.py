@@ -56,6 +56,8 @@ class StatementRun:
         "is_ddl",
         "may_change",
         "may_join",
+        "may_stream",
+        "may_write",
         "n_created_rows",
         "planned_for",
         "table_locks",
@@ -69,6 +71,10 @@ class StatementRun:
         self._deadline = Deadline(timeout_s)
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self.is_atomic = dispatcher.atomic_statements
+        self.may_stream = False
+        """Whether the caller accepts an `AnswerStream` for a result that is larger than a page."""
+        self.may_write = True
+        """False if the caller expects a query."""
         self.may_join = True
         """False once storage has declined the statement as one shared join."""
         self.duckdb_workers: WorkerPool | None = None

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 import numpy as np
+from msgspec import structs
 
 from crescando._clock import perf_counter
 from crescando._threads import Future
@@ -23,9 +24,9 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.merge import Finish, count_row_answer, rows_answer
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.shape import Column, Kind, Shape, with_options
 from crescando.errors import TableChangedError
-from crescando.expressions.binder.template import AggregateCall, Params, Template
+from crescando.expressions.binder.template import PLANS_MAX, AggregateCall, Params, Template
 from crescando.expressions.expression import (
     Call,
     ColumnName,
@@ -67,6 +68,9 @@ from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
 from crescando.sql.information_schema import is_system_table
 from crescando.types import Position
+
+if TYPE_CHECKING:
+    from crescando.client.execution.answer_stream import AnswerStream
 
 _LIMIT = Placeholder("\0limit")
 
@@ -172,6 +176,10 @@ class TableQuery(RequestPlan):
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
+        if self.may_scan and groups is None and not select.has_limit:
+            self._needs_all_rows = bool(select.order_by) or select.has_offset or late is not None
+            self._capped_shapes: dict[int, tuple[Shape, Shape]] = {}
+            self.capped = self._capped_twin()
 
     def guard_names(self) -> Self:
         """See `SqlPlan.guard_names`."""
@@ -208,12 +216,30 @@ class TableQuery(RequestPlan):
 
     def bind(self, params: Params | ParamValues) -> tuple[Request, Finish[Answer]]:
         """Return the request, and the function that builds its result."""
-        if self._finish is not None:
-            return self._binding.request(params), self._finish
-        values = self.values(params)
-        offset, limit = row_bounds(self._bounds, values)
-        values[_LIMIT.key] = rows_needed(offset, limit)
-        return self._binding.request(values), self._finisher(values, offset, limit)
+        if (finish := self._finish) is not None:
+            request = self._binding.request(params)
+        else:
+            values = self.values(params)
+            offset, limit = row_bounds(self._bounds, values)
+            values[_LIMIT.key] = rows_needed(offset, limit)
+            request, finish = self._binding.request(values), self._finisher(values, offset, limit)
+        return self._with_cap(request) if self.is_capped else request, finish
+
+    def _with_cap(self, request: Request) -> Request:
+        """Shapes are cached by their identity, so each is capped only once."""
+        shapes, shape = self._capped_shapes, request.shape
+        if (found := shapes.get(id(shape))) is None:
+            if len(shapes) >= PLANS_MAX:
+                shapes.clear()
+            found = shapes[id(shape)] = shape, with_options(shape, is_capped=True)
+        return structs.replace(request, shape=found[1])
+
+    def open_stream(self, run: StatementRun, params: Params) -> AnswerStream | None:
+        from crescando.query.execute.streaming import finished, open_stream
+
+        request, finish = self.bind(params)
+        stream = open_stream(run, self.catalog, self.schemas, lambda _: request, lambda: [request])
+        return finished(stream, finish, needs_all=self._needs_all_rows)
 
     def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads:
         request, finish = self.bind(params)
@@ -243,7 +269,8 @@ class TableQuery(RequestPlan):
         return started if isinstance(started, Answer) else run.track(started).result(run.left_s)
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
-        return self.functions.run(self._replanned, catalog).bind(inputs)
+        new = self.functions.run(self._replanned, catalog)
+        return cast(TableQuery, new.capped if self.is_capped and new.capped else new).bind(inputs)
 
     def _replanned(self, catalog: Catalog) -> TableQuery:
         context = self.context_for(catalog)

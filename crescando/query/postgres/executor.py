@@ -33,7 +33,7 @@ from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
-from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError
+from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError, refuse_non_query
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
@@ -123,9 +123,20 @@ class PostgresExecutor:
             clock = clocks.of(dispatcher)
         return clock.started()
 
-    def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
-        """Execute a statement; see `Session.sql`."""
-        if isinstance(command := command_of(text), Control):
+    def run(
+        self,
+        text: str,
+        params: Params,
+        timeout_s: float | None,
+        is_atomic: bool | None = None,
+        *,
+        may_stream: bool = False,
+        may_write: bool = True,
+    ) -> Any:
+        """Execute a statement; see `Executor.run`."""
+        if (command := command_of(text)) is not None and not may_write:
+            refuse_non_query()
+        if isinstance(command, Control):
             if command.constraints:  # They are looked up on the search path.
                 return self._clock(text).run(self._executor.run_control, command, params, timeout_s)
             return self._executor.run_control(command, params, timeout_s)
@@ -134,6 +145,7 @@ class PostgresExecutor:
         if command is not None:
             return self._executor.run(command, params, timeout_s)
         run = self._executor.new_run(timeout_s, is_atomic=True)
+        run.may_stream, run.may_write = may_stream, may_write
         perform = partial(self._perform, run, text, Parameters.of(params))
         return self._clock(text).run(self._executor.blocking, run, partial(self._translating, run, perform))
 

@@ -7,10 +7,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.outcome import WriteResult
-from crescando.engine.expressions.python_values import python_values
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.statement.shape import Column
-from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
@@ -21,6 +21,8 @@ def presented(result: Any, translated: Translated) -> Any:
     """Return the result of a translated statement with its columns and warnings."""
     if isinstance(result, WriteResult) and result.returned is not None:
         return replace(result, returned=presented(result.returned, translated))
+    if isinstance(result, AnswerStream):
+        return result.mapped(lambda page: presented(page, translated))
     if not isinstance(result, Answer):
         return result
     if translated.warnings:
@@ -41,5 +43,4 @@ def _width(field: ResultField) -> int:
 def _padded(column: Column, width: int) -> Column:
     if not width:
         return column
-    values = [None if each is None else each.ljust(width) for each in python_values(column)]
-    return string_column(column.type, values, column.valid)
+    return replace(column, dictionary=StringArray.of([each.ljust(width) for each in column.strings]))

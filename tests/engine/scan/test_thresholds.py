@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from crescando.engine import paging as cutting
 from crescando.engine import parallel
 from crescando.engine.columns import dictionary
 from crescando.engine.expressions import aggregate, grouping, predicates
@@ -44,7 +45,6 @@ from crescando.engine.scan.read import (
     rowset,
     totals,
 )
-from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
 from crescando.engine.scan.write import splitting

@@ -5,7 +5,6 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
-from crescando.engine.scan.read import rowset
 from crescando.query.writes import equal_rows
 from crescando.transactions import overlay
 from tests.scale import quick_cover
@@ -67,7 +66,14 @@ def test_the_search_for_equal_rows_is_divided_if_it_is_too_large(monkeypatch):
     with crescando.open() as store:
         store.sql("CREATE TABLE large AS SELECT n / 1.0 AS x FROM generate_series(1, 2000) n")
         store.sql("INSERT INTO large SELECT 0 FROM generate_series(1, 9)")
-        monkeypatch.setattr(rowset, "RESULT_BYTES_MAX", 6000)
-        with pytest.raises(crescando.errors.ReadFailedError):
-            store.sql("SELECT x FROM large")
+        refusals = []
+
+        def within_memory(*arguments, original=equal_rows.RandomChange._hashes):
+            if len(hashes := original(*arguments)) > 600:
+                refusals.append(len(hashes))
+                raise crescando.errors.QueryMemoryError("out of memory")
+            return hashes
+
+        monkeypatch.setattr(equal_rows.RandomChange, "_hashes", within_memory)
         assert len(set(store.sql("UPDATE large SET x = random() WHERE x < random() RETURNING x").rows())) == 9
+        assert refusals[0] == 2009

@@ -12,6 +12,7 @@ from operator import attrgetter
 import numpy as np
 
 from crescando.catalog.constraints import Check
+from crescando.engine import paging
 from crescando.engine.base import Partials, Rows
 from crescando.engine.expressions.aggregate import integer_sum
 from crescando.engine.expressions.row_hash import hash_each
@@ -19,7 +20,6 @@ from crescando.engine.kernels.rows import ROW_BITS
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scalar.terms import prepare_assignment, prepare_term
 from crescando.engine.scan.fast_paths.key_lists import KeyList
-from crescando.engine.scan.read import paging
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.owned_ranges import WHOLE, containing, coverage

@@ -31,6 +31,9 @@ _NONE: frozenset[int] = frozenset()
 
 WHOLE_SCOPE: Scope = (FULL_RING,)
 
+RowSink = Callable[[Any, int, list[Value]], None]
+"""Receives a `ProgramScan`, and the number and the columns of its next rows."""
+
 
 class Resources(NamedTuple):
     """What the executions of an engine share.
@@ -53,6 +56,7 @@ class Request(NamedTuple):
     """A read with the states that it sees. `number` and `position` only label its result.
 
     If it `is_final`, no partial result is merged with its own: neither another process's nor a transaction's.
+    With a `sink`, it passes its rows on while it scans, and has no pages. If it starts again, so do they.
     """
 
     parameters: tuple[Any, ...]
@@ -62,6 +66,8 @@ class Request(NamedTuple):
     position: int = 0
     is_final: bool = True
     may_reuse: bool = True
+    is_capped: bool = False
+    sink: RowSink | None = None
 
 
 class _Rows(NamedTuple):
@@ -90,6 +96,7 @@ class Binding:
         "may_reuse",
         "may_wait",
         "members",
+        "n_attempts",
         "n_bytes",
         "n_passes",
         "n_reused_rows",
@@ -109,7 +116,7 @@ class Binding:
         self.products: dict[Hashable, Any] = {}
         """By the part of the program that has produced each."""
         self.held: list[NDArray[Any]] = []
-        self.n_bytes = self.peak_bytes = 0
+        self.n_bytes = self.peak_bytes = self.n_attempts = 0
         self.reservation: Reservation | None = None
         self.is_cancelled = False
         self.members: Sequence[Binding] = ()
@@ -149,6 +156,13 @@ class Binding:
         self.reservation = self.reservation or self.resources.pool.reservation()
         self.reservation.grow(n_bytes, expected_bytes=self.facts.peak_bytes)
         self.peak_bytes = max(self.peak_bytes, n_bytes)
+
+    def end_reservation(self) -> int:
+        """Stop reserving the memory that has been charged so far, and return its size."""
+        n_bytes, self.n_bytes = max(self.n_bytes, 0), 0
+        if self.reservation is not None and not self.reservation.is_waiting:
+            self.reservation.release()
+        return n_bytes
 
     def check(self) -> None:
         """See `Guard.check`."""

@@ -362,5 +362,11 @@ def _row_pages(
     code: Code, projected: OutputRows, names: tuple[str, ...], execution: Binding
 ) -> Steps[list[list[Page]]]:
     scan = yield from finished(code, execution)
+    if execution.request.sink is not None:
+        projected.drain(scan)
+        return [[]]
     reads = zip(scan.binding.members or (scan.binding,), projected.finish(scan), strict=True)
-    return [row_pages(binding.request, names, *rows, scan.binding.charge) for binding, rows in reads]
+    return [
+        row_pages(binding.request, names, *rows, scan.binding.charge, is_capped=binding.request.is_capped)
+        for binding, rows in reads
+    ]

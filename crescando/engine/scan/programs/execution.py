@@ -189,6 +189,7 @@ def _unfinished(scan: ProgramScan) -> tuple[list[ProgramScan], Exception | None]
 def _steps(prepared: PreparedShape, binding: Binding) -> Steps[list[list[Page]]]:
     for _ in range(_ATTEMPTS_MAX):
         binding.n_reused_rows = 0
+        binding.n_attempts += 1
         try:
             while binding.reservation is not None and not binding.reservation.try_again():
                 yield None

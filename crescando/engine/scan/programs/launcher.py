@@ -8,7 +8,7 @@ from weakref import ref
 
 from crescando.engine.guard import GUARD, call_with
 from crescando.engine.memory import NoRoomError
-from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
+from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources, RowSink
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.prepared import PreparedShape
@@ -36,7 +36,9 @@ class Launcher:
         """The approximate memory of the memos and buffers. Any thread may read this."""
         return self.resources.memos.n_bytes + self.resources.buffers.n_bytes
 
-    def begin(self, prepared: PreparedShape, operation: Operation, copies: TableStates) -> Execution:
+    def begin(
+        self, prepared: PreparedShape, operation: Operation, copies: TableStates, sink: RowSink | None = None
+    ) -> Execution:
         """Begin a valid read on the current state of the tables."""
         lease, states = self._open(prepared, copies)
         # A transaction may add the rows that it has written, except to a join or a read with a group filter.
@@ -50,6 +52,8 @@ class Launcher:
             operation.position,
             is_final,
             may_reuse=self.resources.may_reuse and operation.shape.may_reuse,
+            is_capped=operation.shape.is_capped,
+            sink=sink,
         )
         return Execution(prepared, request, self.resources, lease, self._counters)
 
@@ -62,6 +66,7 @@ class Launcher:
                 parameters,
                 states,
                 may_reuse=self.resources.may_reuse and shape.may_reuse,
+                is_capped=shape.is_capped,
             )
             executions += (Execution(prepared, request, self.resources, lease, self._counters),)
         return executions

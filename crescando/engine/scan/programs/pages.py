@@ -7,13 +7,14 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine import paging
 from crescando.engine.base import Partials, Rows
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.aggregate import States
 from crescando.engine.expressions.values import Value, to_column
 from crescando.engine.scan.programs.binding import Request
 from crescando.engine.scan.programs.facts import ProgramDeclinedError
-from crescando.engine.scan.read import paging
+from crescando.engine.statement.row_errors import LARGE_RESULT
 
 Page = Rows | Partials
 
@@ -24,13 +25,18 @@ def row_pages(
     n_rows: int,
     values: Sequence[Value],
     charge: Callable[[int], None],
+    *,
+    is_capped: bool,
 ) -> list[Page]:
     """Return the pages of some rows. If there are several, first `charge` their bytes."""
+    if is_capped and n_rows > paging.PAGE_ROWS:
+        raise ProgramDeclinedError(LARGE_RESULT)
     if paging.fit_one_page(values, n_rows):
         return [Rows(*_header(request, n_rows), names, tuple(map(to_column, values)))]
     sizes = paging.row_sizes(values, n_rows)
-    if (n_bytes := int(sizes.sum())) > paging.RESULT_BYTES_MAX:
-        raise ProgramDeclinedError(paging.RESULT_TOO_LARGE)
+    n_bytes = int(sizes.sum())
+    if is_capped and n_bytes > paging.PAGE_BYTES:
+        raise ProgramDeclinedError(LARGE_RESULT)
     charge(n_bytes)
     return [
         Rows(*header, names, _columns(values, page), page.part, page.has_more)

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.engine import paging
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.ties import COSTLY_KEYS
@@ -22,6 +23,7 @@ from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.totals import GroupKeys, order_key
 from crescando.engine.statement.relations import FirstRows, split_id
+from crescando.engine.statement.row_errors import LARGE_RESULT
 from crescando.engine.statement.shape import Apply, ColumnRef, Shape, Sort, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
@@ -137,12 +139,17 @@ class OutputRows:
 
     def _make_room(self, scan: ProgramScan) -> bool:
         """Drop the rows that can no longer be in the result; return whether most have gone."""
-        n_rows = len(scan.region(ops.ROWS)) // self._width
+        n_rows, binding = len(scan.region(ops.ROWS)) // self._width, scan.binding
+        if binding.request.is_capped and n_rows > paging.PAGE_ROWS * max(len(binding.members), 1):
+            raise ProgramDeclinedError(LARGE_RESULT)
+        if binding.request.sink is not None and 2 * n_rows >= paging.PAGE_ROWS:
+            self.drain(scan)
+            return True
         if n_rows < ROWS_MAX:
             return False
         kept = np.concatenate(self._wanted_rows(scan)).reshape(-1)
         if 2 * len(kept) > n_rows * self._width:
-            if not scan.binding.is_join:
+            if not (binding.is_join or binding.request.is_capped):
                 raise ProgramDeclinedError("its result is large")
             return False
         words = scan.region(ops.ROWS, with_room=True)
@@ -150,6 +157,14 @@ class OutputRows:
         scan.set_region(ops.ROWS, words, len(kept))
         scan.count_evaluated(n_rows)
         return True
+
+    def drain(self, scan: ProgramScan) -> None:
+        """Move the rows that a scan has collected to the sink of its read."""
+        sink, words = scan.binding.request.sink, scan.region(ops.ROWS).reshape(-1, self._width).T.copy()
+        assert sink is not None
+        sink(scan, words.shape[1], [self._value(scan, words, index) for index in range(len(self._columns))])
+        scan.set_region(ops.ROWS, scan.region(ops.ROWS, with_room=True), 0)
+        scan.count_evaluated(words.shape[1])
 
     def finish(self, scan: ProgramScan) -> list[tuple[int, list[Value]]]:
         """Return the number of rows and the columns, for the read or for each member of its team."""

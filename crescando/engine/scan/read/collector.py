@@ -21,6 +21,7 @@ from functools import cached_property, partial
 
 import numpy as np
 
+from crescando.engine import paging
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.evaluate import evaluate
@@ -31,26 +32,25 @@ from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Errors, Value, empty, merge_errors, to_column
 from crescando.engine.fallible import fallible_parts
 from crescando.engine.functions.plugins import has_call
+from crescando.engine.paging import (
+    PageSpan,
+    beyond_page,
+    fit_one_page,
+    paginate,
+    row_sizes,
+)
 from crescando.engine.parallel import SERIAL, Workers, workers_for
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.row_errors import RowFailures
-from crescando.engine.scan.read import leading, paging
+from crescando.engine.scan.read import leading
 from crescando.engine.scan.read.filtering import filter_reads
-from crescando.engine.scan.read.paging import (
-    RESULT_BYTES_MAX,
-    RESULT_TOO_LARGE,
-    PageSpan,
-    fit_one_page,
-    paginate,
-    result_sizes,
-    row_sizes,
-)
 from crescando.engine.scan.read.rowset import AllRows, ConstantRows, TopRows
 from crescando.engine.scan.read.totals import Totals
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.plugin_failures import PLUGIN_CODES
+from crescando.engine.statement.row_errors import LARGE_RESULT
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
 from crescando.engine.validate import parameters_in
@@ -89,7 +89,7 @@ class Collector:
         self.cancelled: Mask | None = None
         """Which reads are cancelled, or None if none is."""
         self.abandoned: set[int] = set()
-        """The reads in which a function plug-in has failed. Finding its other failing rows is expensive."""
+        """The reads that need no further rows: they exceed their cap, or a function plug-in has failed."""
         shape = group.plan.shape
         self._grouping: Grouping | None = None
         self._totals: Totals | None = None
@@ -230,8 +230,8 @@ class Collector:
             self._totals.flush()
 
     def _drop_oversized(self) -> None:
-        if self._grouping is None:
-            self._drop(self._rows, self._rows.oversized(), RESULT_TOO_LARGE)
+        if self._grouping is None and self._group.plan.shape.is_capped:
+            self._drop(self._rows, self._rows.beyond_page(), LARGE_RESULT)
 
     def _add(self, source: RowSource, rows: I64, operations: I64, errors: Errors | None) -> None:
         if errors is not None and errors.any():
@@ -301,6 +301,7 @@ class Collector:
         """Fail reads that exceed a size limit, and free their rows or groups."""
         if oversized:
             self._oversized |= dict.fromkeys(oversized, text)
+            self.abandoned.update(oversized)
             sink.drop(oversized)
 
     def _frame(self, source: RowSource, rows: I64, operations: I64) -> RowFrame:
@@ -412,14 +413,14 @@ class Collector:
             )
             n_rows = int(offsets[-1])
             sizes = None if fit_one_page(columns, n_rows) else row_sizes(columns, n_rows)
-            if sizes is None:
+            if not self._group.plan.shape.is_capped or (sizes is None and n_rows <= paging.PAGE_ROWS):
                 break
-            too_large = (result_sizes(sizes, offsets) > RESULT_BYTES_MAX).nonzero()[0]
+            too_large = beyond_page(sizes, offsets)
             if len(too_large) == 0:
                 break
             # Fail the oversized reads, and lay out the others again.
             by_position = np.argsort(positions, kind="stable")[int(np.count_nonzero(positions < 0)) :]
-            self._oversized |= dict.fromkeys(by_position[too_large].tolist(), RESULT_TOO_LARGE)
+            self._oversized |= dict.fromkeys(by_position[too_large].tolist(), LARGE_RESULT)
         columns = columns or [empty(projection.term.type) for projection in projections]
         pages: list[tuple[ProcessId, Rows | Partials]] = []
         for sender, locals_, page, inner in _pages_by_sender(senders, offsets, sizes):

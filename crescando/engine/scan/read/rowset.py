@@ -20,7 +20,7 @@ from itertools import groupby, pairwise
 
 import numpy as np
 
-from crescando.engine import kernels
+from crescando.engine import kernels, paging
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.frame_of_reference import FrameOfReference
@@ -31,7 +31,6 @@ from crescando.engine.kernels.grouping import group_ranks, scatter
 from crescando.engine.kernels.limits import within_limits
 from crescando.engine.parallel import SERIAL, Workers, workers_for
 from crescando.engine.scan.read.leading import first_key
-from crescando.engine.scan.read.paging import RESULT_BYTES_MAX
 from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
 
@@ -109,26 +108,16 @@ class AllRows:
         self._chunks.extend(other._chunks)
         self._n_pending += other._n_pending
 
-    @property
-    def _row_bytes(self) -> int:
-        return sum(PHYSICAL[term.type].itemsize + 1 for term in self._terms)
-
-    def oversized(self) -> list[int]:
-        """Return the reads that already exceed `RESULT_BYTES_MAX`, not counting their strings.
+    def beyond_page(self) -> list[int]:
+        """Return the reads that already have more rows than a page.
 
         The reads are counted again only after the total number of rows has doubled.
         """
-        n_rows = self._n_pending
-        if n_rows <= 2 * self._n_checked or n_rows * len(self._terms) * 9 <= RESULT_BYTES_MAX:
+        if self._n_pending <= max(2 * self._n_checked, paging.PAGE_ROWS):
             return []
-        row_bytes = self._row_bytes
-        # This never exceeds the final size, so which reads fail does not depend on the layout.
-        if n_rows * row_bytes <= RESULT_BYTES_MAX:
-            return []
-        self._n_checked = n_rows
-        counts = np.bincount(self._operations())
-        found = (counts * row_bytes > RESULT_BYTES_MAX).nonzero()[0]
-        return [int(operation) for operation in found]
+        self._n_checked = self._n_pending
+        found: list[int] = (np.bincount(self._operations()) > paging.PAGE_ROWS).nonzero()[0].tolist()
+        return found
 
     def drop(self, operations: Sequence[int]) -> None:
         """Discard the rows of some reads."""
@@ -284,11 +273,6 @@ class TopRows(AllRows):
         )
         return kernel(reads, np.ascontiguousarray(keys), self._limits)
 
-    def oversized(self) -> list[int]:
-        """Return the reads whose first rows exceed the size limit; see `AllRows.oversized`."""
-        # Check only right after a trim, since the number of excess rows depends on the layout.
-        return super().oversized() if self._n_pending == self._n_trimmed else []
-
     def add(
         self,
         operations: I64,
@@ -381,12 +365,6 @@ class ConstantRows(AllRows):
         """Add the matches of another scan task."""
         assert isinstance(other, ConstantRows)
         self.counts += other.counts
-
-    def oversized(self) -> list[int]:
-        """See `AllRows.oversized`."""
-        n_bytes = np.minimum(self.counts, self._limits) * self._row_bytes
-        found: list[int] = (n_bytes > RESULT_BYTES_MAX).nonzero()[0].tolist()
-        return found
 
     def drop(self, operations: Sequence[int]) -> None:
         """Discard the rows of some reads."""

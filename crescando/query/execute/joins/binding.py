@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -169,7 +170,7 @@ class JoinTemplate:
     """
 
     def __init__(self, query: JoinQuery, written: Sequence[TableSchema] = ()) -> None:
-        self.query = query
+        self.query, self._is_capped = query, False
         self.schemas = {x.source.id: x.source for x in query.all_tables if isinstance(x.source, TableSchema)}
         self._assumed = {each.id: each.version for each in written if each.id not in self.schemas}
         self._bound: dict[Hashable, BoundJoin] = {}
@@ -190,6 +191,22 @@ class JoinTemplate:
             len(query.conditions),
             *(x for x, _ in query.items),
         )
+
+    @property
+    def returns_all_rows(self) -> bool:
+        """Whether storage returns every joined row, so that the result can be streamed."""
+        return self._groups is None and not (self.query.has_limit or self.query.wanted)
+
+    @property
+    def needs_all_rows(self) -> bool:
+        """Whether the client needs all those rows before it can return the first."""
+        return bool(self._order) or self.query.has_offset
+
+    def capped(self) -> JoinTemplate:
+        """Return a twin whose shapes are capped; see `Shape.is_capped`."""
+        twin = copy.copy(self)
+        twin._is_capped, twin._bound = True, {}
+        return twin
 
     def _outline_tree(self, magnitudes: Mapping[int, int]) -> Branch:
         return TreeBuilder(magnitudes, lambda _: True).branch(self.query.tables, self.query.conditions)
@@ -288,4 +305,5 @@ class JoinTemplate:
             relation=root.encode(),
             tables=tuple(self.schemas),
             assumed=tuple(self._assumed.items()),
+            is_capped=self._is_capped,
         )

@@ -31,6 +31,7 @@ from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
+from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.requests import Request
@@ -98,7 +99,8 @@ class JoinHandle(_Handle[Answer]):
         """Take the statement's outcome, under the scheduler's lock, without notifying the waiters."""
         outcome = self._statement.outcome
         try:
-            outcome = self._fallback() if isinstance(outcome, FALLBACK_ERRORS) else outcome
+            if isinstance(outcome, FALLBACK_ERRORS) and not isinstance(outcome, LargeResultError):
+                outcome = self._fallback()
         except CrescandoError as error:
             outcome = error
         if isinstance(outcome, Exception):

@@ -44,7 +44,7 @@ def run_in_transaction(
     # Without a snapshot, the recorded reads and the join must still see one state.
     unsettled = [] if snapshot else schemas
     before = _stamps(Reader(home), unsettled, run)
-    run.track(read_together(transaction, inputs := _inputs(template, values))).only_result(run.left_s)
+    run.track(read_together(transaction, inputs := inputs_of(template, values))).only_result(run.left_s)
     answer = execute(Reader(home, snapshot))
     if answer is not None and before == _stamps(Reader(home), unsettled, run):
         return answer
@@ -57,7 +57,7 @@ def _stamps(reader: Reader, schemas: Sequence[TableSchema], run: StatementRun) -
     return [stamps_of(each.result()) for each in wait(reading, run.left_s, what=_WHAT)]
 
 
-def _inputs(template: JoinTemplate, values: ParamValues) -> list[Request]:
+def inputs_of(template: JoinTemplate, values: ParamValues) -> list[Request]:
     """Return small reads that depend on everything that the join reads."""
     bound, parameters, _ = template.bind(values, dict.fromkeys(template.schemas, 0))
     requests = []

@@ -14,7 +14,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.engine.base import (
@@ -24,16 +24,19 @@ from crescando.engine.base import (
     Engine,
     PinnedRead,
     PinnedTables,
+    ReadFault,
+    RestartedError,
     Results,
+    StreamingRead,
     Strips,
 )
 from crescando.engine.statement.operations import DataEntry, Entry, last_position
-from crescando.engine.statement.shape import Shape
+from crescando.engine.statement.shape import JoinShape, Shape
 from crescando.errors import StatementError
 from crescando.protocol.narrowing import narrowed
 from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
-from crescando.types import ProcessId, Scope
+from crescando.types import KeyRange, ProcessId, Scope
 
 PAGE_BYTES = 4 << 20
 """Approximate size of one reply."""
@@ -96,7 +99,19 @@ class PinResult:
 
 _EMPTY_RESULT = PinResult()
 
-_ReadKey = tuple[PinId, bytes, bytes, tuple[int, int], int]
+
+class _ReadKey(NamedTuple):
+    pin: PinId
+    client: ProcessId
+    reader: int
+    shape: bytes
+    parameters: bytes
+    key_range: KeyRange
+    n_strips: int
+
+
+def _narrowed(page: Strips | ReadFault) -> Strips | ReadFault:
+    return page._replace(columns=tuple(map(narrowed, page.columns))) if isinstance(page, Strips) else page
 
 
 class PinWorker:
@@ -182,7 +197,7 @@ class PinWorker:
             del self._by_position[self._positions.pop(pin)]
             self._evictable.pop(pin, None)
             tables.close()
-        for key in [key for key in self._reads if key[0] == pin]:
+        for key in [key for key in self._reads if key.pin == pin]:
             del self._reads[key]
 
     def advance(
@@ -212,30 +227,43 @@ class PinWorker:
     def _advance_job(self, job: FetchJob, budget: TimeBudget) -> PinResponse | None:
         """Advance one fetch; return its reply, or None if the budget ran out first."""
         fetch = job.fetch
-        key = fetch.pin, fetch.shape, fetch.parameters, fetch.key_range, fetch.n_strips
-        try:
-            read = self._read(key, job)
-        except KeyError:
+        parameters = b"" if fetch.reader else fetch.parameters
+        key = _ReadKey(
+            fetch.pin, job.client, fetch.reader, fetch.shape, parameters, fetch.key_range, fetch.n_strips
+        )
+        if fetch.pin not in self._pins:
             return PinFault("over", "it was released")
+        try:
+            reply = self._next_page(self._read(key, job), fetch, budget)
         except StatementError as fault:
-            return PinFault("invalid", str(fault))
+            reply = PinFault("invalid", str(fault))
+        except RestartedError:
+            reply = PinFault("restarted", "the read has lost its place")
+        if isinstance(reply, PinFault) or (reply is not None and reply.strip >= fetch.n_strips):
+            self._reads.pop(key, None)
+        return reply
+
+    def _next_page(
+        self, read: PinnedRead, fetch: FetchPinned, budget: TimeBudget
+    ) -> PinnedRows | PinFault | None:
+        streaming = cast("StreamingRead", read) if hasattr(type(read), "seek") else None
+        if streaming is not None:
+            streaming.seek(fetch.offset, PAGE_BYTES)
         is_first = True
         while budget.allows(is_first=is_first):
             is_first = False
             if budget.spend(read.look):
-                page = budget.spend(lambda: read.give(fetch.strip, fetch.offset, PAGE_BYTES))
+                page = budget.spend(lambda: _narrowed(read.give(fetch.strip, fetch.offset, PAGE_BYTES)))
                 if not isinstance(page, Strips):
-                    del self._reads[key]
                     return PinFault("read", page.text, page.key)
-                if page.strip >= fetch.n_strips:
-                    del self._reads[key]
-                return PinnedRows(page.names, tuple(map(narrowed, page.columns)), page.strip, page.offset)
+                return PinnedRows(*page, 0.0 if streaming is None else streaming.share_done)
         return None
 
     def _read(self, key: _ReadKey, job: FetchJob) -> PinnedRead:
-        read = self._reads.pop(key, None)
+        read, fetch = self._reads.pop(key, None), job.fetch
+        if read is None and fetch.offset and isinstance(job.shape, JoinShape):
+            raise RestartedError
         if read is None:
-            fetch = job.fetch
             read = self._pins[fetch.pin].read(job.shape, job.parameters, fetch.key_range, fetch.n_strips)
         self._reads[key] = read
         if len(self._reads) > READS_MAX:

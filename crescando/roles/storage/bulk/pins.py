@@ -23,7 +23,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.statement.shape import decode_parameters
+from crescando.engine.statement.shape import JoinShape, decode_parameters
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
     CLOSED,
@@ -244,11 +244,13 @@ class PinManager:
         except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
             self.reply(peer, request, PinFault("invalid", "the read is malformed"))
             return
-        if decoded.shape.table in holding.absent:
+        shape = decoded.shape
+        joined = set(shape.tables) - set(shape.copies) if isinstance(shape, JoinShape) else ()
+        if not {shape.table, *joined}.isdisjoint(holding.absent):
             self.reply(peer, request, PinFault("unknown", f"{self.me} does not store that table"))
             return
         self._count(peer, 1)
-        self._fetches.append(FetchJob(peer, request, fetch, decoded.shape, parameters))
+        self._fetches.append(FetchJob(peer, request, fetch, shape, parameters))
 
     def _count(self, client: ProcessId, change: int) -> None:
         n_open = self._n_open.pop(client, 0) + change

@@ -9,13 +9,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.engine import paging
 from crescando.engine.base import PinnedRead, PinnedTables, ReadFault
 from crescando.engine.kv import KvEngine
 from crescando.engine.pinned_reads import subrange_of
 from crescando.engine.scan.bulk import pinned as pins
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.read import collector as reader
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, Term
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
@@ -285,7 +285,7 @@ def test_texts_longer_than_most_make_shorter_pieces() -> None:
 
 def test_a_long_text_that_many_rows_share_fails_no_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is one of many texts, so that the mean says nothing of it."""
-    monkeypatch.setattr(reader, "RESULT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(paging, "PAGE_BYTES", 1 << 20)
     bench = Bench(table(("s", DataType.STRING)))
     bench.load(*((k, "x" * 20_000 if k % 5 == 0 else f"{k}") for k in range(1_000)))
     pin = bench.engine.pin([1])

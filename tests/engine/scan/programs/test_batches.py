@@ -5,12 +5,12 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
+from crescando.engine import paging
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.programs import compiler, rows
 from crescando.engine.scan.programs.calls import EvaluatorCall
-from crescando.engine.scan.read import paging
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.row_errors import SCAN_FAULT
+from crescando.engine.statement.row_errors import LARGE_RESULT, SCAN_FAULT
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.scan.programs.harness import METHODS, Recorded, answers_of, in_cycles, routed, spy
 from tests.sql.paths import in_duckdb, in_storage
@@ -124,12 +124,16 @@ def test_a_large_result_of_a_join_has_pages(store, monkeypatch, sql):
     assert Counter(in_storage(store, sql).rows()) == expected
 
 
-def test_a_result_beyond_the_limit_fails_the_join(store, monkeypatch):
+@pytest.mark.parametrize("size", ["PAGE_BYTES", "PAGE_ROWS"])
+def test_a_join_beyond_a_page_fails_only_if_it_is_capped(store, monkeypatch, size):
     recorded = Recorded(store, ["SELECT t.s, d.x FROM t JOIN d ON d.id = t.n"])
-    monkeypatch.setattr(paging, "PAGE_BYTES", 10_000)
-    monkeypatch.setattr(paging, "RESULT_BYTES_MAX", 100_000)
+    (read,), expected = recorded.reads, recorded.answers()
+    capped = replace(read, shape=replace(read.shape, is_capped=True))
+    assert recorded.answers([capped]) == expected
+    monkeypatch.setattr(paging, size, 5_000)
 
-    assert recorded.answers() == {0: paging.RESULT_TOO_LARGE}
+    assert recorded.answers([capped]) == {0: LARGE_RESULT}
+    assert LARGE_RESULT not in recorded.answers().values()
 
 
 @pytest.mark.parametrize("limit", [1, 7, 700])

@@ -8,12 +8,11 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.engine import paging as cutting
+from crescando.engine.paging import paginate
 from crescando.engine.scan import results as answers
-from crescando.engine.scan.read import collector as reader
-from crescando.engine.scan.read import paging as cutting
-from crescando.engine.scan.read import rowset
-from crescando.engine.scan.read.paging import paginate
-from crescando.engine.statement.shape import Aggregate, Kind, Shape
+from crescando.engine.statement.row_errors import LARGE_RESULT
+from crescando.engine.statement.shape import Aggregate, Kind, Shape, with_options
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, par, table
 from tests.engine.workbench import apply as applied
@@ -96,16 +95,15 @@ def test_many_groups_come_in_several_results(monkeypatch: pytest.MonkeyPatch) ->
     assert [piece.has_more for piece in pieces] == [True] * (len(pieces) - 1) + [False]
 
 
-def test_a_read_over_its_budget_fails_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("size", "cap"), [("PAGE_BYTES", 10_000), ("PAGE_ROWS", 100)])
+def test_a_read_over_its_cap_fails_alone(monkeypatch, size, cap):
     bench = loaded()
     where = applied("<", bench.col("k"), par(0, DataType.INT64))
-    shape = bench.read_shape(where)
-    monkeypatch.setattr(cutting, "PAGE_BYTES", 10_000)
-    for module in (rowset, reader):
-        monkeypatch.setattr(module, "RESULT_BYTES_MAX", 10_000)
+    shape = with_options(bench.read_shape(where), is_capped=True)
+    monkeypatch.setattr(cutting, size, cap)
     (results,) = run(
         bench, bench.operation(shape, 3), bench.operation(shape, 1000), bench.operation(shape, 400)
     )
     assert [failed.kind for failed in results.failed] == ["read", "read"]
-    assert "narrow the predicate" in results.failed[0].text
+    assert results.failed[0].text == LARGE_RESULT
     assert [rows.number.tolist() for rows in results.rows] == [[2]]

@@ -68,7 +68,6 @@ def test_all_tables_are_read_at_one_position(store, monkeypatch):
 @pytest.mark.real_thresholds
 def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
     def recorded(*args):
-        monkeypatch.undo()  # Even one page would exceed the lowered limit.
         pins.append(pin(*args))
         return pins[-1]
 
@@ -76,7 +75,10 @@ def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
     monkeypatch.setattr(extracts, "pin", recorded)
     assert (store.sql("SELECT count(*) FROM a FULL JOIN a z ON true").rows(), pins) == ([(4,)], [])
 
-    monkeypatch.setattr("crescando.engine.scan.read.rowset.RESULT_BYTES_MAX", 1)
+    def refuse(*_):
+        raise crescando.errors.ReadFailedError("too many results are queued")
+
+    monkeypatch.setattr(extracts.ExtractFetch, "by_reads", refuse)
     assert store.sql("SELECT count(*) FROM a FULL JOIN a z ON true").rows() == [(4,)]
     with pytest.raises(crescando.errors.SnapshotExpiredError):
         pins[0].renew()

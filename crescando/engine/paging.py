@@ -3,7 +3,7 @@
 The rows or groups of several reads are laid end to end, and a page is a slice of them. A read's result may
 therefore continue on the next page.
 
-A row's size depends only on its values, so whether a read exceeds the size limit does not depend on the
+A row's size depends only on its values, so whether a read exceeds its cap does not depend on the
 storage layout or on the other reads in its scan.
 """
 
@@ -22,13 +22,8 @@ from crescando.engine.expressions.values import Value
 PAGE_BYTES = 8 << 20
 """The target size of a page: large enough to send efficiently, small enough not to delay other messages."""
 
-RESULT_BYTES_MAX = 256 << 20
-"""The largest result of one read on one storage process. A read that exceeds it fails."""
-
-RESULT_TOO_LARGE = (
-    f"the result exceeds {RESULT_BYTES_MAX >> 20} MiB on one storage process; "
-    "narrow the predicate, select fewer columns, set a limit, or read by key range"
-)
+PAGE_ROWS = 1 << 16
+"""The most rows of a page of a stream. A capped read fails beyond this or `PAGE_BYTES`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,11 +72,12 @@ def _row_bytes_max(value: Value) -> int:
     return PHYSICAL[value.type].itemsize + 1 + (0 if value.dictionary is None else value.dictionary.longest)
 
 
-def result_sizes(sizes: I64, offsets: I64) -> I64:
-    """Return the total bytes of each read, given the bytes of each row and the reads' row offsets."""
-    ends = np.append(0, np.cumsum(sizes))
-    total: I64 = ends[offsets[1:]] - ends[offsets[:-1]]
-    return total
+def beyond_page(sizes: I64 | None, offsets: I64) -> I64:
+    """Return the reads that exceed a page, given their row offsets and, if needed, each row's bytes."""
+    exceeds = np.diff(offsets) > PAGE_ROWS
+    if sizes is not None:
+        exceeds |= np.diff(np.append(0, np.cumsum(sizes))[offsets]) > PAGE_BYTES
+    return exceeds.nonzero()[0]
 
 
 def paginate(sizes: I64, offsets: I64) -> Iterator[PageSpan]:

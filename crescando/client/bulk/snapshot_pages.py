@@ -1,0 +1,235 @@
+"""The pages of one read of a snapshot, which are fetched as their consumer asks for them.
+
+The snapshot is released after the last page. It can also be lost before that, for example to free memory. So
+if the consumer pauses and few rows are left, a thread reads them ahead: a program that fetches a result of
+moderate size slowly then neither retains a snapshot nor depends on one.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from itertools import pairwise
+from typing import Self
+
+from crescando._clock import time
+from crescando._threads import Future
+from crescando.client.bulk.part_reader import RETRY_S, PartReader, empty_answer, keep_alive
+from crescando.client.bulk.snapshot import Snapshot
+from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.waiting import Deadline
+from crescando.client.futures.workers import WorkerPool
+from crescando.engine import guard
+from crescando.engine.statement.ranges import intersect
+from crescando.errors import (
+    ClosedError,
+    DeadlineError,
+    ReadCancelledError,
+    ReadLostError,
+    SnapshotExpiredError,
+)
+from crescando.memory.guard import ClientGuard
+from crescando.memory.pool import POOL
+from crescando.protocol.narrowing import widened_bytes
+from crescando.protocol.pins import PinHolding, PinnedPart, PinReplicas, PinTicket
+from crescando.protocol.requests import Request
+from crescando.scopes import covers, merged
+from crescando.types import FULL_RING, KeyRange, Position, ProcessId
+
+PAUSE_S = 2.0
+"""A consumer that requests no page for this long has paused."""
+
+IDLE_S = 3_600.0
+"""After a pause of this length, the snapshot is released although rows remain."""
+
+READ_AHEAD_BYTES = 384 << 20
+"""The most that is read ahead for each storage process, counted as widened columns."""
+
+
+class SnapshotPages:
+    """An iterator of at least one page. It owns `snapshot`, and `timeout_s` limits the wait for each page."""
+
+    def __init__(
+        self, dispatcher: Dispatcher, snapshot: Snapshot, request: Request, timeout_s: float
+    ) -> None:
+        self._dispatcher, self._snapshot, self._timeout_s = dispatcher, snapshot, timeout_s
+        pin = snapshot.replicas
+        holders = tuple(sorted({*pin.unconfirmed.copy(), *pin.holdings.copy()}))
+        self._ticket = ticket = PinTicket(pin.id, Position(pin.position), (), holders, pin.lease_s)
+        parts = _parts_of(pin, request)
+        self._readers = [
+            (each.key_range, PartReader(dispatcher, ticket, each, request, timeout_s, is_stream=True))
+            for each in parts
+        ]
+        self._pages = _pages_of([reader for _, reader in self._readers], empty_answer(ticket, request.shape))
+        self._n_processes = len({process for each in parts for process in each.owners})
+        self._lock = threading.Lock()
+        """Held while a page is fetched."""
+        self._ahead: deque[Answer] = deque()
+        self._error: Exception | None = None
+        self._is_ended = self._has_read_ahead = self._is_fetching = False
+        self._n_bytes, self._asked_s = 0, time.monotonic()
+        self._watch()
+
+    def __del__(self) -> None:
+        self._snapshot.release()
+
+    def close(self, error: Exception | None = None) -> None:
+        """Release the snapshot, and end a fetch that is in progress. Any thread may call this."""
+        self._error = self._error or error or ReadCancelledError("the stream is closed; run the query again")
+        self._snapshot.release()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Answer:
+        self._dispatcher.check_process()
+        check = partial(self._check, Deadline(self._timeout_s), guard.GUARD.get())
+        self._asked_s = time.monotonic()
+        while not (self._ahead or self._is_ended):
+            if self._lock.acquire(timeout=RETRY_S):
+                try:
+                    if not self._ahead:
+                        self._fetch(ClientGuard(check))
+                finally:
+                    self._lock.release()
+            else:
+                check()
+        self._asked_s = time.monotonic()
+        if not self._ahead:
+            raise StopIteration
+        return self._ahead.popleft()
+
+    def _check(self, deadline: Deadline, outer: guard.Guard | None) -> None:
+        if self._error is not None:
+            raise self._error
+        if outer is not None:
+            outer.check()
+        if not deadline.left_s():
+            error = DeadlineError(f"the next page of the result did not arrive within {self._timeout_s:g} s")
+            error.applied = "no"
+            raise error
+
+    def _fetch(self, checks: ClientGuard) -> None:
+        """Append the next page to `_ahead`, or note the end. The caller holds the lock."""
+        if self._error is not None:
+            raise self._error
+        self._is_fetching = True
+        try:
+            page = checks.run(next, self._pages, None)
+        except SnapshotExpiredError as expired:
+            self.close(_lost(expired.reason))
+            assert self._error is not None
+            raise self._error from None
+        except BaseException as error:  # The generator has ended, but the result has not.
+            self.close(error if isinstance(error, Exception) else _lost("reading it was interrupted"))
+            raise
+        finally:
+            self._is_fetching = False
+        if page is None:
+            self._is_ended = True
+            self._snapshot.release()
+        else:
+            self._n_bytes += sum(widened_bytes(column) for each in page._pages() for column in each)
+            self._ahead.append(page)
+
+    # While the consumer pauses.
+
+    def _watch(self) -> None:
+        # The store's thread must not keep an abandoned stream alive.
+        self._dispatcher.backend.call_later(PAUSE_S / 2, partial(_on_timer, weakref.ref(self)))
+
+    def _on_timer(self) -> None:
+        if self._is_ended or self._error is not None:
+            return
+        paused_s = 0.0 if self._is_fetching else time.monotonic() - self._asked_s
+        if paused_s >= IDLE_S:
+            self.close(_lost(f"no rows were fetched for {IDLE_S:,.0f} s"))
+            return
+        keep_alive(self._dispatcher, self._ticket)
+        if paused_s >= PAUSE_S and not self._has_read_ahead and self._bytes_left() <= self._read_ahead_bytes:
+            self._has_read_ahead = True
+            WorkerPool(1, "crescando-page", is_daemon=True).submit(Future(), self._read_ahead)
+        self._watch()
+
+    @property
+    def _read_ahead_bytes(self) -> int:
+        return READ_AHEAD_BYTES * self._n_processes
+
+    def _bytes_left(self) -> float:
+        """Estimate the size of the remaining pages; 0 if the engine reports no progress."""
+        widths = [key_range.high - key_range.low + 1 for key_range, _ in self._readers]
+        done = sum(
+            width * reader.share_done for width, (_, reader) in zip(widths, self._readers, strict=True)
+        )
+        return self._n_bytes * (sum(widths) / done - 1) if done else 0.0
+
+    def _read_ahead(self) -> None:
+        """An error here is raised for the consumer, after the pages that precede it."""
+        end_bytes = self._n_bytes + min(self._read_ahead_bytes, POOL.available_bytes() // 4)
+        while not self._is_ended and self._n_bytes < end_bytes:
+            with self._lock:
+                self._fetch(ClientGuard(partial(self._check, Deadline(self._timeout_s), None)))
+
+
+def _on_timer(reference: weakref.ref[SnapshotPages]) -> None:
+    if (pages := reference()) is not None:
+        with suppress(ClosedError):
+            pages._on_timer()
+
+
+def _lost(reason: str) -> ReadLostError:
+    return ReadLostError(f"the rest of the result is no longer available: {reason}; run the query again")
+
+
+def _pages_of(readers: list[PartReader], empty: Answer) -> Iterator[Answer]:
+    is_empty = True
+    for reader, following in pairwise([*readers, None]):
+        assert reader is not None
+        for page in reader.pages():
+            if following is not None and reader.share_done >= 1:
+                following.prefetch()
+            is_empty = False
+            yield page
+    if is_empty:
+        yield empty
+
+
+def _parts_of(pin: PinReplicas, request: Request) -> list[PinnedPart]:
+    """Divide a read into the longest key ranges that have the same replicas."""
+    holdings, table = pin.holdings.copy(), request.shape.table
+    ends = {end for each in holdings.values() for low, high in each.ranges for end in (low, high + 1)}
+    spans: list[tuple[KeyRange, tuple[ProcessId, ...]]] = []
+    for low, end in pairwise(sorted({FULL_RING.low, *ends, FULL_RING.high + 1})):
+        owners = _owners_of(holdings, table, KeyRange(low, end - 1))
+        if spans and spans[-1][1] == owners:
+            low = spans.pop()[0].low
+        spans.append((KeyRange(low, end - 1), owners))
+    # A process that has not confirmed the pin yet may have the rows too.
+    late = tuple(sorted(pin.unconfirmed.copy() - holdings.keys()))
+    parts: list[PinnedPart] = []
+    for key_range, owners in spans:
+        if not intersect(request.ranges, (key_range,)):
+            continue
+        if not owners + late:
+            raise SnapshotExpiredError(pin.reason)
+        # Pins take turns at the replicas. Those that a routing plug-in avoids are the last resort.
+        turn = (pin.id.number + len(parts)) % max(len(owners), 1)
+        ranked = sorted(owners[turn:] + owners[:turn], key=lambda each: table in holdings[each].avoided)
+        parts.append(PinnedPart("", len(parts), key_range, (*ranked, *late), 1, 0))
+    return parts
+
+
+def _owners_of(
+    holdings: Mapping[ProcessId, PinHolding], table: int, key_range: KeyRange
+) -> tuple[ProcessId, ...]:
+    return tuple(
+        process
+        for process, holding in sorted(holdings.items())
+        if table not in holding.absent and covers(merged(holding.ranges), (key_range,))
+    )

@@ -1,0 +1,55 @@
+"""Holds a result as the pages in which it has arrived, so that a conversion copies each value only once."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crescando.engine.statement.shape import Column
+from crescando.expressions.values.columns import concatenate
+from crescando.protocol.narrowing import widened
+from crescando.protocol.result_block import ResultBlock, ResultPage, Row
+from crescando.schema import DataType
+
+Page = tuple[Column, ...]
+"""Columns of equal length, whose arrays may be narrower than their types; see `protocol.narrowing`."""
+
+
+class PagedBlock(ResultBlock):
+    """One or more pages. They are joined and widened only if the columns of all rows are requested."""
+
+    __slots__ = ("_is_joined", "_n_rows", "pages")
+
+    def __init__(self, names: tuple[str, ...], pages: Sequence[Page]) -> None:
+        self.names, self.pages, self._is_joined = names, pages, False
+        self._n_rows = sum([len(each[0]) for each in pages])
+        self._converted, self._dictionaries = {}, []
+
+    @staticmethod
+    def whole(names: tuple[str, ...], pages: Sequence[Page]) -> ResultPage:
+        """Return all rows of a new block."""
+        block = PagedBlock(names, pages)
+        return ResultPage((), block, 0, len(block))
+
+    @property
+    def columns(self) -> Page:  # type: ignore[override]
+        """All rows as columns, which then replace the pages."""
+        if not self._is_joined:
+            self.pages = [tuple(widened(concatenate(each)) for each in zip(*self.pages, strict=True))]
+            self._is_joined = True
+        return self.pages[0]
+
+    def __len__(self) -> int:
+        return self._n_rows
+
+    def types(self) -> tuple[DataType, ...]:
+        """See `ResultBlock.types`."""
+        return tuple([each.type for each in self.pages[0]])
+
+    def rows(self, start: int, stop: int) -> list[Row]:
+        """See `ResultBlock.rows`."""
+        if len(pages := self.pages) == 1 or stop - start < self._n_rows:
+            return super().rows(start, stop)
+        rows: list[Row] = []
+        for each in pages:
+            rows += PagedBlock.whole(self.names, [each]).rows()
+        return rows

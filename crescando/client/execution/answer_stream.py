@@ -1,0 +1,220 @@
+"""`AnswerStream`, a result that is read page by page."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
+from typing import Any, Self
+
+from msgspec.structs import replace
+
+from crescando._signals import ends_work
+from crescando._threads import Future
+from crescando.client.data.answer import Answer
+from crescando.client.data.paged import PagedBlock
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
+from crescando.client.futures.workers import WorkerPool
+from crescando.engine import guard, paging
+from crescando.errors import ReadCancelledError, ReadLostError
+from crescando.memory.guard import ClientGuard
+from crescando.memory.pool import POOL
+from crescando.protocol.narrowing import widened_bytes
+
+_WHAT = "the next page of the result"
+
+
+class AnswerStream:
+    """The result of a query as an iterator of `Answer` pages, returned by `Session.stream`.
+
+    All pages show one state of the store, whatever is written or committed meanwhile. There is at least one,
+    which may be empty. Once a page has raised an error, every later one raises it too, so a stream never
+    ends early. Leaving a ``with`` block closes it. Use it in one thread at a time.
+
+    Attributes
+    ----------
+    names : tuple of str
+        The column names.
+    types : tuple of DataType
+        The column types.
+    position : Position
+        The result reflects all writes before this log position, and no later ones.
+    warnings : tuple of str
+        See `Answer`.
+    """
+
+    def __init__(self, first: Answer, rest: Iterator[Answer], release: Callable[[], None]) -> None:
+        self.names, self.types = first.names, first.types
+        self.position, self.warnings = first.position, first.warnings
+        self._first: Answer | None = first
+        self._rest, self._release = rest, release
+        self._whole: Answer | None = None
+        """The complete result, if the stream only slices it and no page has been read."""
+        self._no_rows = Answer.of(first.position, first.names, first._no_rows())
+        self._error: Exception | None = None
+        self._is_exhausted = False
+
+    @staticmethod
+    def of(answer: Answer) -> AnswerStream:
+        """Return the pages of a complete answer."""
+        step = paging.PAGE_ROWS
+        if len(answer) <= step:
+            stream = AnswerStream(answer, iter(()), _do_nothing)
+        else:
+            pages = (answer._apart(start, start + step) for start in range(0, len(answer), step))
+            stream = AnswerStream(replace(next(pages), warnings=answer.warnings), pages, _do_nothing)
+        stream._whole = answer
+        return stream
+
+    def mapped(self, convert: Callable[[Answer], Answer]) -> AnswerStream:
+        """Return an unread stream with each page converted. It replaces this one."""
+        return AnswerStream(convert(next(self)), map(convert, self), self.close)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Answer:
+        if self._error is not None:
+            raise self._error.with_traceback(None)
+        first, self._first, self._whole = self._first, None, None
+        try:
+            return next(self._rest) if first is None else first
+        except StopIteration:
+            if self._error is not None:  # Another thread has just closed it.
+                raise self._error from None
+            self._is_exhausted = True
+            raise
+        except BaseException as error:
+            self._fail(error)
+            raise
+
+    def _fail(self, error: BaseException) -> None:
+        interrupted = ReadLostError("reading the result was interrupted; run the query again")
+        self._error = self._error or (error if isinstance(error, Exception) else interrupted)
+        self._first, self._whole, self._rest = None, None, iter(())
+        release, self._release = self._release, _do_nothing
+        release()
+
+    def next_nowait(self) -> PageHandle:
+        """Start reading the next page, and return a handle that can be awaited. It yields None at the end."""
+        future = Future[Answer | None]()
+        if self._first is not None and self._error is None:
+            future.set_result(next(self))
+        else:
+            WorkerPool(1, "crescando-page", is_daemon=True).submit(future, partial(next, self, None))
+        return PageHandle(self, future)
+
+    def read_all(self) -> Answer:
+        """Return all remaining rows.
+
+        Raises
+        ------
+        QueryMemoryError
+            If they do not fit into the memory of this process.
+        """
+        if (whole := self._whole) is not None:
+            self._first, self._whole, self._rest = None, None, iter(())
+            return whole
+        try:
+            return self._collect() if guard.GUARD.get() else ClientGuard(_do_nothing).run(self._collect)
+        except BaseException as error:
+            self._fail(error)
+            raise
+
+    def _collect(self) -> Answer:
+        pages, n_bytes = [], 0
+        for answer in self:
+            pages += answer._pages()
+            # The pages are narrow. A result is of no use unless there is room to convert it.
+            n_bytes += sum(widened_bytes(column) for page in answer._pages() for column in page)
+            if n_bytes > paging.PAGE_BYTES and n_bytes > POOL.available_bytes():
+                guard.claim_whole(n_bytes)
+        rows = PagedBlock.whole(self.names, pages or self._no_rows._pages())
+        return Answer(self.position, self.position, rows, self.warnings)
+
+    def to_arrow_reader(self) -> Any:
+        """Return the remaining rows as a ``pyarrow.RecordBatchReader``, which then owns the stream.
+
+        Its types are those of `Answer.to_arrow`, except that ``vardecimal`` values are strings: the scale
+        that would hold them all is unknown until the last page.
+        """
+        import pyarrow as pa
+
+        from crescando.client.data.arrow_results import record_batches
+
+        (empty,) = record_batches(self.names, self._no_rows._columns)
+        return pa.RecordBatchReader.from_batches(empty.schema, _Batches(self, record_batches))
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self.to_arrow_reader().__arrow_c_stream__(requested_schema)
+
+    @ends_work
+    def close(self) -> None:
+        """Discard the remaining rows and release their snapshot. Any thread may call this."""
+        if not self._is_exhausted:
+            self._fail(ReadCancelledError("the stream is closed; run the query again"))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<stream of {', '.join(self.names)} at position {self.position}>"
+
+
+def _do_nothing() -> None:
+    pass
+
+
+class _Batches:
+    """The Arrow batches of a stream. Unlike a generator, it does not end after an error."""
+
+    def __init__(self, stream: AnswerStream, convert: Callable[..., list[Any]]) -> None:
+        self._stream, self._convert = stream, convert
+        self._waiting: list[Any] = []
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        while not self._waiting:
+            page = next(self._stream)
+            try:
+                self._waiting = self._convert(page.names, page._columns)[::-1] if len(page) else []
+            except BaseException as error:
+                self._stream._fail(error)
+                raise
+        return self._waiting.pop()
+
+
+class PageHandle:
+    """The next page of a stream. Call `result` or await the handle; the stream limits the wait."""
+
+    def __init__(self, stream: AnswerStream, future: Future[Answer | None]) -> None:
+        self._stream, self._future = stream, future
+
+    def _steps(self) -> Steps[Answer | None]:
+        yield self._future
+        return self._future.result()
+
+    def result(self, timeout_s: float | None = None) -> Answer | None:
+        """Block until the page has arrived and return it, or None after the last."""
+        return wait(self._steps(), TIMEOUT_S_MAX if timeout_s is None else timeout_s, what=_WHAT)
+
+    async def wait(self, timeout_s: float | None = None) -> Answer | None:
+        """Like `result`, but awaitable."""
+        seconds = TIMEOUT_S_MAX if timeout_s is None else timeout_s
+        return await Awaited(wait_async(self._steps(), seconds, what=lambda: _WHAT))
+
+    def __await__(self) -> Generator[Any, None, Answer | None]:
+        return self.wait().__await__()
+
+    def done(self) -> bool:
+        """Return whether `result` will not block."""
+        return self._future.done()
+
+    def cancel(self) -> None:
+        """Close the stream, unless the page has arrived."""
+        if not self._future.done():
+            self._stream.close()

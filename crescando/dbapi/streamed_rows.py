@@ -1,0 +1,68 @@
+"""Converts the pages of a large result to rows, a few thousand at a time."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.answer_stream import AnswerStream
+from crescando.dbapi.errors import OperationalError, translated
+from crescando.protocol.result_block import SLICE_ROWS, Row
+
+
+class StreamedRows:
+    """An iterator of lists of rows.
+
+    Attributes
+    ----------
+    error : Exception or None
+        Why it has stopped. An iterator over its rows ends after an error, so the cursor raises this instead.
+    """
+
+    def __init__(self, stream: AnswerStream) -> None:
+        self._pages = stream
+        self._page: Answer | None = None
+        self._start = self._n_rows = 0
+        self._is_counted = False
+        self.error: Exception | None = None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> list[Row]:
+        try:
+            while self._page is None or self._start >= len(self._page):
+                with translated():
+                    page = next(self._pages, None)
+                if page is None:
+                    self._is_counted = True
+                    break
+                self._page, self._start = page, 0
+                self._n_rows += 0 if self._is_counted else len(page)
+            else:
+                rows = self._page.slice(self._start, self._start + SLICE_ROWS).rows()
+                self._start += SLICE_ROWS
+                return rows
+        except BaseException as error:
+            interrupted = OperationalError("fetching was interrupted; execute the query again")
+            self.error = error if isinstance(error, Exception) else interrupted
+            self._pages.close()
+            raise
+        self._page = None
+        raise StopIteration
+
+    def count(self) -> int:
+        """Return the number of all rows, after reading those that remain; -1 after an error."""
+        if not (self._is_counted or self.error):
+            rest = self._pages.read_all()
+            self._pages, self._n_rows, self._is_counted = (
+                AnswerStream.of(rest),
+                self._n_rows + len(rest),
+                True,
+            )
+        return self._n_rows if self._is_counted else -1
+
+    def close(self) -> int:
+        """Discard the remaining rows. Return the number of all rows if it is known, or else -1."""
+        self._pages.close()
+        return self._n_rows if self._is_counted else -1

@@ -1,0 +1,106 @@
+"""Read a join of pinned tables incrementally.
+
+Its program runs once. It builds the lookups of the joined tables, and then scans the driving table only as
+far as the next page needs. Unlike the read of one table, it cannot return to an earlier row.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+import numpy as np
+
+from crescando.engine import paging
+from crescando.engine.base import ReadFault, RestartedError, Strips
+from crescando.engine.expressions.values import Value, empty, to_column
+from crescando.engine.kernels import program_format as ops
+from crescando.engine.scan.programs.batches import advance
+from crescando.engine.scan.programs.binding import RowSink
+from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.scans import ProgramScan
+from crescando.engine.statement.shape import Shape
+
+STEP_WORK = 1_000_000
+"""The work of one call of `look`, in units of about a nanosecond."""
+
+
+class _Output:
+    """The rows that a program has produced and no page has taken. It must not refer to the execution."""
+
+    def __init__(self) -> None:
+        self.chunks: deque[tuple[int, list[Value]]] = deque()
+        self.n_produced = self.n_given = self.n_scanned = 0
+        self.is_void = False
+        """Whether the program has started again after some of its rows were given."""
+        self._attempt = 0
+
+    def add(self, scan: ProgramScan, n_rows: int, values: list[Value]) -> None:
+        if scan.binding.n_attempts != self._attempt:
+            self._attempt, self.is_void, self.n_produced = scan.binding.n_attempts, self.n_given > 0, 0
+            self.chunks.clear()
+        self.n_produced += n_rows
+        self.n_scanned = scan.frame.item(ops.N_VISITED) * ops.ZONE_ROWS
+        if n_rows:
+            self.chunks.append((n_rows, values))
+
+
+class JoinPinnedRead:
+    """One read of a join, with one sub-range; see `engine.base.StreamingRead`.
+
+    `begin` starts its program, whose driving table has about `n_driving_rows` in the key range.
+    """
+
+    def __init__(self, shape: Shape, begin: Callable[[RowSink], Execution], n_driving_rows: int) -> None:
+        self._projections, self._n_driving_rows = shape.projections, n_driving_rows
+        self._output = _Output()
+        self._execution = begin(self._output.add)
+        self._held_bytes = 0
+
+    @property
+    def n_bytes(self) -> int:
+        """The memory of its lookups, and of the rows that wait."""
+        return self._held_bytes + sum(8 * n_rows * len(values) for n_rows, values in self._output.chunks)
+
+    @property
+    def share_done(self) -> float:
+        """See `StreamingRead.share_done`."""
+        output = self._output
+        share_scanned = min(output.n_scanned / max(self._n_driving_rows, 1), 1.0)
+        return share_scanned * output.n_given / max(output.n_produced, 1)
+
+    def seek(self, offset: int, bytes_max: int) -> None:
+        """Raise `RestartedError` unless the next page follows the previous one."""
+        if offset != self._output.n_given:
+            raise RestartedError
+
+    def look(self) -> bool:
+        """Continue the program, or return True if `give` can be called."""
+        if self._output.is_void:
+            raise RestartedError
+        if self._output.chunks or self._execution.is_done:
+            return True
+        advance([self._execution], STEP_WORK)
+        return False
+
+    def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
+        """Return about `bytes_max` of the next rows."""
+        output, execution = self._output, self._execution
+        if execution.failure is not None:
+            return ReadFault((), execution.failure)
+        values = self._take(bytes_max) if output.chunks else [empty(x.term.type) for x in self._projections]
+        # Other queries must not wait for a slow client. The pool measures what is allocated by now.
+        self._held_bytes += execution.binding.end_reservation()
+        after = (1, 0) if execution.is_done and not output.chunks else (0, output.n_given)
+        return Strips(tuple(each.name for each in self._projections), tuple(map(to_column, values)), *after)
+
+    def _take(self, bytes_max: int) -> list[Value]:
+        output = self._output
+        n_rows, values = output.chunks.popleft()
+        n_taken = min(n_rows, paging.PAGE_ROWS)
+        sizes = paging.row_sizes([each.slice(0, n_taken) for each in values], n_taken)
+        n_taken = max(int(np.cumsum(sizes).searchsorted(bytes_max, "right")), 1)
+        if n_taken < n_rows:
+            output.chunks.appendleft((n_rows - n_taken, [each.slice(n_taken, n_rows) for each in values]))
+        output.n_given += n_taken
+        return [each.slice(0, n_taken) for each in values]

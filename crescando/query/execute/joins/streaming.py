@@ -1,0 +1,76 @@
+"""Streams a shared join through its driving table; see `execute.streaming`."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from crescando.client.bulk.snapshot import Snapshot
+from crescando.client.data.answer import with_warnings
+from crescando.client.execution.answer_stream import AnswerStream
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.futures.waiting import wait
+from crescando.engine.fallible import fallible_parts
+from crescando.engine.statement.shape import Aggregate
+from crescando.expressions.binder.sizes import checked_size
+from crescando.protocol.requests import Request
+from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.reader import Reader
+from crescando.query.execute.joins.rounds import JoinStatistics
+from crescando.query.execute.joins.transactions import inputs_of
+from crescando.query.execute.plans import ParamValues
+from crescando.query.execute.running import StatementRun
+from crescando.query.execute.streaming import finished, open_stream
+from crescando.types import FULL_RING
+
+_WHAT = "the statement"
+
+
+def stream_join(
+    run: StatementRun, catalog: Catalog, template: JoinTemplate, values: ParamValues
+) -> AnswerStream | None:
+    """Return the result of a join that has exceeded its cap, or None if it must be read whole."""
+    home, statistics = run.dispatcher.home.unordered, JoinStatistics.of(run.dispatcher)
+    schemas = list(template.schemas.values())
+    sizes = wait(statistics.sizes(Reader(home), schemas), run.left_s, what=_WHAT)
+    bound, parameters, finish = template.bind(values, sizes)
+    plan, is_partitioned = bound.plan, home.backend.is_partitioned
+    if is_partitioned and bound.local_ranges(parameters):
+        return None
+    remote = {table: sizes[table] for table in sorted(statistics.remote_tables(bound))}
+    ranges = bound.ranges(parameters) if home.backend.borders() else (FULL_RING,)
+
+    def make_request(snapshot: Snapshot) -> Request:
+        request = Request(plan.shape, parameters, ranges, schema=template.schemas[plan.shape.table])
+        reader = Reader(home, snapshot)
+        if remote:
+            copies = wait(
+                statistics.copies.current(reader, plan, remote, [parameters]), run.left_s, what=_WHAT
+            )
+            sent = [part for each in copies for part in (each.token, each.data)]
+            request = replace(
+                request, shape=bound.with_copies(tuple(remote)), parameters=(*parameters, *sent)
+            )
+        checked_size(request, home.backend.request_bytes_max)
+        if any(any(fallible_parts(term)) for each in plan.relations for term in each.terms()):
+            _try_conditions(reader, request, run)
+        return request
+
+    stream = open_stream(run, catalog, schemas, make_request, lambda: inputs_of(template, values))
+    stream = finished(stream, finish, needs_all=template.needs_all_rows)
+    if stream is not None and (warnings := statistics.copies.warnings(plan, remote)):
+        return stream.mapped(lambda page: with_warnings(page, warnings))
+    return stream
+
+
+def _try_conditions(reader: Reader, request: Request, run: StatementRun) -> None:
+    """Count the rows of a join, and raise if one of its conditions fails.
+
+    A program can fail on a row that another condition would have excluded. The query then needs another plan,
+    to which a stream cannot change after its first page.
+    """
+    counting = replace(request.shape, projections=(), aggregates=(Aggregate("count", None, ""),))
+    try:
+        (sent,) = wait(reader.read([replace(request, shape=counting)]), run.left_s, what=_WHAT)
+    finally:
+        reader.cancel_all()
+    sent.result()
