@@ -1,15 +1,19 @@
-"""The kernel that sorts small results returns the order of the NumPy versions, in a fixed number of calls."""
+"""The sorts of small and of large results return the same order. The former takes a fixed number of calls."""
 
 from decimal import Decimal
 from random import Random
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
+from crescando.client.data import sorting
 from crescando.client.execution import clauses
 from crescando.client.execution.clauses import sort_and_slice
 from crescando.datatypes.vardecimal import VARDECIMAL, pack
+from crescando.engine.guard import GUARD, call_with
 from crescando.engine.statement.shape import Column, column_of
+from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.interpreter.vectors import numbered, ordered
 from crescando.schema import DataType
 from tests.engine.compiled import using
@@ -56,6 +60,41 @@ def compare(seeds):
 
 def test_both_kernel_sets_agree():
     compare(range(scaled(300, 10_000)))
+
+
+@pytest.mark.parametrize("seed", range(scaled(4, 100)))
+def test_the_radix_sort_agrees_with_python(seed, monkeypatch):
+    rng = Random(seed)
+    for _ in range(25):
+        monkeypatch.setattr(sorting, "_BLOCK_ROWS", rng.choice([8, 100, 1 << 15]))
+        monkeypatch.setattr(sorting, "_FEW_STRINGS", rng.choice([-100, 4, 64]))
+        n_rows, prefix = rng.choice([2, 60, 400]), rng.randbytes(rng.choice([0, 7, 30]))
+        makers = {
+            DataType.BYTES: lambda: prefix + bytes(rng.choices(b"\0\1\xff", k=rng.choice([0, 1, 2, 9, 20]))),  # noqa: B023
+            DataType.INT64: lambda: rng.choice([-(2**63), 0, 2**40, 2**63 - 4]) + rng.randrange(4),
+            DataType.FLOAT64: lambda: rng.choice([-1e300, -0.1, 0.1, 7]) * (1 + rng.randrange(3) * 2.0**-52),
+            DataType.BOOL: lambda: rng.random() < 0.5,
+        }
+        keys = []
+        for kind in rng.choices(list(makers), k=rng.randint(1, 4)):
+            values = [makers[kind]() for _ in range(rng.choice([3, 40, 1_000]))] + [None] * rng.choice([0, 9])
+            # Each page has its own dictionary.
+            pages = [column_of(kind, rng.choices(values, k=n_rows // 2)) for _ in range(2)]
+            keys.append((concatenate(pages), rng.random() < 0.5))
+        expected = list(range(n_rows))
+        for column, is_descending in reversed(keys):
+            ranked = [(0,) if each is None else (1, each) for each in column.to_list()]
+            expected.sort(key=ranked.__getitem__, reverse=is_descending)
+        start, stop = rng.choice([(0, n_rows), (0, 1), sorted(rng.sample(range(n_rows + 1), 2))])
+        assert sorting.sort_order(keys, start, stop).tolist() == expected[start:stop]
+
+
+def test_a_large_sort_claims_its_memory_and_can_be_cancelled():
+    keys, guard = [(Column(DataType.INT64, np.arange(100_000)), True)], Mock()
+    guard.check.side_effect = InterruptedError
+    with pytest.raises(InterruptedError):
+        call_with(GUARD, guard, sorting.sort_order, keys, 0, 100_000)
+    assert guard.claim.call_args.args[0] >= 16 * 100_000
 
 
 def test_a_planted_bug_is_found(monkeypatch):

@@ -9,24 +9,23 @@ equals 0.0, and strings compare by code point. Callers append tie-breaking keys 
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
 from operator import attrgetter
 from typing import Any
 
 import numpy as np
 
 from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
+from crescando.client.data.sorting import permuted, sort_order
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import order_keys
 from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.expressions.distinct import factorise, leading_rows, stable_order
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_value
-from crescando.engine.expressions.unpacked import BRIEF_ROWS_MAX, column_of, decoded, value_of
-from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
+from crescando.engine.expressions.unpacked import BRIEF_ROWS_MAX, column_of, value_of
+from crescando.engine.expressions.values import Value, from_column, to_column
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import read_failed
@@ -39,9 +38,6 @@ from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import sortable_column
 from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
-
-RANKED_MAX = 1_024
-"""Up to this many distinct strings are sorted faster by Python than by the engine's kernels."""
 
 _BRIEF_SORT_ROWS = 2_048
 _BRIEF_SELECTION_ROWS = 32_768
@@ -78,12 +74,15 @@ def sort_and_slice(
     if is_brief and (compiled := kernels.compiled("sorting")):
         return _rows_of(columns, _order_by_kernel(compiled, keys, n_by_value, stop)[offset:stop])
     keys = [(sortable_column(x) if n < n_by_value else x, order) for n, (x, order) in enumerate(keys)]
-    order = np.array(_order_of_few(keys), np.int64) if n_rows <= FEW_ROWS else _order_of_many(keys, stop)
-    return _rows_of(columns, order[offset:stop])
+    if n_rows <= FEW_ROWS:
+        return _rows_of(columns, np.array(_order_of_few(keys)[offset:stop], np.int64))
+    return _rows_of(columns, sort_order(keys, offset, stop))
 
 
 def _rows_of(columns: Sequence[Column], rows: np.ndarray) -> tuple[Column, ...]:
-    """Like `take` for each column, with fewer calls for few rows."""
+    """Like `take` for each column, with fewer calls for few rows, and without copying strings for most."""
+    if rows.size > _BRIEF_COPY_ROWS and 2 * rows.size >= columns[0].values.size:
+        return tuple([permuted(column, rows) for column in columns])
     compiled = kernels.compiled("sorting") if rows.size <= _BRIEF_COPY_ROWS else None
     found: list[Column] = []
     for column in columns:
@@ -105,7 +104,7 @@ def _rows_of(columns: Sequence[Column], rows: np.ndarray) -> tuple[Column, ...]:
 def _order_by_kernel(
     compiled: Any, keys: Sequence[tuple[Column, bool]], n_by_value: int, stop: int
 ) -> np.ndarray:
-    """Like `_order_of_many`, by comparing rows, so that strings need no ranks."""
+    """Return at least the first `stop` rows in order, by comparing rows."""
     n_rows = keys[0][0].values.size
     order, is_first = np.arange(n_rows), np.zeros(n_rows, np.bool_)
     for n, (key, is_descending) in enumerate(keys):
@@ -130,47 +129,6 @@ def _order_by_kernel(
         if not has_ties:
             break
     return order
-
-
-def _order_of_many(keys: Sequence[tuple[Column, bool]], stop: int | None) -> np.ndarray:
-    """Return at least the first `stop` rows in order, reading only as many keys as it takes to break ties."""
-    rows = np.arange(len(keys[0][0]))
-    if stop:
-        rows = leading_rows((word for words in _words(keys, rows) for word in words), len(rows), stop)
-    ranks = np.zeros(len(rows), np.int64)
-    for words in _words(keys, rows):
-        firsts, ranks = factorise([ranks, *words])
-        if len(firsts) == len(rows):
-            return rows.take(firsts)
-    return rows.take(stable_order(ranks, len(rows)))
-
-
-def _words(keys: Sequence[tuple[Column, bool]], rows: np.ndarray) -> Iterator[list[np.ndarray]]:
-    return (
-        sort_keys(_comparable(column, rows), is_descending=is_descending) for column, is_descending in keys
-    )
-
-
-def _comparable(column: Column, rows: np.ndarray) -> Value:
-    """Return some rows of a column, as integers in the same order where those are cheap to compute."""
-    values, valid = column.values[rows], None if column.valid is None else column.valid[rows]
-    if len(column.dictionary) > RANKED_MAX:
-        if column.type.is_wide_decimal and len(column.dictionary) <= 2 * len(rows):
-            strings = column.strings
-            numbers = decoded(strings.heap, strings.starts, strings.lengths)
-            if len(numbers.units) == 1 and numbers.valid is None and numbers.scales is None:
-                return Value(DataType.INT64, numbers.units[0].take(values, mode="clip"), valid)
-        return from_column(take(column, rows))
-    if not column.type.is_textual:
-        return Value(column.type, values, valid)
-    return Value(DataType.INT64, _ranks(tuple(column.strings.to_list())).take(values, mode="clip"), valid)
-
-
-@lru_cache(maxsize=16)
-def _ranks(strings: tuple[Any, ...]) -> np.ndarray:
-    """Return the rank of each string, and one more for NULL. The results of a batch share their strings."""
-    rank_of = {string: rank for rank, string in enumerate(sorted(set(strings)))}
-    return np.array([*map(rank_of.__getitem__, strings), 0])
 
 
 def _order_of_few(keys: Sequence[tuple[Column, bool]]) -> list[int]:
