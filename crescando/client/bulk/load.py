@@ -699,15 +699,27 @@ class StagedPart:
         StatementError
             If the part has finished or failed.
         """
+        self._send_earlier(timeout_s)
+        plan = self._plan
+        typed = convert_rows(plan.accepted, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
+        self._add(typed, timeout_s)
+
+    def _write_converted(self, typed: TypedRows, timeout_s: float | None) -> None:
+        """Like `write`, without a copy, for rows that fit their columns and that will not change."""
+        self._send_earlier(timeout_s)
+        self._add(typed, timeout_s)
+
+    def _send_earlier(self, timeout_s: float | None) -> None:
+        """Send the chunks that earlier calls have left."""
         self._check_open()
         self._keep_alive()
         self._resend_refused()
         self._send_all(timeout_s)
-        borders = self._dispatcher.backend.borders()
-        plan, digest = self._plan, self._row_digest
-        typed = convert_rows(plan.accepted, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
+
+    def _add(self, typed: TypedRows, timeout_s: float | None) -> None:
+        borders, digest = self._dispatcher.backend.borders(), self._row_digest
         if self.ticket.fingerprint is not None:
-            digest = total((digest, digest_rows(plan.table, typed)))
+            digest = total((digest, digest_rows(self._plan.table, typed)))
         if self.ticket.is_committed:
             self._n_rows += typed.n_rows
         elif self._evidence is None:
@@ -764,10 +776,7 @@ class StagedPart:
         """
         if self._receipt is not None:
             return self._receipt
-        self._check_open()
-        self._keep_alive()
-        self._resend_refused()
-        self._send_all(timeout_s)
+        self._send_earlier(timeout_s)
         self._unsent = self._buffer.flush(self._dispatcher.backend.borders())
         self._send_all(timeout_s)
         while self._in_flight:

@@ -14,7 +14,7 @@ from crescando.catalog.names import marker_of
 from crescando.catalog.namespaces import ON_COMMIT, located
 from crescando.catalog.remarks import with_originals
 from crescando.client.alteration.definitions import prepared_schema
-from crescando.client.data.answer import Answer
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
 from crescando.client.futures.procedures import finish_regardless
@@ -45,23 +45,28 @@ from crescando.sql.tree import Node, Parsed, identifier
 
 
 def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -> None:
-    """Execute CREATE TABLE. With AS, it runs the query, creates the table and then inserts the rows."""
+    """Execute CREATE TABLE. With AS, it starts the query, creates the table and then inserts the rows."""
     run.dispatcher.before_ddl(None)
     # Without its schema, the table would land in the default one. A role may read only what was authorized.
     role = CLOCK.get().path.role
     entries = {name: each for name, each in (run.planned_for or {}).items() if role or marker_of(name)}
     context, node = replace(context, catalog=verified(run.catalog(), entries)), context.parsed.tree
-    name, answer = changes.resolved(node.this, context.catalog), None
+    name = changes.resolved(node.this, context.catalog)
     if name in context.catalog:
         if node.args["may_exist"]:
             return
         raise RefusedError(Refused.TABLE_EXISTS(table=name))
-    outputs: tuple[ColumnDef, ...] = ()
-    if node.expression is not None:
-        answer = plan_row_source(context, bind(context.parsed, context.catalog, node.expression)).run(
-            run, params
-        )
-        outputs = _outputs(context, answer)
+    if node.expression is None:
+        _create(run, context, name, None)
+        return
+    query = plan_row_source(context, bind(context.parsed, context.catalog, node.expression))
+    with query.stream(run, params) as rows:
+        _create(run, context, name, rows)
+
+
+def _create(run: StatementRun, context: PlanContext, name: str, rows: AnswerStream | None) -> None:
+    node, role = context.parsed.tree, CLOCK.get().path.role
+    outputs = () if rows is None else _outputs(context, rows)
     schema = with_initial_access(_schema(node, name, outputs, context.catalog), context.catalog, role)
     for key in schema.enforced:
         if isinstance(key, ForeignKey) and key.table in context.catalog:
@@ -69,33 +74,32 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
             await_unlocked(context.catalog[key.table])
     _resolve_references(run, context.catalog, schema)
     run.check()
-    if answer is not None:
+    if rows is not None:
         finish_regardless()  # A cancellation still ends the insertion, and drops the table.
     creation = run.dispatcher.backend.create_table(schema)
     try:
         # Even after the deadline, CREATE TABLE AS must learn whether there is an empty table to drop.
-        (run if answer is None else StatementRun(run.dispatcher, run.dispatcher.timeout_s)).wait(creation)
+        (run if rows is None else StatementRun(run.dispatcher, run.dispatcher.timeout_s)).wait(creation)
     except RefusedError:
         if node.args["may_exist"] and name in run.catalog():
             return
         if schema.used_types or schema.namespace.prefix:
             verified(run.catalog(), run.planned_for)
         raise
-    if answer is not None:
-        _fill(run, name, answer)
-        run.n_created_rows = len(answer)
+    if rows is not None:
+        run.n_created_rows = _fill(run, name, rows)
 
 
-def _outputs(context: PlanContext, answer: Answer) -> tuple[ColumnDef, ...]:
+def _outputs(context: PlanContext, rows: AnswerStream) -> tuple[ColumnDef, ...]:
     """Return the query's columns. A plain string column keeps its declared type."""
-    declared = [""] * len(answer.names)
+    declared = [""] * len(rows.names)
     node = context.parsed.tree
     typed = {n for n, each in enumerate(_column_elements(node)) if "to" in each.args}
-    if any(kind is DataType.STRING and n not in typed for n, kind in enumerate(answer.types)):
+    if any(kind is DataType.STRING and n not in typed for n, kind in enumerate(rows.types)):
         with suppress(StatementError):  # A parameter may not fit the type that is assumed for it.
             described = describe(replace(context.parsed, tree=node.expression.copy()), context.catalog)
             declared = [each.declared if each.type is DataType.STRING else "" for each in described]
-    columns = zip(answer.names, answer.types, declared, strict=True)
+    columns = zip(rows.names, rows.types, declared, strict=True)
     return tuple(ColumnDef(name, kind, declared=spelling) for name, kind, spelling in columns)
 
 
@@ -189,14 +193,15 @@ def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -
             changes.change_table(run, table.name, change)
 
 
-def _fill(run: StatementRun, table: str, answer: Answer) -> None:
-    """Insert the rows of CREATE TABLE AS; drop the table if that fails."""
+def _fill(run: StatementRun, table: str, rows: AnswerStream) -> int:
+    """Insert the rows of CREATE TABLE AS and return their number; drop the table if that fails."""
     try:
-        rows = Node("select", expressions=[Node("null")])  # Stands for the answer.
-        node = Node("insert", this=Node("table", this=identifier(table)), expression=rows).linked()
+        query = Node("select", expressions=[Node("null")])  # Stands for the rows.
+        node = Node("insert", this=Node("table", this=identifier(table)), expression=query).linked()
         context = PlanContext(run.dispatcher.home, Parsed("", node, ()), run.dispatcher.backend.catalog())
-        results = ParamValues({ROWS: answer})
-        InsertPlan(context, bind_write(context.parsed, context.catalog), results).send(run, results)
+        results = ParamValues({ROWS: rows})
+        plan = InsertPlan(context, bind_write(context.parsed, context.catalog), results)
+        return int(plan.send(run, results).affected)
     except BaseException as error:
         with suppress(CrescandoError):
             StatementRun(run.dispatcher, run.dispatcher.timeout_s).wait(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Any
 
@@ -16,6 +16,7 @@ from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteNam
 from crescando.client.data.answer import Answer
 from crescando.client.data.intake import TypedRows, fillable
 from crescando.client.data.sources import is_generated
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.batches import combine_writes
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.defaults import (
@@ -32,6 +33,7 @@ from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
+    DeadlineError,
     NotSupportedError,
     SqlError,
     TableChangedError,
@@ -40,17 +42,12 @@ from crescando.errors import (
     counted,
 )
 from crescando.expressions.binder.generated import generated_error
-from crescando.expressions.binder.sizes import are_short, bytes_of_all, checked_size
+from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.expressions.binder.template import Params, Template
 from crescando.expressions.expression import ColumnName
 from crescando.expressions.parameters import NOW
 from crescando.expressions.values.coercion import coerced_column
-from crescando.expressions.values.columns import (
-    column_from_list,
-    concatenate,
-    null_column,
-    take,
-)
+from crescando.expressions.values.columns import column_from_list, concatenate, null_column
 from crescando.expressions.values.fitting import fitted_column
 from crescando.protocol.requests import Arbiters, Request
 from crescando.query.bind.write_binder import width_mismatch
@@ -63,6 +60,7 @@ from crescando.query.writes.base import WritePlan
 from crescando.query.writes.conflict import ConflictUpdate, Excluded
 from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.insert_row import SingleRow, cell_value
+from crescando.query.writes.query_rows import QueryRows, SizeTest, shift_row
 from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.table_lock import exclude_writers
 from crescando.query.writes.terms import RequestTerms
@@ -253,10 +251,6 @@ class InsertPlan(WritePlan):
 
     def _intake(self, *sets: ParamValues) -> TypedRows:
         answer: Answer | None = sets[0][ROWS] if self._has_query else None
-        if answer is not None and len(answer.names) != len(self._targets):
-            raise SqlError(
-                width_mismatch("each row of the query", len(answer.names), self.schema, self._targets)
-            )
         n_rows = len(self._rows) * len(sets) if answer is None else len(answer)
         definitions, columns, omitted = [], [], {}
         for column, index in zip(self._columns, self._indexes, strict=True):
@@ -316,27 +310,37 @@ class InsertPlan(WritePlan):
         if self.is_immediate:
             return super().send(run, params)
         values = self.values(params)
-        answer = values[ROWS] if self._has_query else None
-        self._number(run, values, len(self._rows if answer is None else answer))
+        if not self._has_query:
+            return self._send_by_size(run, values, None)
+        stream: AnswerStream = values[ROWS]
+        with stream:
+            if (width := len(stream.names)) != len(self._targets):
+                raise SqlError(width_mismatch("each row of the query", width, self.schema, self._targets))
+            return self._send_by_size(run, values, QueryRows(stream))
+
+    def _send_by_size(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
+        """Write the rows as one request or as a load, or refuse them."""
+
+        def fits(accepts: SizeTest) -> bool:
+            return accepts(len(self._rows), 0) if query is None else query.fits(accepts)
+
         is_plain = not self.returning and self._update is None and self._arbiters is None
-        is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
-        is_small = is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max)
-        if is_plain and self.is_exact and not is_small and isinstance(run.dispatcher, TransactionDispatcher):
-            n_bytes = 0 if answer is None else bytes_of_all(answer._columns)
-            is_small = run.dispatcher.can_buffer(len(self._rows if answer is None else answer), n_bytes)
-        if (
-            is_plain
-            and (not is_small or (answer is not None and self._prefers_load(run, answer)))
-            and isinstance(transaction := run.dispatcher, TransactionDispatcher)
-            and transaction.can_load(self.schema, may_copy=self.is_exact and not is_small)
-        ):
-            values.setdefault(NOW.key, current_time())
-            exclude_writers(run, self.schema)
-            loader = transaction.loader(self.schema.name, run.check)
-            if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
-                raise TableChangedError
-            return self._load(run, values, LoadLocks(loader, run.check), private)
+        is_small = fits(self._fits_request)
+        if is_plain and isinstance(transaction := run.dispatcher, TransactionDispatcher):
+            is_small = is_small or (self.is_exact and fits(transaction.can_buffer))
+            wants_load = not is_small or (query is not None and self._prefers_load(transaction, query))
+            if wants_load and transaction.can_load(self.schema, may_copy=self.is_exact and not is_small):
+                exclude_writers(run, self.schema)
+                loader = transaction.loader(self.schema.name, run.check)
+                if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
+                    raise TableChangedError
+                return self._load(
+                    run, self._batches(run, values, query), LoadLocks(loader, run.check), private
+                )
         if is_small:
+            if query is not None:
+                values[ROWS] = query.answer()
+            self._number(run, values, len(self._rows if query is None else values[ROWS]))
             return super().send(run, values)
         if run.dispatcher.home is not run.dispatcher:
             raise TransactionTooLargeError(
@@ -348,28 +352,49 @@ class InsertPlan(WritePlan):
                 f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more "
                 f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
             )
-        values.setdefault(NOW.key, current_time())
         with closing(LoadLocks(run.dispatcher, run.check)) as locks:
             locks.lock_table(self.schema.name)
             # A load is bound to one schema version and is not resent. A lock changes only the version.
             current = run.catalog().get(self.schema.name)
             if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
                 raise TableChangedError
-            return self._load(run, values, locks, self.schema)
+            return self._load(run, self._batches(run, values, query), locks, self.schema)
 
-    def _prefers_load(self, run: StatementRun, answer: Answer) -> bool:
+    def _fits_request(self, n_rows: int, n_bytes: int) -> bool:
+        return n_rows <= BATCH_ROWS_MAX and 2 * n_bytes <= self._bytes_max
+
+    def _prefers_load(self, transaction: TransactionDispatcher, query: QueryRows) -> bool:
         """Return whether a transaction should load rows that would also fit into one write."""
-        if len(answer) <= BUFFERED_ROWS_MAX or not isinstance(run.dispatcher, TransactionDispatcher):
+        if query.fits(lambda n_rows, _: n_rows <= BUFFERED_ROWS_MAX):
             return False
         if self.schema.global_key and (self._kind is Kind.UPSERT or self.skips_duplicates):
             # An engine plug-in may refuse a load that matches rows by a global key.
-            return not run.dispatcher.has_room(len(answer), bytes_of_all(answer._columns))
+            return not query.fits(transaction.has_room)
         return True
 
+    def _batches(
+        self, run: StatementRun, values: ParamValues, query: QueryRows | None
+    ) -> Iterator[TypedRows]:
+        """Yield the complete rows of a load: each page of the query when it arrives, or else all VALUES."""
+        values.setdefault(NOW.key, current_time())
+        if query is None:
+            yield self._intake(self._number(run, values, len(self._rows)))
+            return
+        n_before = 0
+        for page in filter(len, query.pages()):
+            values[ROWS] = page
+            try:
+                rows = self._intake(self._number(run, values, len(page)))
+            except TypeMismatchError as error:
+                shift_row(error, n_before)
+                raise
+            n_before += len(page)
+            yield rows
+
     def _load(
-        self, run: StatementRun, values: ParamValues, locks: LoadLocks, schema: TableSchema
+        self, run: StatementRun, batches: Iterable[TypedRows], locks: LoadLocks, schema: TableSchema
     ) -> WriteResult:
-        intake, dispatcher = self._intake(values), locks.dispatcher
+        dispatcher = locks.dispatcher
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
         rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
         job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", [column.name for column in self._columns]
@@ -392,15 +417,20 @@ class InsertPlan(WritePlan):
         )
         with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
             locks.watch(part)
-            for start in range(0, intake.n_rows, BATCH_ROWS_MAX):
-                run.check()
-                rows = np.arange(start, min(start + BATCH_ROWS_MAX, intake.n_rows))
-                part.write({x: take(y, rows) for x, y in zip(names, intake.columns, strict=True)}, run.left_s)
-            receipt = part.finish(run.left_s)
+            n_rows = 0
+            try:
+                for rows in batches:
+                    run.check()
+                    # Without `omitted`, since the defaults have been filled in.
+                    part._write_converted(TypedRows(rows.n_rows, rows.definitions, rows.columns), run.left_s)
+                    n_rows += rows.n_rows
+                receipt = part.finish(run.left_s)
+            except DeadlineError:
+                raise run.expired() from None  # Nothing is published before the commit.
             locks.lock_rows()
             run.check()
             done = load.commit([receipt], run.left_s)
-        return WriteResult(done.position, intake.n_rows - done.kept, 0, None, (done.position,))
+        return WriteResult(done.position, n_rows - done.kept, 0, None, (done.position,))
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""

@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from functools import cached_property
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.errors import ReadFailedError
 from crescando.expressions.binder.template import Params
 from crescando.query.execute.one_state import reading_one_state, stored_tables
@@ -27,7 +28,9 @@ from crescando.query.writes.failures import Failure, depends_on_rows
 from crescando.query.writes.one_position import Plans, on_one_state
 
 ROWS = "\0rows"
-"""The parameter that holds the result of the query of an INSERT."""
+"""The parameter that holds the result of the query of an INSERT: a stream, and then its next rows."""
+
+Results = dict[int | str, Answer | AnswerStream | Failure]
 
 
 def _uses(write: Write) -> list[plan.Subquery]:
@@ -73,30 +76,36 @@ class Subqueries:
         shared = [each for each in shared if common[each].is_recursive or not is_correlated(each)]
         return [each for each in shared if locking_queries(each) or not is_deterministic(each)]
 
-    def results(self, run: StatementRun, params: Params) -> dict[int | str, Answer | Failure]:
-        """Run the subqueries, and return their results by parameter."""
+    def results(self, run: StatementRun, params: Params) -> Results:
+        """Run the subqueries, and return their results by parameter. The caller must close a stream."""
+        if self._queries.keys() == {ROWS}:
+            return {ROWS: self._plans[0].stream(run, params)}
         if not (self._shared and self.only_read):
             return self._results(run, params)
         tables = {table for each in self._queries.values() for table in stored_tables(each)}
         with reading_one_state(run, tables) if tables else nullcontext():
             return self._results(run, params)
 
-    def _results(self, run: StatementRun, params: Params) -> dict[int | str, Answer | Failure]:
+    def _results(self, run: StatementRun, params: Params) -> Results:
         plans, context = self._plans, self._context
         if self._shared:
             copier = materialized(self._shared, lambda x: plan_row_source(context, x).run(run, params))
             plans = [plan_row_source(context, copier.query(each)) for each in self._queries.values()]
 
-        def results(plans: Plans) -> dict[int | str, Answer | Failure]:
+        def results(plans: Plans) -> Results:
             return {x: self._result(x, y, run, params) for x, y in zip(self._queries, plans, strict=True)}
 
         return on_one_state(plans, run, params, results, only_read=self.only_read)
 
-    def _result(self, key: str, subquery: SqlPlan, run: StatementRun, params: Params) -> Answer | Failure:
+    def _result(
+        self, key: str, subquery: SqlPlan, run: StatementRun, params: Params
+    ) -> Answer | AnswerStream | Failure:
+        if key == ROWS:  # It is read whole, in order to see the same state as the other subqueries.
+            return AnswerStream.of(subquery.run(run, params))
         try:
             answer: Answer = subquery.run(run, params)
         except ReadFailedError as error:
-            if key == ROWS or not depends_on_rows(error):
+            if not depends_on_rows(error):
                 raise
             columns = Typing(subquery.values(params)).statement(standalone(self._queries[key]))
             return Failure(error, [each.type for each in columns])
