@@ -39,7 +39,6 @@ from crescando.engine.scan.read.families import Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
 from crescando.engine.scan.working_memory import MemoryGuard, held_bytes
-from crescando.engine.scan.write import splitting
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.inserts import KeySlots, prepare_inserts
 from crescando.engine.scan.write.matches import DirtyMatches
@@ -130,13 +129,9 @@ class Cycle:
     def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
         """Match all rows, in parallel tasks if there is enough work, or raise `LargeWritesFound`."""
         divided = self._divide(block_rows or self._block_rows(), workers)
-        tasks = self._make_tasks(len(divided))
-        if self._matcher.is_write is not None and self.n_scanned >= splitting.LARGE_ROWS_MIN:
-            large_rows = max(splitting.LARGE_ROWS_MIN, int(splitting.LARGE_SHARE_MIN * self.n_scanned))
-            for task in tasks:
-                task.counter = splitting.MatchCounter(
-                    len(self._matcher.is_write), -(-large_rows // len(tasks))
-                )
+        tasks = self._make_tasks(n_tasks := len(divided))
+        for task in tasks:
+            task.stops_at_large, task.n_tasks = True, n_tasks
         n_first = first_block_rows(self._groups, self._table)
         queues = [blocks if n_first is None else BlockQueue(blocks, n_first) for blocks in divided]
         self._run_tasks(list(zip(tasks, queues, strict=True)), workers, cancelled)

@@ -31,9 +31,9 @@ from crescando.engine.scan.match.group import Coverage, ShapeGroup
 from crescando.engine.scan.match.index import CHUNK_PAIRS
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read.families import Collectors, Families
+from crescando.engine.scan.write import splitting
 from crescando.engine.scan.write.inserts import KeySlots
 from crescando.engine.scan.write.matches import DirtyMatches
-from crescando.engine.scan.write.splitting import MatchCounter
 from crescando.engine.scan.write.write_set import DirtyRows
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
@@ -66,8 +66,10 @@ class ScanTask:
         The matches on those rows, at their stored values.
     slots, slot_images : list of ndarray of int64
         The key slots that match a stored row, and those rows' indices in `dirty_rows`.
-    counter : MatchCounter or None
-        If set, it stops the scan at a large write.
+    stops_at_large : bool
+        Whether a large write raises `splitting.LargeWritesFound`.
+    n_tasks : int
+        The tasks among which the matches of such a write are divided.
     """
 
     def __init__(self, context: ScanContext, matches: DirtyMatches) -> None:
@@ -77,7 +79,9 @@ class ScanTask:
         self.matches = matches
         self.slots: list[I64] = []
         self.slot_images: list[I64] = []
-        self.counter: MatchCounter | None = None
+        self.stops_at_large, self.n_tasks = False, 1
+        self._n_write_matches = 0
+        self._counter: splitting.MatchCounter | None = None
 
     def merge(self, other: ScanTask) -> None:
         """Merge the output of a task that scanned later blocks."""
@@ -181,8 +185,12 @@ class ScanTask:
         """Record and return the block's dirty rows, or None if it has none."""
         dirty: Mask | None = None
         for found in writes:
-            if self.counter is not None:
-                self.counter.add(found.operations)
+            self._n_write_matches += found.rows.size
+            if (
+                self.stops_at_large
+                and self._n_write_matches * splitting.UNCOUNTED >= splitting.LARGE_ROWS_MIN
+            ):
+                self._count_matches(found)
             if dirty is None:
                 dirty = np.zeros(block.n_rows, np.bool_)
             dirty[found.rows] = True
@@ -203,6 +211,11 @@ class ScanTask:
             self.slots.append(slot_numbers)
             self.slot_images.append(first + np.searchsorted(dirty_indices, rows))
         return dirty
+
+    def _count_matches(self, writes: Matched) -> None:
+        if self._counter is None:
+            self._counter = splitting.MatchCounter(self._context.extents.n_rows, self.n_tasks)
+        self._counter.add(writes.operations)
 
     def _read(self, block: Block, reads: Iterable[Matched], dirty: Mask | None) -> None:
         """Collect the in-scope matches of reads on clean rows, and keep those on dirty rows for replay."""

@@ -19,8 +19,11 @@ from crescando.engine.scan.match.group import ShapeGroup
 LARGE_ROWS_MIN, LARGE_SHARE_MIN = 1 << 14, 1 / 128
 """A large write matches this many rows and this share of those scanned, which pays for the further scans."""
 
+UNCOUNTED = 16
+"""Small batches are not counted: a task starts at `LARGE_ROWS_MIN` matches divided by this."""
+
 _NEARLY_LARGE = 4
-"""Writes with that number divided by this are split off too, since each would stop another scan."""
+"""Writes with a large one's matches divided by this are split off too, since each would stop another scan."""
 
 
 class LargeWritesFound(Exception):  # noqa: N818  # A signal to split a batch, not a fault.
@@ -32,16 +35,17 @@ class LargeWritesFound(Exception):  # noqa: N818  # A signal to split a batch, n
 
 
 class MatchCounter:
-    """Counts the matches of each write in one scan task, of which `large_rows` make a write large."""
+    """Counts the matches of each write in one of the `n_tasks` that scan `n_scanned` rows together."""
 
-    def __init__(self, n_operations: int, large_rows: int) -> None:
-        self._counts = np.zeros(n_operations, np.int64)
-        self._large_rows = large_rows
+    def __init__(self, n_scanned: int, n_tasks: int) -> None:
+        self._counts: I64 = np.zeros(0, np.int64)
+        self._large_rows = max(LARGE_ROWS_MIN, LARGE_SHARE_MIN * n_scanned) / n_tasks
 
     def add(self, operations: I64) -> None:
         """Count matches by batch index, and raise `LargeWritesFound` if there is a large write."""
-        self._counts += np.bincount(operations, minlength=len(self._counts))
-        if self._counts.max() >= self._large_rows:
+        earlier, self._counts = self._counts, np.bincount(operations, minlength=len(self._counts))
+        self._counts[: len(earlier)] += earlier
+        if self._counts.max(initial=0) >= self._large_rows:
             raise LargeWritesFound((self._counts * _NEARLY_LARGE >= self._large_rows).nonzero()[0])
 
 
