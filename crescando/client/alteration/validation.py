@@ -27,8 +27,8 @@ from crescando.errors import ConstraintError
 from crescando.expressions.expression import Expr, call, col, connect
 from crescando.schema import ColumnDef, DataType, TableSchema
 
-HASHES_MAX = 1 << 24
-"""The hashes kept in one pass: 128 MiB."""
+HASHES_MAX = 1 << 25
+"""The hashes kept in one pass: 256 MiB."""
 
 DUPLICATED = "occurs in more than one row"
 
@@ -71,7 +71,10 @@ class Rows:
 
     def sorted_hashes(self, key: Key, seed: int, residue: int, modulus: int) -> Hashes:
         """Return `hashes`, ascending."""
-        found = np.concatenate([np.zeros(0, np.uint64), *self.hashes(key, seed, residue, modulus)])
+        joined = bytearray()  # Concatenating the pages at the end would need twice the memory.
+        for hashes in self.hashes(key, seed, residue, modulus):
+            joined += hashes.tobytes()
+        found = np.frombuffer(joined, np.uint64)
         found.sort()
         return found
 
