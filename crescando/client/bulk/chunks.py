@@ -33,7 +33,7 @@ ROWS_MAX = 65_536
 """Maximum rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
 
 BUFFER_ROWS = 2 * ROWS_MAX
-"""The buffer is flushed at this many rows, at `BUFFER_BYTES`, or with a full chunk for each key range."""
+"""The buffer is flushed near this many rows, at `BUFFER_BYTES`, or near a full chunk for each key range."""
 
 BUFFER_BYTES = 32 << 20
 
@@ -83,9 +83,9 @@ class ChunkBuffer:
         # The range of the reference tables is a single position.
         n_ranges = sum(high - low > 1 for low, high in pairwise((0, *sorted(boundaries), RING_MAX)))
         n_rows_max = min(BUFFER_ROWS, ROWS_MAX * n_ranges)
-        if len(self._buffered) == 1:  # Fuller chunks would not repay the copy that joins two batches.
-            n_rows_max //= 2
-        if self._n_rows < n_rows_max and self._n_bytes < BUFFER_BYTES:
+        # A further batch of this size must fit too. A chunk of its excess would be small, and would need
+        # dictionaries of its own.
+        if self._n_rows + len(columns[0]) <= n_rows_max and self._n_bytes < BUFFER_BYTES:
             return iter(())
         return self.flush(boundaries)
 

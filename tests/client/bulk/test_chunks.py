@@ -77,9 +77,8 @@ def test_rows_without_a_key_are_spread_evenly_and_their_positions_take_no_space(
     assert [position // (RING_MAX // n_rows) for position in positions] == list(range(n_rows))
 
 
-def test_a_large_batch_is_sent_without_waiting_for_the_next() -> None:
-    rows = {"n": np.arange(ROWS_MAX // 2)}
-    schema = KEYLESS
-    chunks = ChunkBuffer(schema, schema.column_names, "insert")
-    assert [each.n_rows for each in chunks.add(convert_rows(schema, rows), ())] == [ROWS_MAX // 2]
-    assert list(chunks.add(convert_rows(schema, {"n": rows["n"][1:]}), ())) == []
+@pytest.mark.parametrize(("n_rows", "n_joined"), [(ROWS_MAX // 2 + 1, 1), (ROWS_MAX // 2, 2), (20_000, 3)])
+def test_a_chunk_takes_as_many_whole_batches_as_fit(n_rows: int, n_joined: int) -> None:
+    rows, chunks = convert_rows(KEYLESS, {"n": np.arange(n_rows)}), ChunkBuffer(KEYLESS, ("n",), "insert")
+    sizes = [chunk.n_rows for _ in range(6) for chunk in chunks.add(rows, ())]
+    assert sizes == [n_joined * n_rows] * (6 // n_joined)
