@@ -54,9 +54,10 @@ LOWERED = {
     "engine.scan.programs.routes": {"RESTRICTED_ROWS_MIN": 2, "REFRESHED_ROWS_MAX": 8, "SCAN_COST": 10},
     "engine.scan.programs.rows": {"_RANKED_ROWS_MIN": 2},
     "engine.scan.read.slots": {"MANY_STRINGS": 4},
+    "engine.scan.programs.groups": {"CAPPED_BYTES": 256},
     "engine.scan.programs.totals": {"FILTERED_CHUNK_GROUPS": 16},
-    "engine.scan.read.group_filters": {"FILTERED_GROUPS_MIN": 2},
     "engine.scan.write.splitting": {"LARGE_ROWS_MIN": 4},
+    "engine.group_filters": {"FILTERED_GROUPS_MIN": 2},
     "engine.scan.programs.reuse.changes": {"_TRACED_MAX": 2},
     "engine.scan.programs.reuse.questions": {"STEP_ZONES": 1},
     "engine.scan.programs.reuse.refresh": {

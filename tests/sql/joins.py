@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from unittest.mock import Mock, patch
 
 import crescando
+from crescando.engine import group_filters
 from crescando.engine.scan.joins import kept
 from crescando.engine.scan.match import sampling
 from crescando.engine.scan.programs import (
@@ -25,7 +26,6 @@ from crescando.engine.scan.programs import (
     teams,
     totals,
 )
-from crescando.engine.scan.read import group_filters
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
 from tests.sql.paths import duckdb_runs, in_duckdb

@@ -16,6 +16,7 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.client.execution.local_rows import sorted_rows
+from crescando.engine import guard
 from crescando.engine.expressions.aggregate import States, finish
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
@@ -112,9 +113,11 @@ def merged_groups(outcome: ReadOutcome) -> list[Column]:
     pages: list[Any] = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
     # The pages of one scope have no group in common.
     scopes = {each.scope for each in outcome.groups}
-    from crescando.engine.expressions.grouping import merge_groups
+    from crescando.engine.expressions.grouping import MERGING_FACTOR, merge_groups
 
     if len(pages) > 1 and (len(scopes) > 1 or () in scopes or not pages[0][1]):
+        if pages[0][0] > SLICE_ROWS:
+            guard.claim_whole(MERGING_FACTOR * sum([x.block.partials.n_bytes for x in outcome.groups]))
         pages = [merge_groups(pages)]
     parts = [_finished(*each) for each in pages]
     return parts[0] if len(parts) == 1 else list(map(concatenate, zip(*parts, strict=True)))

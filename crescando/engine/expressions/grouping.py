@@ -26,6 +26,9 @@ from crescando.engine.expressions.distinct import equality_keys, factorise
 from crescando.engine.expressions.values import Value, concatenate, from_column, normalise_zero, to_column
 from crescando.engine.statement.shape import Aggregate, Column
 
+MERGING_FACTOR = 4
+"""`merge_groups` takes up to this many times the memory of its input."""
+
 _PENDING_MIN = 1 << 16
 
 

@@ -131,7 +131,7 @@ class Sort(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GroupFilter(msgspec.Struct, frozen=True, array_like=True):
-    """The clauses that the client applies to the groups of a read; see `scan.read.group_filters`.
+    """The clauses that the client applies to the groups of a read; see `engine.group_filters`.
 
     Its columns are the keys followed by the aggregates. A process that has whole groups may omit those that
     fail `having`, or that lie beyond the first `limit` in the `order` of (term, is descending) pairs.
@@ -211,7 +211,9 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
     """The groups that a read needs. Only subclasses encode it, and an engine may ignore it."""
 
     is_capped: ClassVar[bool] = False
-    """Whether a read may fail with `LARGE_RESULT` once its rows exceed a page. Its client then streams it."""
+    """Whether a read may fail with `LARGE_RESULT` once its rows exceed a page, or its partial groups are
+    many. Its client then streams it, or merges it in passes.
+    """
 
     @property
     def is_grouped(self) -> bool:

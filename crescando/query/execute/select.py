@@ -176,7 +176,8 @@ class TableQuery(RequestPlan):
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
-        if self.may_scan and groups is None and not select.has_limit:
+        may_need_passes = template.wanted is not None and self._home.home.backend.is_partitioned
+        if self.may_scan and (may_need_passes or (groups is None and not select.has_limit)):
             self._needs_all_rows = bool(select.order_by) or select.has_offset or late is not None
             self._capped_shapes: dict[int, tuple[Shape, Shape]] = {}
             self.capped = self._capped_twin()
@@ -235,9 +236,11 @@ class TableQuery(RequestPlan):
         return structs.replace(request, shape=found[1])
 
     def open_stream(self, run: StatementRun, params: Params) -> AnswerStream | None:
-        from crescando.query.execute.streaming import finished, open_stream
+        from crescando.query.execute.streaming import finished, open_stream, stream_groups
 
         request, finish = self.bind(params)
+        if self._groups is not None:
+            return stream_groups(run, self.schemas, request, finish)
         stream = open_stream(run, self.catalog, self.schemas, lambda _: request, lambda: [request])
         return finished(stream, finish, needs_all=self._needs_all_rows)
 

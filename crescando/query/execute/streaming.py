@@ -15,6 +15,7 @@ from crescando.client.bulk.snapshot_pages import SnapshotPages
 from crescando.client.data.answer import Answer
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import Finish
 from crescando.client.futures.waiting import wait
 from crescando.errors import (
@@ -81,6 +82,34 @@ def open_stream(
         if isinstance(error, QueryMemoryError) or not isinstance(error, _DECLINED):
             raise
         return None
+
+
+def stream_groups(
+    run: StatementRun, schemas: Sequence[TableSchema], request: Request, finish: Finish[Answer]
+) -> AnswerStream | None:
+    """Like `open_stream`, for a read whose partial groups are too many; see `group_passes`."""
+    from crescando.query.execute.group_passes import merge_in_passes
+
+    try:
+        snapshot, validator = _snapshot_for(run, schemas)
+    except SnapshotExpiredError:
+        return None
+    if snapshot is None:
+        return None
+    try:
+        pinned = PinnedDispatcher(run.dispatcher.home, snapshot)
+        outcome = merge_in_passes(
+            request, lambda each: run.track(read_together(pinned, [each])).only_result(run.left_s)[0]
+        )
+        if validator is not None:
+            validator.record_reads(snapshot, [request])
+    except QueryMemoryError:
+        raise
+    except _DECLINED:
+        return None
+    finally:
+        snapshot.release()
+    return AnswerStream.of(finish(outcome))
 
 
 def _snapshot_for(

@@ -10,9 +10,9 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.engine import group_filters
 from crescando.engine.scan.programs import groups as programs
 from crescando.engine.scan.programs import totals
-from crescando.engine.scan.read import group_filters
 from crescando.engine.statement.shape import (
     Aggregate,
     ColumnRef,
@@ -24,13 +24,13 @@ from crescando.engine.statement.shape import (
     with_options,
 )
 from crescando.engine.validate import validate_shape
-from crescando.errors import QueryMemoryError, ReadFailedError, StatementError
-from crescando.query.execute import groups
+from crescando.errors import ConflictError, QueryMemoryError, ReadFailedError, StatementError
+from crescando.query.execute import group_passes, groups
 from crescando.query.execute.query_handle import n_rows_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.engine.compiled import using
-from tests.engine.scan.programs.harness import in_cycles
-from tests.scale import scaled
+from tests.engine.scan.programs.harness import in_cycles, spy
+from tests.scale import quick_cover, scaled
 from tests.sql.paths import in_duckdb, in_storage
 
 pytestmark = pytest.mark.differential
@@ -43,6 +43,8 @@ NUMBERS = (
     *("count(DISTINCT name)", "count(DISTINCT n)", "max(rate)", "sum(n) - 2 * count(*)", "sum(DISTINCT n)"),
 )
 OTHERS = "min(name)", "max(seen)", "sum(rate)"
+
+three_nodes = pytest.mark.parametrize("store", [3], indirect=True)
 
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["one node", "three nodes"])
@@ -124,7 +126,14 @@ def in_passes():
         yield used
 
 
-def compare(session, seeds, executors=(nullcontext, in_cycles, in_passes)):
+@contextmanager
+def in_client_passes():
+    """Make all partial groups too many. Yield a spy on the passes of the client."""
+    with patch.object(programs, "CAPPED_BYTES", 0), spy(group_passes, "_reduced") as passes:
+        yield passes
+
+
+def compare(session, seeds, executors=(nullcontext, in_cycles, in_passes, in_client_passes)):
     for seed in seeds:
         sql, parameters = random_query(Random(seed))
         expected = in_duckdb(session, sql, parameters).rows()
@@ -134,7 +143,7 @@ def compare(session, seeds, executors=(nullcontext, in_cycles, in_passes)):
 
 
 def test_random_queries_agree_with_duckdb(store):
-    compare(store, range(scaled(25, 1_000)))
+    compare(store, range(scaled(15, 1_000)))
 
 
 def test_a_planted_bug_in_the_ranking_is_found(store, monkeypatch):
@@ -182,6 +191,55 @@ def test_a_transaction_sees_its_own_rows_in_all_groups(store, isolation):
         session.sql("UPDATE t SET n = 50, name = 'new' WHERE id % 50 = 0")
         compare(session, range(scaled(3, 100)), [nullcontext])
         session.sql("ROLLBACK")
+
+
+@three_nodes
+@quick_cover
+@pytest.mark.parametrize("isolation", [None, "SERIALIZABLE", "REPEATABLE READ", "READ COMMITTED"])
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT name, count(*) FROM t GROUP BY 1 HAVING min(id) < 9 ORDER BY 1",
+        "SELECT lower(name), count(DISTINCT k) FROM t GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 4 OFFSET 2",
+        "SELECT count(DISTINCT name), count(*), min(rate) FROM t",
+        "SELECT n, count(DISTINCT k), sum(total) FROM t WHERE id > 5 GROUP BY 1 ORDER BY 1",
+    ],
+)
+def test_partial_groups_are_merged_in_passes_of_one_state(store, query, isolation, monkeypatch):
+    expected, reduce = in_duckdb(store, query).rows(), group_passes._reduced
+
+    def after_a_write(*arguments):
+        store.sql("INSERT INTO t (shop, id, name, k) SELECT x, -x, 'late', -x FROM generate_series(1, 9) x "
+                  "ON CONFLICT DO NOTHING")  # fmt: skip
+        return reduce(*arguments)
+
+    monkeypatch.setattr(group_passes, "PASS_BYTES", 40_000)
+    monkeypatch.setattr(group_passes, "_reduced", after_a_write)
+    with store.subsession() as session, in_client_passes() as passes:
+        if isolation:
+            session.sql(f"BEGIN ISOLATION LEVEL {isolation}")
+        found = session.sql(query).rows()
+        if isolation:
+            session.sql("ROLLBACK")
+    store.sql("DELETE FROM t WHERE id < 0")
+    assert (found, passes.call_count > 1) == (expected, True)
+
+
+@three_nodes
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_commit_validates_groups_that_were_merged_in_passes(store, is_changed):
+    with store.subsession() as session, in_client_passes() as passes:
+        session.sql("BEGIN ISOLATION LEVEL SERIALIZABLE")
+        session.sql("SELECT name FROM t GROUP BY 1 HAVING count(*) > 99")
+        session.sql("UPDATE d SET size = size WHERE id = 1")
+        if is_changed:
+            store.sql("INSERT INTO t (shop, id, name) VALUES (1, -1, 'late')")
+        try:
+            with pytest.raises(ConflictError) if is_changed else nullcontext():
+                session.sql("COMMIT")
+        finally:
+            store.sql("DELETE FROM t WHERE id < 0")
+    assert passes.called
 
 
 @pytest.mark.parametrize(

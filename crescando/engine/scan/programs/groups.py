@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple, cast
 
+from crescando.engine import group_filters
 from crescando.engine.columns.sort_keys import I64, KEY_MIN
 from crescando.engine.expressions.aggregate import (
     Accumulator,
@@ -18,20 +19,20 @@ from crescando.engine.expressions.aggregate import (
     count_states,
     is_holistic,
 )
-from crescando.engine.expressions.grouping import merge_groups
+from crescando.engine.expressions.grouping import MERGING_FACTOR, merge_groups
 from crescando.engine.expressions.values import Value, from_column, to_column
+from crescando.engine.group_filters import GroupColumns, GroupSelector, hashed_terms, take_groups
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import FALSE
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.facts import MorePassesError, OverLimitError
+from crescando.engine.scan.programs.facts import MorePassesError, OverLimitError, ProgramDeclinedError
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.pages import Page, group_pages
 from crescando.engine.scan.programs.program import ScanRunner
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.scan.programs.totals import ProgramTotals, order_key
-from crescando.engine.scan.read import group_filters
-from crescando.engine.scan.read.group_filters import GroupColumns, GroupSelector, take_groups
 from crescando.engine.statement.relations import split_id
+from crescando.engine.statement.row_errors import LARGE_RESULT
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Shape, Term
 from crescando.errors import QueryMemoryError
 from crescando.schema import DataType
@@ -40,8 +41,8 @@ from crescando.types import Scope
 PASSES_FACTOR, PASSES_MAX = 4, 64
 """Each attempt has this many times the passes of the one before, up to the maximum."""
 
-_MERGING_FACTOR = 4
-"""Merging the results of the passes takes up to this many times their memory."""
+CAPPED_BYTES = 32 << 20
+"""If a capped read has more in partial groups, its client reads and merges them in passes of its own."""
 
 _MIXER = 0x2545_F491_4F6C_DD1D
 """With the multiplier of the kernel's hash table, all groups of a pass would crowd into a part of that."""
@@ -70,13 +71,9 @@ class GroupOutput:
         self._shape, self._has_whole_groups = shape, has_whole_groups
         clauses = shape.group_filter
         self._filter = clauses if clauses is not None and clauses.terms() else None
-        holistic = any(is_holistic(each.function) for each in shape.aggregates)
-        counted = list({x.term for x in shape.aggregates if x.term and x.function == "count_distinct"})
-        self._lists_values = holistic or bool(counted)
-        # Few groups can have many values. Their counts add up, since each value belongs to one pass.
-        self._divides_values = len(counted) == 1 and not holistic and self._filter is None
-        hashed = counted if self._divides_values else shape.group_by
-        self._hashed = [_with_stable_numbers(each, stored) for each in hashed]
+        functions = [each.function for each in shape.aggregates]
+        self._lists_values = "count_distinct" in functions or any(map(is_holistic, functions))
+        self._hashed = [_with_stable_numbers(each, stored) for each in hashed_terms(shape)]
         if n_passes > 1:
             self._keep_range(translator)
         self._totals = ProgramTotals(translator, shape.group_by, shape.aggregates)
@@ -93,6 +90,10 @@ class GroupOutput:
         """Return the pages of an execution's read, or those of each member of its team."""
         found = yield from (self._one_pass if binding.n_passes == 1 else self._all_passes)(scan, binding)
         members = binding.members or (binding,)
+        for each, own in zip(members, found, strict=True):
+            is_large = each.request.is_capped and _n_bytes(own) > CAPPED_BYTES
+            if is_large and self._leaves_passes_to_client(each):
+                raise ProgramDeclinedError(LARGE_RESULT)
         return [group_pages(each.request, *own) for each, own in zip(members, found, strict=True)]
 
     def _one_pass(self, scan: ScanRunner, binding: Binding) -> Steps[list[_Groups]]:
@@ -101,12 +102,18 @@ class GroupOutput:
         except (QueryMemoryError, MemoryError, OverLimitError):
             if binding.n_passes < PASSES_MAX and self._gains_by_passes(binding):
                 raise MorePassesError(PASSES_FACTOR * binding.n_passes) from None
+            if binding.request.is_capped and self._leaves_passes_to_client(binding):
+                raise ProgramDeclinedError(LARGE_RESULT) from None
             raise
 
     def _gains_by_passes(self, binding: Binding) -> bool:
         if binding.members or not self._hashed:
             return False
         return self._selector(binding) is not None or (self._lists_values and binding.request.is_final)
+
+    def _leaves_passes_to_client(self, binding: Binding) -> bool:
+        is_partial = not binding.request.is_final and self._selector(binding) is None
+        return is_partial and bool(self._hashed) and self._shape.group_filter is not None
 
     def _all_passes(self, scan: ScanRunner, binding: Binding) -> Steps[list[_Groups]]:
         parts: list[tuple[int, list[Column], list[States]]] = []
@@ -119,7 +126,7 @@ class GroupOutput:
             n_kept += sum(map(column_bytes, columns)) + sum(each.n_bytes for each in states)
             # If the result will not fit, this fails after the first pass.
             binding.n_bytes = n_held
-            binding.charge(_MERGING_FACTOR * n_kept * binding.n_passes // len(parts))
+            binding.charge(MERGING_FACTOR * n_kept * binding.n_passes // len(parts))
             binding.n_bytes = n_held + n_kept
         n_groups, columns, states = merge_groups(parts)
         return [self._filtered(binding, _Groups(n_groups, list(map(from_column, columns)), states))]
@@ -154,6 +161,13 @@ class GroupOutput:
             return groups
         n_groups, keys, states = take_groups(*groups, selector.remaining(GroupColumns.of(*groups)))
         return _Groups(n_groups, keys, [each.compacted() for each in states])
+
+
+def _n_bytes(groups: _Groups) -> int:
+    """Estimate the size of the pages of some groups."""
+    dictionaries = [x.dictionary for x in groups.keys if x.type.is_textual and not x.type.is_wide_decimal]
+    string_bytes = sum([x.string_bytes // max(len(x), 1) for x in dictionaries if x is not None])
+    return groups.n_groups * (8 * len(groups.keys) + string_bytes) + sum([x.n_bytes for x in groups.states])
 
 
 def _slice(keys: Sequence[Value], states: Sequence[States], first: int, end: int) -> _Groups:

@@ -25,6 +25,7 @@ from crescando.engine.expressions.distinct import stable_order
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
+from crescando.engine.group_filters import GroupColumns, GroupSelector
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.kernels.program_groups import count_distinct
 from crescando.engine.memory import UNRESERVED_BYTES
@@ -36,7 +37,6 @@ from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDe
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, ProgramScan
-from crescando.engine.scan.read.group_filters import GroupColumns, GroupSelector
 from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.errors import ReadFailedError

@@ -1,16 +1,16 @@
-"""Apply the group filters of the reads of a cycle; see `scan.read.group_filters`."""
+"""Apply the group filters of the reads of a cycle; see `engine.group_filters`."""
 
 from __future__ import annotations
 
 import numpy as np
 
+from crescando.engine import group_filters
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.aggregate import States
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value
+from crescando.engine.group_filters import GroupColumns, GroupSelector, take_groups
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.read import group_filters
-from crescando.engine.scan.read.group_filters import GroupColumns, GroupSelector, take_groups
 
 
 def filter_reads(

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MIN, Mask, order_keys
-from crescando.engine.expressions.aggregate import States, finish_value
+from crescando.engine.expressions.aggregate import States, finish_value, is_holistic
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import RowFrame
@@ -20,7 +20,7 @@ from crescando.engine.expressions.unpacked import unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.fallible import fallible_parts
 from crescando.engine.kernels.strings import load_prefixes
-from crescando.engine.statement.shape import GroupFilter, Term
+from crescando.engine.statement.shape import GroupFilter, Shape, Term
 from crescando.errors import ReadFailedError
 
 FILTERED_GROUPS_MIN = 1 << 12
@@ -178,6 +178,18 @@ def _string_words(value: Value) -> Iterator[_Word | None]:
     yield from map(word_at, range(0, min(longest, _COMPARED_BYTES_MAX), 8))
     # Padding makes a string tie with those that continue it with zero bytes.
     yield _stored_word(lengths) if longest <= _COMPARED_BYTES_MAX else None
+
+
+def hashed_terms(shape: Shape) -> Sequence[Term]:
+    """Return the expressions by whose hash the rows of a grouped read can be divided into passes, if any.
+
+    Without clauses, those are its distinct values, of which even few groups can have many. Their counts then
+    add up, since each value belongs to one pass. Otherwise they are its keys.
+    """
+    counted = list({x.term for x in shape.aggregates if x.term and x.function == "count_distinct"})
+    has_clauses = shape.group_filter is not None and bool(shape.group_filter.terms())
+    are_mergeable = not any(is_holistic(each.function) for each in shape.aggregates)
+    return counted if len(counted) == 1 and are_mergeable and not has_clauses else shape.group_by
 
 
 def take_groups(
