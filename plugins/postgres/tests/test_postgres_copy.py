@@ -168,14 +168,13 @@ def test_an_abandoned_copy_aborts_its_load_at_once(server, db, monkeypatch, endi
 
 def test_copy_out_reads_one_state_while_the_table_changes(server, db, monkeypatch):
     copy_in(db, "COPY items FROM STDIN CSV", items(MANY))
-    pin = outgoing.Session.pin
+    encode = outgoing.CopyOut._encode
 
-    def pin_and_delete(*args, **options):
-        pinned = pin(*args, **options)
+    def delete_and_encode(*args):
         server.store.sql("DELETE FROM items")
-        return pinned
+        return encode(*args)
 
-    monkeypatch.setattr(outgoing.Session, "pin", pin_and_delete)
+    monkeypatch.setattr(outgoing.CopyOut, "_encode", delete_and_encode)
     monkeypatch.setattr(outgoing, "VALUES_PER_STEP", 1_000)
 
     assert sorted(map(int, copy_out(db, "COPY public.items (id) TO STDOUT").split())) == list(

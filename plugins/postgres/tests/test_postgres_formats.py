@@ -7,7 +7,8 @@ import struct
 
 import psycopg
 import pytest
-from crescando_postgres.copy import CopyIn, CopyOut, incoming, splitting
+from crescando_postgres import ServerThread
+from crescando_postgres.copy import CopyIn, incoming, splitting
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.commands import parse_command
 from crescando_postgres.types import decode_parameter, oids
@@ -228,18 +229,8 @@ def copy_in(store, statement, data, rng):
 
 
 def copy_out(store, statement):
-    async def run():
-        copy = CopyOut(store, parse_command(statement))
-        await copy.start()
-        data = b"".join([each async for each in copy.messages()])
-        await copy.close()
-        return data
-
-    data, at, bodies = asyncio.run(run()), 0, []
-    while at < len(data):
-        start, at = at + 5, at + 1 + int.from_bytes(data[at + 1 : at + 5])
-        bodies.append(data[start:at])
-    return bodies
+    with ServerThread(store) as server, psycopg.connect(server.conninfo, autocommit=True) as connection:
+        return their_copy_out(connection, statement)
 
 
 def their_copy_in(connection, statement, data):

@@ -161,16 +161,15 @@ class Guard:
         return cached
 
     async def start_copy(self, copy: Copy, start: Callable[[], Awaitable[None]]) -> None:
-        """Authorize the COPY of a table, and start it. The name must keep its meaning meanwhile."""
+        """Authorize a COPY FROM, and start it. The name must keep its meaning meanwhile."""
         if not (path := self._settings.path).role:
             await start()
             return
         table, columns = await find_table(self._store, copy, path)
         rights, self._written = self.rights, table.name
         rights.require_schema(table.namespace)
-        rights.require(of_entry(rights.catalog.get(table.name, table)), "a" if copy.is_in else "r")
-        if copy.is_in:
-            Check(rights).defaults(table, {each.name for each in table.columns if each not in columns})
+        rights.require(of_entry(rights.catalog.get(table.name, table)), "a")
+        Check(rights).defaults(table, {each.name for each in table.columns if each not in columns})
         await start()
         if (await find_table(self._store, copy, path))[0] != table:
             raise concurrent_ddl()

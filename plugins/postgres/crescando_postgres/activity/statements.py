@@ -128,8 +128,14 @@ class StatementStatistics:
         """By login and hash of a query string, which is then normalized only once."""
 
     def record(self, login: Login, plan: Plan, result: Result, began_s: float) -> None:
-        """Count an execution by a user in a database. `began_s` is a value of `perf_counter`."""
+        """Count an execution by a user in a database. `began_s` is a value of `perf_counter`.
+
+        A result with pages is not complete yet, and only notes its time.
+        """
         elapsed_s, kind, source = perf_counter() - began_s, plan.translated.kind, plan.translated.source
+        if result.pages is not None:
+            result.spent_s += elapsed_s
+            return
         # Statements that differ only in their literals share the string of the first one.
         text = source.lifted[0].text if type(source) is Bound and source.lifted else plan.text
         text = text[: INSERT_LENGTH_MAX if kind == "insert" else LENGTH_MAX]

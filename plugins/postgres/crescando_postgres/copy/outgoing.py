@@ -1,115 +1,63 @@
-"""``COPY ... TO STDOUT``: the rows of a table or a result, as CopyData messages."""
+"""``COPY ... TO STDOUT``: the pages of a result, as CopyData messages."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando import Answer, Pinned, Session, errors
-from crescando.sql.clock import ACTUAL
+from crescando import Answer
 from crescando.sql.parser.copy import Copy
-from crescando.sql.search_path import SearchPath
 from crescando_postgres import messages
 from crescando_postgres.copy.splitting import BINARY_SIGNATURE
-from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
-from crescando_postgres.types import ResultField, field_of, vectors
+from crescando_postgres.types import ResultField, vectors
 from crescando_postgres.types.styles import Styles, styled
 
 VALUES_PER_STEP = 1 << 17
 """How many values are encoded before the client must accept them."""
 
+_BINARY_HEADER = BINARY_SIGNATURE + bytes(8)
 _TEXT_ESCAPES = {b"\\": b"\\", b"\b": b"b", b"\f": b"f", b"\n": b"n", b"\r": b"r", b"\t": b"t", b"\v": b"v"}
 
 Page = Answer | Sequence[Sequence[Any]]
 
 
 class CopyOut:
-    """Produces one COPY. Call `start` or `start_with`, iterate over `messages`, and always call `close`."""
+    """Encodes the rows of one COPY."""
 
-    def __init__(self, session: Session, copy: Copy, *, zone: str = "", styles: Styles | None = None) -> None:
-        self._session, self._copy, self._zone = session, copy, zone
-        self._styles = styles
-        self._thread = ThreadPoolExecutor(1, "crescando-copy")
-        self._pinned: Pinned | None = None
-        self._is_closed = False
-        self.n_columns = self.n_rows = 0
+    def __init__(
+        self, copy: Copy, fields: Sequence[ResultField], *, zone: str = "", styles: Styles | None = None
+    ) -> None:
+        self._copy, self._fields, self._zone, self._styles = copy, fields, zone, styles
+        self._is_quoted = copy.forced("force_quote", [field.name for field in fields])
+        self.n_rows = 0
 
-    async def start(self, path: SearchPath = ACTUAL.path) -> None:
-        """Begin to read the table, from a pinned snapshot unless a transaction is open."""
-        table, columns = await find_table(self._session, self._copy, path)
-        names = [column.name for column in columns]
-        if self._session.in_transaction:
-            answer = await self._session.sql_nowait(
-                f"SELECT {quoted_names(names)} FROM {quoted_names([table.name])}"
-            )
-            assert isinstance(answer, Answer)
-            self.start_with(list(map(field_of, columns)), answer)
-        else:
-            await asyncio.wrap_future(self._thread.submit(self._pin, table.name))
-
-    def start_with(self, fields: Sequence[ResultField], rows: Page) -> None:
-        """Begin to copy the result of the statement's query."""
-        self._begin(fields, iter([rows]))
-
-    async def messages(self) -> AsyncIterator[bytes]:
+    async def messages(self, pages: AsyncIterator[Page]) -> AsyncIterator[bytes]:
         """Yield the CopyData messages in batches. Nothing is read before the previous batch was taken."""
-        while (batch := await asyncio.wrap_future(self._thread.submit(next, self._batches, b""))) != b"":
-            yield batch
-
-    async def close(self) -> None:
-        """Release the snapshot. Closing again has no effect."""
-        if not self._is_closed:
-            self._is_closed = True
-            released = self._thread.submit(self._release)
-            self._thread.shutdown(wait=False)
-            await asyncio.shield(asyncio.wrap_future(released))
-
-    def _pin(self, table: str) -> None:
-        self._pinned = pinned = self._session.pin(table, lease_s=LEASE_S)
-        schema = pinned.ticket.schema(table)
-        names = self._copy.columns or [each.name for each in schema.columns if not each.generated]
-        parts = (
-            self._session.read_pinned(pinned.ticket, each, columns=names) for each in pinned.parts(table)
-        )
-        self._begin([field_of(schema.column(name)) for name in names], (x for part in parts for x in part))
-
-    def _release(self) -> None:
-        # If the store cannot be reached, the lease ends the pin.
-        with suppress(errors.CrescandoError):
-            if self._pinned is not None:
-                self._pinned.close()
-
-    def _begin(self, fields: Sequence[ResultField], pages: Iterator[Page]) -> None:
-        self._fields, self.n_columns = fields, len(fields)
-        self._is_quoted = self._copy.forced("force_quote", [field.name for field in fields])
-        self._batches = self._encode(pages)
-
-    def _encode(self, pages: Iterator[Page]) -> Iterator[bytes]:
         copy = self._copy
         if copy.has_header:
             names = [pa.array([field.name.encode()], vectors.BYTES) for field in self._fields]
             yield vectors.framed(b"d", _lines(copy, names, [False] * len(names)))
-        # Drivers expect the binary header in one message with the first row.
-        header = BINARY_SIGNATURE + bytes(8) if copy.is_binary else b""
-        for columns in (each for page in pages for each in self._columns(page)):
-            rows = vectors.tuples(columns) if copy.is_binary else _lines(copy, columns, self._is_quoted)
-            self.n_rows += len(rows)
-            if header:
-                yield messages.copy_data(header + rows[0].as_py()) + vectors.framed(b"d", rows[1:])
-                header = b""
-            else:
-                yield vectors.framed(b"d", rows)
+        async for page in pages:
+            batches = map(self._encode, self._columns(page))
+            while batch := await asyncio.to_thread(next, batches, b""):
+                yield batch
         if copy.is_binary:
-            yield messages.copy_data(header + b"\xff\xff")
+            yield messages.copy_data((b"" if self.n_rows else _BINARY_HEADER) + b"\xff\xff")
+
+    def _encode(self, columns: list[pa.Array]) -> bytes:
+        copy, is_first = self._copy, not self.n_rows
+        rows = vectors.tuples(columns) if copy.is_binary else _lines(copy, columns, self._is_quoted)
+        self.n_rows += len(rows)
+        if copy.is_binary and is_first:  # Drivers expect the header in one message with the first row.
+            return messages.copy_data(_BINARY_HEADER + rows[0].as_py()) + vectors.framed(b"d", rows[1:])
+        return vectors.framed(b"d", rows)
 
     def _columns(self, page: Page) -> Iterator[list[pa.Array]]:
-        step, is_binary = max(1, VALUES_PER_STEP // max(1, self.n_columns)), self._copy.is_binary
+        step, is_binary = max(1, VALUES_PER_STEP // max(1, len(self._fields))), self._copy.is_binary
         for start in range(0, len(page), step):
             rows = page.slice(start, start + step) if isinstance(page, Answer) else page[start : start + step]
             fields = self._fields

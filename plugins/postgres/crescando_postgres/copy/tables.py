@@ -14,7 +14,7 @@ from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress.gate import awaiting_copy
 
 LEASE_S = 600.0
-"""The lease of a load or a pin, and so the longest pause that a client may make in a large COPY."""
+"""The lease of a load, and so the longest pause that a client may make in a large COPY."""
 
 
 async def find_table(session: Session, copy: Copy, path: SearchPath) -> tuple[TableSchema, list[ColumnDef]]:

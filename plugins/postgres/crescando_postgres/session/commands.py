@@ -72,11 +72,14 @@ class Deallocate:
 
 @dataclass(frozen=True, slots=True)
 class Declare:
+    """`can_scroll` means that NO SCROLL is absent, and `must_scroll` that SCROLL is present."""
+
     name: str
     text: str
     is_binary: bool
     is_holdable: bool
     can_scroll: bool
+    must_scroll: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,7 +252,8 @@ def _declare(cursor: Cursor, verb: str) -> Command:
     cursor.expect("cursor")
     is_holdable = cursor.accept("with hold", "without hold") == "with hold"
     cursor.expect("for")
-    return Declare(name, _statement(cursor), "binary" in options, is_holdable, "no scroll" not in options)
+    can_scroll, must_scroll = "no scroll" not in options, "scroll" in options
+    return Declare(name, _statement(cursor), "binary" in options, is_holdable, can_scroll, must_scroll)
 
 
 _STEPS = {

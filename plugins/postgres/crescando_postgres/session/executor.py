@@ -11,6 +11,7 @@ from time import monotonic, time
 from typing import Any
 
 import crescando
+from crescando.catalog.constraints import quoted
 from crescando.catalog.names import TOMBSTONE_ENTRY
 from crescando.errors import ConstraintError, CrescandoError, TableChangedError
 from crescando.sql.bound import Bound
@@ -30,15 +31,16 @@ from crescando_postgres.access.lease import LEASE_S
 from crescando_postgres.access.owners import alter_database_owner, alter_owner, new_owner, owned_by
 from crescando_postgres.access.roles import Catalog, roles_of
 from crescando_postgres.advisory import AdvisoryLocks
-from crescando_postgres.copy.tables import find_table
+from crescando_postgres.copy.tables import find_table, quoted_names
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
-from crescando_postgres.follow.progress.gate import Sources, sources_read
+from crescando_postgres.follow.progress.gate import Sources
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.database_commands import DatabaseCommand
 from crescando_postgres.session.exports import Exports
 from crescando_postgres.session.guarded import Guarded
 from crescando_postgres.session.interrupts import Interrupts
+from crescando_postgres.session.pages import SCROLL_BYTES_MAX, Pages
 from crescando_postgres.session.planner import Planner, Shared, diagnosis
 from crescando_postgres.session.settings import ROLE_SETTINGS, Settings, display_name
 from crescando_postgres.session.state import SessionState
@@ -48,6 +50,8 @@ from crescando_postgres.session.statements import (
     Portal,
     Replan,
     Result,
+    cannot_run,
+    complete,
     portal_registry,
     statement_registry,
 )
@@ -59,7 +63,7 @@ ATTEMPTS_MAX = 64
 """Consecutive schema changes that one statement survives."""
 
 _WRITES = ("insert", "update", "delete")
-_RESULTS = (crescando.Answer, crescando.WriteResult)
+_RESULTS = (crescando.Answer, crescando.WriteResult, crescando.AnswerStream)
 _UNSIZED = {oids.BPCHAR: "bpchar", oids.TYPES[oids.BPCHAR].array_oid: "bpchar[]"}
 """The usual name of these types would mean ``char(1)``."""
 _SHOW_ALL = tuple(ResultField.of(name, oids.TEXT) for name in ("name", "setting", "description"))
@@ -95,6 +99,8 @@ class Executor:
         self.is_in_script = False
         """Whether the current Query message has several statements, which then count as a block."""
         self.statements, self.portals = statement_registry(), portal_registry()
+        self.streams: list[Pages] = []
+        """The large results that may still be open."""
 
     def _warn(self, warning: PgError) -> None:
         self._output.write(messages.notice_response(warning))
@@ -152,6 +158,17 @@ class Executor:
                 portal.is_held = True
             else:
                 self.portals.discard(name)
+
+    def close_unused_streams(self) -> None:
+        """Between statements, close the large results that no portal can still read."""
+        is_lost = self.transaction.is_failed and not self.transaction.has_savepoints
+        portals = [each for each in self.portals.items.values() if each.is_held or not is_lost]
+        # The portal of a FETCH only borrows the pages of its cursor.
+        used = {x.result.pages for x in portals if x.result and type(x.plan.command) is not commands.Fetch}
+        for pages in self.streams:
+            if pages not in used:
+                pages.close()
+        self.streams = [each for each in self.streams if not each.is_closed]
 
     def needs_transaction(self, plan: Plan) -> bool:
         """Return whether the statement must join the store's transaction, unless it runs alone."""
@@ -218,7 +235,7 @@ class Executor:
             return self._complete(plan, parameters, replan, started)
         if transaction.is_open:
             self._locking.active_s = monotonic()
-        return self._result(plan, started)
+        return self._result(plan, parameters, started)
 
     async def _complete(
         self, plan: Plan, parameters: tuple[Any, ...], replan: Replan | None, started: Any
@@ -251,7 +268,7 @@ class Executor:
                         await self._apply_effects(session)
                 finally:
                     self._locking.active_s, started = monotonic(), None
-                return self._result(plan, outcome)
+                return self._result(plan, parameters, outcome)
             except TableChangedError:
                 pass
             except CrescandoError as error:
@@ -259,11 +276,18 @@ class Executor:
                     error, plan.schemas.get(translated.target) if translated.is_write else None
                 )
                 if not await self.planner.may_be_outdated(plan, report):
-                    if concerns_value(report.sqlstate) and not report.table:
-                        self.settings.clock.run(diagnosis, plan).explain(error, report, parameters)
-                    raise report from None
+                    raise self._explained(plan, parameters, error, report) from None
             plan, parameters = await self._renewed(plan, parameters, replan)
         raise concurrent_ddl()
+
+    def _explained(
+        self, plan: Plan, parameters: tuple[Any, ...], error: CrescandoError, report: PgError | None = None
+    ) -> PgError:
+        """Return the report of an error, with PostgreSQL's wording if it concerns a value."""
+        report = report or from_exception(error)
+        if concerns_value(report.sqlstate) and not report.table:
+            self.settings.clock.run(diagnosis, plan).explain(error, report, parameters)
+        return report
 
     def _needs_refresh(self, translated: Translated) -> bool:
         return translated.needs_refresh or (
@@ -285,19 +309,16 @@ class Executor:
             ):
                 self._warn(warning)
 
-    async def check_copy(self, copy: Copy) -> None:
-        """Treat the COPY of a table like a query of it."""
-        table, _ = await find_table(self._store, copy, self.settings.path)
-        sources = sources_read(self._store.schemas(), [table])
-        await self.check_lag(sources)
-        for warning in sources.warnings:
-            self._warn(warning)
-
-    def _result(self, plan: Plan, outcome: Any) -> Result:
+    def _result(self, plan: Plan, parameters: tuple[Any, ...], outcome: Any) -> Result:
         kind = plan.translated.kind
         if kind not in _WRITES:
             for message in outcome.warnings:
                 self._warn(PgError("01000", message, severity="WARNING"))
+            if type(outcome) is crescando.AnswerStream:
+                self.close_unused_streams()
+                pages = Pages(outcome, self.interrupts, partial(self._explained, plan, parameters))
+                self.streams.append(pages)
+                return Result(plan.translated.tag, plan.fields, (), pages.indexes, True, pages=pages)
             return Result(plan.translated.tag, plan.fields, outcome, range(len(outcome)), kind == "query")
         self.activity.counts[kind] += outcome.affected
         verb, rows = "INSERT 0" if kind == "insert" else plan.translated.tag, outcome.returned
@@ -349,7 +370,9 @@ class Executor:
         if not translated.is_direct:
             clock = clock.started()  # Binding can read the time, which must not precede now().
             source, values = translated.source_for(parameters), clock.run(translated.bind, values, session)
-        return clock.run(self._runner.run_or_submit, source, values, used)
+        # Effects on the session, such as set_config(), are applied when the whole query has run.
+        may_stream = translated.kind == "query" and session is None
+        return clock.run(self._runner.run_or_submit, source, values, used, may_stream)
 
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
@@ -403,6 +426,14 @@ class Executor:
     async def query(self, text: str, is_last: bool) -> Result:
         """Run a query that is part of another statement."""
         return await self.run(_only_query(await self.plan_alone(text)), (), is_last)
+
+    async def query_table(self, copy: Copy, is_last: bool) -> Result:
+        """Run the query that is equivalent to the COPY of a table."""
+        table, columns = await find_table(self._store, copy, self.settings.path)
+        # The star also covers the columns that are added before the query runs.
+        outputs = "*" if tuple(columns) == table.columns else quoted_names(each.name for each in columns)
+        name = ".".join(quoted(each) for each in (copy.database, copy.schema, copy.table) if each)
+        return await self.query(f"SELECT {outputs} FROM {name}", is_last)
 
     async def plan_alone(self, text: str) -> Plan:
         """Plan a statement that is given no parameters."""
@@ -608,7 +639,7 @@ class Executor:
             casts = ", ".join(
                 f"CAST(({x}) AS {_UNSIZED.get(oid) or oids.type_name(oid)})" for x, oid in pairs
             )
-            [parameters] = (await self.query(f"SELECT {casts}", is_last)).rows
+            [parameters] = (await complete(await self.query(f"SELECT {casts}", is_last))).rows
         return await self.run(plan, tuple(parameters), is_last)
 
     async def statement(self, name: str) -> Plan:
@@ -625,6 +656,8 @@ class Executor:
         portal = Portal(plan, (), (int(command.is_binary),), plan.size)
         portal.is_holdable, portal.can_scroll = command.is_holdable, command.can_scroll
         portal.result = await self.run(plan, parameters, is_last)
+        if portal.result.pages is not None and command.can_scroll:
+            portal.result.pages.kept_bytes_max = inf if command.must_scroll else SCROLL_BYTES_MAX
         self.portals.add(command.name, portal, outer.text)
 
     def _cursor(self, name: str) -> Portal:
@@ -636,12 +669,35 @@ class Executor:
         portal = self._cursor(command.name)
         if portal.result is None:
             portal.result = await self.run(_only_query(portal.plan), portal.parameters, False)
+        if portal.result.pages is not None:
+            return await _fetch_from_pages(portal, portal.result.pages, portal.result.fields, command)
         indexes = portal.move(command)
         if command.is_move:
             return Result(f"MOVE {len(indexes)}")
         return Result(
             "FETCH", portal.result.fields, portal.result.rows, indexes, True, portal.formats == (1,)
         )
+
+
+async def _fetch_from_pages(portal: Portal, pages: Pages, fields: Fields, command: commands.Fetch) -> Result:
+    if pages.is_closed:
+        raise cannot_run(command.name)
+    if pages.has_dropped:
+        portal.can_scroll = False
+    if portal.can_scroll and command.direction == "absolute" and command.count < 0:
+        await pages.reach(commands.ALL)
+    indexes = portal.move(command)
+    if command.is_move:
+        await pages.reach(portal.position - 1)
+        ascending = indexes[:: indexes.step]
+        return Result(f"MOVE {len(pages.indexes[ascending.start : ascending.stop])}")
+    is_binary, part = portal.formats == (1,), await pages.first_part(indexes)
+    if part is None:
+        return Result("FETCH", fields, (), range(0), True, is_binary)
+    page, selected = part
+    if len(selected) == len(indexes):
+        return Result("FETCH", fields, page, selected, True, is_binary)
+    return Result("FETCH", fields, (), indexes, True, is_binary, pages=pages)
 
 
 def _creates_rows(plan: Plan) -> bool:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from operator import call
@@ -36,10 +36,11 @@ from crescando_postgres.activity.statements import Login
 from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, localize, within
 from crescando_postgres.output import CHUNK_BYTES, Output
+from crescando_postgres.session.commands import Fetch
 from crescando_postgres.session.executor import Executor
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared, diagnosis
 from crescando_postgres.session.settings import REPORTED, Settings, State
-from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows
+from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows, cannot_run, complete
 from crescando_postgres.types import data_rows, data_rows_of
 from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.rows import row_bytes
@@ -154,6 +155,8 @@ class Session:
         self._interrupts.clear()
         self._activity.end(self._settings.slow_s)
         self._activity.counts["rollback"] += bool(self._activity.transaction_s)
+        for pages in self._executor.streams:
+            pages.close()
         try:
             await self._abort_copy()
         finally:
@@ -214,6 +217,8 @@ class Session:
             await self._fail(error, kind)
         finally:
             self._is_handling = False
+            if self._executor.streams:
+                self._executor.close_unused_streams()
             if self._activity.step and self._deferred is None and self._copy is None:
                 self._activity.end(self._settings.slow_s)
 
@@ -245,7 +250,7 @@ class Session:
                 started = executor.start(plan, portal.parameters, True, replan)
                 result = portal.result = started if type(started) is Result else await started  # type: ignore[misc]
                 self._statistics.record(self._login, plan, result, began_s)
-                if result.indexes[FIRST_SLICE_ROWS:]:
+                if result.indexes[FIRST_SLICE_ROWS:] or result.pages is not None:
                     await self._run_portal(portal, 0, True)
                 else:
                     self._write_result(portal, result)
@@ -261,6 +266,8 @@ class Session:
             await self._fail(error, kind)
         finally:
             self._is_handling = False
+            if executor.streams:
+                executor.close_unused_streams()
         if kind != messages.SYNC:
             await self.handle(messages.SYNC, b"")
 
@@ -419,12 +426,17 @@ class Session:
                 started = executor.start(plan, (), is_last)
                 result = started if isinstance(started, Result) else await started
                 self._statistics.record(self._login, plan, result, began_s)
+                n_rows = 0
                 if result.fields:
                     formats = (1,) if result.is_binary else ()
                     self._output.write(_row_description(result.fields, formats))
-                    if rest := self._write_rows(result, result.indexes, formats):
-                        await self._stream_rows(result, rest, formats)
-                tag = f"{result.tag} {len(result.indexes)}" if result.is_counted else result.tag
+                    if result.pages is not None:
+                        n_rows = await self._send_pages(plan, result, result.indexes, formats)
+                    else:
+                        n_rows = len(result.indexes)
+                        if rest := self._write_rows(result, result.indexes, formats):
+                            await self._stream_rows(result, rest, formats)
+                tag = f"{result.tag} {n_rows}" if result.is_counted else result.tag
             await self._complete(tag, is_last)
             script.popleft()
         self._ready()
@@ -462,12 +474,33 @@ class Session:
         while indexes:
             step = max(1, min(step * SLICE_BYTES // n_bytes, 8 * step, SLICE_ROWS_MAX))
             if len(self._output.buffer) >= CHUNK_BYTES:
-                await self._output.drain()
+                await self._interrupts.run(self._output.drain())
             self._interrupts.check()
             self._output.write(
                 data := _data_rows(result.rows, indexes[:step], result.fields, formats, self._settings)
             )
             indexes, n_bytes = indexes[step:], len(data)
+
+    async def _send_pages(self, plan: Plan, result: Result, indexes: range, formats: tuple[int, ...]) -> int:
+        """Send some rows of a large result and return their number. A page waits for the previous one."""
+        assert result.pages is not None
+        began_s, n_rows = perf_counter(), 0
+        with result.pages.closed_on_error():
+            async for page, selected in result.pages.parts(indexes):
+                part = Result(result.tag, result.fields, page, selected)
+                if rest := self._write_rows(part, selected, formats):
+                    await self._stream_rows(part, rest, formats)
+                n_rows += len(selected)
+                if len(self._output.buffer) >= CHUNK_BYTES:
+                    await self._interrupts.run(self._output.drain())
+        result.spent_s += perf_counter() - began_s
+        result.n_sent += n_rows
+        is_at_end = n_rows < len(indexes) or n_rows == len(result.indexes)
+        if is_at_end and not result.is_recorded:
+            result.is_recorded = True
+            counted = Result(result.tag, n_affected=result.n_sent)
+            self._statistics.record(self._login, plan, counted, perf_counter() - result.spent_s)
+        return n_rows
 
     # The extended protocol
 
@@ -599,8 +632,9 @@ class Session:
         if transaction.is_failed:
             executor.check_not_failed(plan.text)
         if portal.result is not None:
-            if not portal.result.fields:
-                raise PgError("55000", f'portal "{name:.100}" cannot be run')
+            pages = portal.result.pages
+            if not portal.result.fields or (pages is not None and pages.is_closed):
+                raise cannot_run(name)
         elif plan.translated.kind == "empty":
             self._output.write(messages.EMPTY_QUERY_RESPONSE)
             return False
@@ -620,18 +654,24 @@ class Session:
             replan = None if portal.source is None else partial(self._replan, portal)
             began_s = perf_counter()
             result = portal.result = await self._executor.run(plan, portal.parameters, is_last, replan)
+            if n_rows and type(plan.command) is Fetch:  # The cursor may move before the next Execute.
+                result = portal.result = await complete(result)
             self._statistics.record(self._login, plan, result, began_s)
         if self._undescribed is not None:
             self._answer_describe()
         indexes = result.indexes[portal.position : portal.position + n_rows if n_rows else None]
-        portal.position += len(indexes)
-        if rest := self._write_rows(result, indexes, portal.formats):
-            await self._stream_rows(result, rest, portal.formats)
+        if result.pages is not None:
+            n_sent = await self._send_pages(plan, result, indexes, portal.formats)
+            portal.position += n_sent
+        else:
+            portal.position += (n_sent := len(indexes))
+            if rest := self._write_rows(result, indexes, portal.formats):
+                await self._stream_rows(result, rest, portal.formats)
         self._interrupts.end_statement()
-        if n_rows and len(indexes) == n_rows:
+        if n_rows and n_sent == n_rows:
             self._output.write(messages.PORTAL_SUSPENDED)
         else:
-            tag = f"{result.tag} {len(indexes)}" if result.is_counted else result.tag
+            tag = f"{result.tag} {n_sent}" if result.is_counted else result.tag
             self._output.write(messages.command_complete(tag))
 
     # COPY
@@ -655,23 +695,16 @@ class Session:
         return ""
 
     async def _copy_out(self, copy: Copy, is_last: bool) -> str:
-        source = CopyOut(self._store, copy, zone=self._settings.zone, styles=_styles(self._settings))
-        output = self._output
-        try:
-            if copy.query:
-                result = await self._executor.query(copy.query, is_last)
-                source.start_with(result.fields, result.rows)
-            else:
-                await self._executor.check_copy(copy)
-                start = partial(source.start, self._settings.path)
-                await self._interrupts.run(self._executor.guard.start_copy(copy, start))
-            output.write(messages.copy_out_response(source.n_columns, copy.is_binary))
-            async for data in source.messages():
-                output.write(data)
-                await output.drain()
-                self._interrupts.check()
-        finally:
-            await source.close()
+        executor, output = self._executor, self._output
+        result = await (
+            executor.query(copy.query, is_last) if copy.query else executor.query_table(copy, is_last)
+        )
+        source = CopyOut(copy, result.fields, zone=self._settings.zone, styles=_styles(self._settings))
+        output.write(messages.copy_out_response(len(result.fields), copy.is_binary))
+        async for data in source.messages(_pages_of(result)):
+            output.write(data)
+            await self._interrupts.run(output.drain())
+            self._interrupts.check()
         output.write(messages.COPY_OUT_DONE)
         return f"COPY {source.n_rows}"
 
@@ -718,6 +751,15 @@ class Session:
         copy, self._copy, self._is_copy_done = self._copy, None, False
         if copy is not None:
             await copy.abort()
+
+
+async def _pages_of(result: Result) -> AsyncIterator[Rows]:
+    """Yield all rows of a query."""
+    if result.pages is None:
+        yield result.rows
+        return
+    async for page, _ in result.pages.parts(result.indexes):
+        yield page
 
 
 def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:

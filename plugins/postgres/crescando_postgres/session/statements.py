@@ -15,6 +15,7 @@ from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress.gate import sources_read
 from crescando_postgres.messages import Bind
 from crescando_postgres.session.commands import Command, Fetch
+from crescando_postgres.session.pages import Pages, forward_only
 from crescando_postgres.types import ResultField
 
 STATEMENTS_MAX, STATEMENT_BYTES_MAX = 10_000, 16 << 20
@@ -65,7 +66,9 @@ Replan = Callable[[], Awaitable[tuple[Plan, tuple[Any, ...]]]]
 class Result(msgspec.Struct):
     """The outcome of a statement. `tag` gets the number of rows sent if `is_counted`.
 
-    `indexes` selects the rows, in ascending or descending order.
+    `indexes` selects the rows, in ascending or descending order. A large result has `pages` instead of
+    `rows`, and its indexes may extend beyond their end. It is sent in steps, which `spent_s` and `n_sent`
+    add up until the statistics have recorded it.
     """
 
     tag: str
@@ -75,6 +78,23 @@ class Result(msgspec.Struct):
     is_counted: bool = False
     is_binary: bool = False
     n_affected: int = 0
+    pages: Pages | None = None
+    spent_s: float = 0.0
+    n_sent: int = 0
+    is_recorded: bool = False
+
+
+async def complete(result: Result) -> Result:
+    """Return a result with all of its rows instead of pages."""
+    if result.pages is None:
+        return result
+    rows, indexes = await result.pages.gathered(result.indexes)
+    return msgspec.structs.replace(result, rows=rows, indexes=indexes, pages=None)
+
+
+def cannot_run(name: str) -> PgError:
+    """Return the error of a portal that has completed or failed."""
+    return PgError("55000", f'portal "{name:.100}" cannot be run')
 
 
 class Portal(msgspec.Struct, eq=False):
@@ -99,12 +119,12 @@ class Portal(msgspec.Struct, eq=False):
     def move(self, fetch: Fetch) -> range:
         """Move as FETCH does, and return the indexes of the rows that it returns."""
         assert self.result is not None
-        indexes, old, count = self.result.indexes, self.position, fetch.count
+        indexes, count = (self.result.pages or self.result).indexes, fetch.count
         n = len(indexes)
+        old = min(self.position, n + 1)  # The previous move may not have known the end.
         new = old + count if fetch.direction != "absolute" else count if count >= 0 else n + 1 + count
         if not self.can_scroll and (count < 0 or new < old or 0 < new == old):
-            hint = "Declare it with SCROLL option to enable backward scan."
-            raise PgError("55000", "cursor can only scan forward", hint=hint)
+            raise forward_only()
         self.position = new = min(max(new, 0), n + 1)
         if fetch.direction != "forward" or not count:
             return indexes[max(new - 1, 0) : new]

@@ -1,0 +1,126 @@
+"""The rows of a result of several pages, which are fetched when a client or a cursor reaches them."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
+
+from crescando import Answer, AnswerStream
+from crescando.errors import CrescandoError
+from crescando.expressions.values.columns import concatenate
+from crescando.memory.pool import bytes_of
+from crescando_postgres.errors import PgError
+from crescando_postgres.session.interrupts import Interrupts
+
+SCROLL_BYTES_MAX = 256 << 20
+"""A cursor with neither SCROLL nor NO SCROLL can move backward until it has passed this much."""
+
+_UNKNOWN_LENGTH = 1 << 62
+
+
+def forward_only() -> PgError:
+    """Return the error of a backward move in a cursor that does not keep its rows."""
+    hint = "Declare it with SCROLL option to enable backward scan."
+    return PgError("55000", "cursor can only scan forward", hint=hint)
+
+
+class Pages:
+    """Gives the rows of a stream by index. `explain` turns the error of a page into the one to report.
+
+    Attributes
+    ----------
+    indexes : range
+        Those of all rows. Until the stream has ended, the range is longer than any result.
+    kept_bytes_max : float
+        All pages are kept until they exceed this size, and from then on only the latest.
+    has_dropped : bool
+        Whether that has happened.
+    is_closed : bool
+        Whether no more rows can be read, as after an error.
+    """
+
+    def __init__(
+        self, stream: AnswerStream, interrupts: Interrupts, explain: Callable[[CrescandoError], PgError]
+    ) -> None:
+        self._stream, self._interrupts, self._explain = stream, interrupts, explain
+        self.indexes = range(_UNKNOWN_LENGTH)
+        self.kept_bytes_max = 0.0
+        self.has_dropped = self.is_closed = False
+        self._pages: list[Answer] = []
+        self._starts: list[int] = []
+        """The index of the first row of each kept page."""
+        self._n_fetched = self._n_bytes = 0
+
+    def close(self) -> None:
+        """Release the snapshot and the pages."""
+        self.is_closed = True
+        self._stream.close()
+        self._pages.clear()
+
+    @contextmanager
+    def closed_on_error(self) -> Iterator[None]:
+        """Close the stream if the block fails, since it is then unknown which rows the client has."""
+        try:
+            yield
+        except BaseException:
+            self.close()
+            raise
+
+    async def reach(self, index: int) -> None:
+        """Fetch pages up to the one with a row, or up to the end."""
+        with self.closed_on_error():
+            while self._n_fetched <= index and self._n_fetched < len(self.indexes):
+                self._interrupts.check()
+                try:
+                    page = await self._interrupts.wait(self._stream.next_nowait())
+                except CrescandoError as error:
+                    raise self._explain(error) from None
+                if page is None:
+                    self.indexes = range(self._n_fetched)
+                    self._stream.close()
+                elif len(page):
+                    self._add(page)
+
+    def _add(self, page: Answer) -> None:
+        if self.kept_bytes_max:
+            self._n_bytes += bytes_of(page._columns)
+        if self._n_bytes >= self.kept_bytes_max:
+            self.has_dropped, self.kept_bytes_max = True, 0.0
+            self._pages.clear()
+            self._starts.clear()
+        self._pages.append(page)
+        self._starts.append(self._n_fetched)
+        self._n_fetched += len(page)
+
+    async def first_part(self, indexes: range) -> tuple[Answer, range] | None:
+        """Return the page of the first of some rows, and the indexes in it of those that it has.
+
+        Return None if none of the rows exists.
+        """
+        if not indexes:
+            return None
+        await self.reach(indexes[0])
+        if indexes[0] >= self._n_fetched:
+            return None
+        if indexes[0] < self._starts[0]:
+            raise forward_only()
+        at = bisect_right(self._starts, indexes[0]) - 1
+        page, first = self._pages[at], indexes[0] - self._starts[at]
+        onward = range(first, len(page)) if indexes.step > 0 else range(first, -1, -1)
+        return page, onward[: len(indexes)]
+
+    async def parts(self, indexes: range) -> AsyncIterator[tuple[Answer, range]]:
+        """Yield the `first_part` of some rows, then that of the others, and so on."""
+        while part := await self.first_part(indexes):
+            yield part
+            indexes = indexes[len(part[1]) :]
+
+    async def gathered(self, indexes: range) -> tuple[Answer | tuple[()], range]:
+        """Return some rows as one answer, and their indexes in it."""
+        slices = [page.slice(x.start, x.stop) async for page, x in self.parts(indexes[:: indexes.step])]
+        if not slices:
+            return (), range(0)
+        columns = list(map(concatenate, zip(*(each._columns for each in slices), strict=True)))
+        whole = Answer.of(slices[0].position, slices[0].names, columns)
+        return whole, range(sum(map(len, slices)))[:: indexes.step]
