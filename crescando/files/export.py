@@ -31,6 +31,7 @@ from crescando.catalog.names import DATABASE, resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow_results import result_array
 from crescando.client.data.arrow_strings import concat, is_parsed, json_string, json_values, spell
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.table import Table
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import FileError
@@ -68,7 +69,7 @@ class ExportReport:
 
 def export_file(
     store: Session,
-    table: str | Table | Answer,
+    table: str | Table | Answer | AnswerStream,
     path: str | os.PathLike[str],
     *,
     format: str | None = None,
@@ -83,8 +84,8 @@ def export_file(
     ----------
     store : Session
         A store or one of its sessions.
-    table : str, Table or Answer
-        What to export. A table is streamed, in unspecified order. A view is queried, like an `Answer`.
+    table : str, Table, Answer or AnswerStream
+        What to export. A table or view is read page by page. A stream is read to its end and closed.
     path : str or path
         A local file, or ``"-"`` for standard output. The suffix ``.gz``, ``.bz2``, ``.xz``, ``.zst`` or
         ``.zip`` compresses it.
@@ -108,12 +109,10 @@ def export_file(
     named, compression = format_of(name)
     format = format or named or ("csv" if name == "-" else "")
     _check_format(format, name)
-    if not isinstance(table, str | Table | Answer):
-        raise FileError(f"expected a table name, Table or Answer to export, not {type(table).__name__}")
-    if isinstance(table, Table):
-        table = table.name
-    elif isinstance(table, str) and (source := find_source(store, table)):
-        table = _read_view(store, source) if source.kind == "view" else source.name
+    if not isinstance(table, str | Table | Answer | AnswerStream):
+        raise FileError(
+            f"expected a table name, Table, Answer or AnswerStream to export, not {type(table).__name__}"
+        )
     n_rows = 0
 
     def counted(pages: Iterable[Answer]) -> Iterator[Answer]:
@@ -125,23 +124,19 @@ def export_file(
                 progress(n_rows)
 
     with ExitStack() as stack:
-        pages: Iterable[Answer]
-        if isinstance(table, Answer):
-            position, pages = int(table.position), [table]
-        else:
-            pinned = stack.enter_context(store.pin(table))
-            position = pinned.position
-            pages = (page for part in pinned.parts(table) for page in store.read_pinned(pinned.ticket, part))
+        result = table if isinstance(table, Answer) else stack.enter_context(_stream_of(store, table))
+        if isinstance(result, AnswerStream) and _needs_scale(store, table, result, format):
+            result = result.read_all()
+        is_paged = isinstance(result, AnswerStream)
+        pages = counted([result] if isinstance(result, Answer) else result)
         try:
             with _replacing(name) as file, _compressing(file, compression, Path(name).stem) as stream:
-                _write(
-                    counted(pages), stream, format, raw, marks_empty=not raw, is_paged=isinstance(table, str)
-                )
+                _write(pages, stream, format, raw, marks_empty=not raw, is_paged=is_paged)
         except BrokenPipeError:
             raise
         except OSError as error:
             raise FileError(f"cannot write the file: {error.strerror or error}", path=name) from error
-    return ExportReport(n_rows, position)
+    return ExportReport(n_rows, int(result.position))
 
 
 def find_source(store: Session, name: str) -> TableSchema | None:
@@ -150,19 +145,32 @@ def find_source(store: Session, name: str) -> TableSchema | None:
     return catalog.get(resolve_name(name, catalog, ignores_case=True))
 
 
-def _read_view(store: Session, view: TableSchema) -> Answer:
-    if store.dialect != NATIVE and view.namespace.database == DATABASE:
-        dialect, name = store.dialect, f"{quoted(view.namespace.schema)}.{quoted(view.local_name)}"
-    else:  # Only the store's dialect takes stored names, which also reach other databases.
-        dialect, name = NATIVE, quoted(view.name)
-    answer: Answer = store._executors.of(dialect).run(f"SELECT * FROM {name}", (), None)
-    return answer
+def _stream_of(store: Session, table: str | Table | AnswerStream) -> AnswerStream:
+    if isinstance(table, AnswerStream):
+        return table
+    source = find_source(store, table) if isinstance(table, str) else None
+    if source and source.kind == "view" and store.dialect != NATIVE and source.namespace.database == DATABASE:
+        return store.stream(f"SELECT * FROM {quoted(source.namespace.schema)}.{quoted(source.local_name)}")
+    # Only the store's dialect takes stored names, which also reach other databases.
+    name = table.name if isinstance(table, Table) else source.name if source else table
+    return store._executors.stream(NATIVE, f"SELECT * FROM {quoted(name)}", (), None)
 
 
-def write_answer(answer: Answer, stream: IO[bytes], format: str, *, raw: bool = False) -> None:
-    """Write a query result to a binary stream. `format` and `raw` are as for `export_file`."""
+def _needs_scale(store: Session, table: object, stream: AnswerStream, format: str) -> bool:
+    """Return whether this is a view with a ``vardecimal``, whose type in Parquet depends on all rows."""
+    if format != "parquet" or VARDECIMAL not in stream.types or not isinstance(table, str):
+        return False
+    source = find_source(store, table)
+    return source is not None and source.kind == "view"
+
+
+def write_answer(
+    answer: Answer | Iterable[Answer], stream: IO[bytes], format: str, *, raw: bool = False
+) -> None:
+    """Write a query result, or its pages, to a binary stream. `format` and `raw` are as for `export_file`."""
     _check_format(format, "")
-    _write(iter([answer]), stream, format, raw, marks_empty=False)
+    pages = [answer] if isinstance(answer, Answer) else answer
+    _write(iter(pages), stream, format, raw, marks_empty=False, is_paged=pages is answer)
 
 
 def _check_format(format: str, path: str) -> None:
@@ -194,25 +202,50 @@ def _replacing(name: str) -> Iterator[IO[bytes]]:
         temporary.unlink(missing_ok=True)
 
 
+class _Outlet:
+    """A file as a writer sees it, which cannot close it."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file, self._has_failed = file, False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+    def write(self, data: bytes) -> int:
+        return len(data) if self._has_failed else self._file.write(data)
+
+    def close(self) -> None:
+        pass
+
+    @contextmanager
+    def cut_off_on_error(self) -> Iterator[None]:
+        """Discard what is written after an error. In a pipe, a trailer would make the file look complete."""
+        try:
+            yield
+        except BaseException:
+            self._has_failed = True
+            raise
+
+
 @contextmanager
 def _compressing(file: IO[bytes], compression: str | None, member: str) -> Iterator[Any]:
+    outlet: Any = _Outlet(file)
     with ExitStack() as stack:
+        stream: Any = file
         match compression:
             case "gzip":
-                yield stack.enter_context(gzip.GzipFile(member, "wb", 6, file))
+                stream = stack.enter_context(gzip.GzipFile(member, "wb", 6, outlet))
             case "bz2":
-                yield stack.enter_context(bz2.open(file, "wb"))
+                stream = stack.enter_context(bz2.open(outlet, "wb"))
             case "xz":
-                yield stack.enter_context(lzma.open(file, "wb"))
+                stream = stack.enter_context(lzma.open(outlet, "wb"))
             case "zstd":
-                # Arrow closes the stream that it wraps.
-                inner = stack.enter_context(open(file.fileno(), "wb", closefd=False))
-                yield stack.enter_context(pa.CompressedOutputStream(inner, "zstd"))
+                stream = stack.enter_context(pa.CompressedOutputStream(outlet, "zstd"))
             case "zip":
-                archive = stack.enter_context(zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED))
-                yield stack.enter_context(archive.open(member, "w", force_zip64=True))
-            case _:
-                yield file
+                archive = stack.enter_context(zipfile.ZipFile(outlet, "w", zipfile.ZIP_DEFLATED))
+                stream = stack.enter_context(archive.open(member, "w", force_zip64=True))
+        with outlet.cut_off_on_error():
+            yield stream
 
 
 def _table(format: str, is_paged: bool, page: Answer) -> Any:
@@ -238,8 +271,8 @@ def _write(
     if format == "parquet":
         import pyarrow.parquet as pq
 
-        schema = first.rename_columns(names).schema
-        with pq.ParquetWriter(stream, schema, write_page_checksum=True) as writer:
+        schema, outlet = first.rename_columns(names).schema, _Outlet(stream)
+        with pq.ParquetWriter(outlet, schema, write_page_checksum=True) as writer, outlet.cut_off_on_error():
             for table in tables:
                 writer.write_table(table.rename_columns(names))
         return

@@ -1,6 +1,7 @@
 import csv
 import io
 import json
+import os
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from itertools import zip_longest
@@ -11,6 +12,7 @@ import crescando
 from crescando.client.data.inference import infer_type
 from crescando.errors import FileError
 from crescando.files import write_answer
+from tests.tiny_pages import tiny_pages
 
 FORMULAS = ["=1+1", "-2", "+A1", "@x", "\t=1", " =1", "'=1", "''-1"]
 COLUMNS = {
@@ -100,3 +102,48 @@ def test_export_reads_one_position_and_replaces_atomically(store, tmp_path):
     crescando.export_file(store, "a", path, progress=lambda _: table.delete(None).result())
     assert len(path.read_text().splitlines()) == 502
     assert path.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("suffix", ["csv.gz", "jsonl", "parquet"])
+def test_a_table_a_view_and_a_stream_are_written_page_by_page(store, tmp_path, suffix):
+    create(store, {"n": list(range(60)), "s": [f"row {n}" for n in range(60)]})
+    store.sql("CREATE VIEW v AS SELECT * FROM a")
+    with tiny_pages():
+        for at, source in enumerate(["a", "v", store.stream("SELECT * FROM a")]):
+            path, steps = tmp_path / f"{at}.{suffix}", []
+            assert crescando.export_file(store, source, path, progress=steps.append).rows == 61
+            assert len(steps) > 2
+            crescando.load_file(store, path, f"b{at}")
+            assert contents(store, f"b{at}") == contents(store, "a")
+    store.sql("DROP VIEW v")
+
+
+def test_a_view_keeps_its_decimals_in_parquet(store, tmp_path):
+    import pyarrow.parquet as pq
+
+    numbers = [Decimal(n) for n in range(59)] + [Decimal("0.125")]
+    store.sql("CREATE TABLE a (x vardecimal)")
+    store.table("a").insert([(each,) for each in numbers]).result()
+    store.sql("CREATE VIEW v AS SELECT * FROM a")
+    with tiny_pages():
+        crescando.export_file(store, "v", tmp_path / "out.parquet")
+    store.sql("DROP VIEW v")
+    assert sorted(pq.read_table(tmp_path / "out.parquet")["x"].to_pylist()) == sorted(numbers)
+
+
+@pytest.mark.parametrize("suffix", ["parquet", "csv.gz", "csv.bz2", "csv.xz", "csv.zip", "csv.zst"])
+def test_a_failed_export_to_a_pipe_does_not_look_complete(store, tmp_path, suffix):
+    create(store, {"n": list(range(60))})
+    pipe, received = tmp_path / f"pipe.{suffix}", tmp_path / f"received.{suffix}"
+    os.mkfifo(pipe)
+
+    def fail(n_rows):
+        if n_rows > 30:
+            raise OSError(5, "Input/output error")
+
+    with open(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader, tiny_pages():
+        with pytest.raises(FileError, match="Input/output"):
+            crescando.export_file(store, "a", pipe, progress=fail)
+        received.write_bytes(reader.read())
+    with pytest.raises(FileError):
+        crescando.load_file(store, received, "b")
