@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from graphlib import TopologicalSorter
 from typing import Any
 
-from crescando import Answer, DataType, Session, TableSchema
+from crescando import Answer, AnswerStream, DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import PUBLIC, resolve_name
 from crescando.catalog.namespaces import namespaces_of
@@ -64,6 +66,7 @@ class Interpreter:
     dialect: str | None = None
     _is_pg_dump: bool = False
     _read_depth: int = 0
+    _elapsed_s: float = 0.0
     _sequences: ScriptSequences = field(init=False)
     _dump: SqliteDump = field(init=False)
 
@@ -124,19 +127,13 @@ class Interpreter:
         return True
 
     def _statement(self, statement: str) -> None:
-        began, verb = time.perf_counter(), keyword(statement)
-        try:
+        self._elapsed_s = 0.0
+        with _reporting(statement), self._timed():
             result = self._run(statement)
-        except KeyboardInterrupt:
-            is_read = verb in ("SELECT", "EXPLAIN", "VALUES") or (
-                verb == "WITH" and not re.search(r"(?i)\b(into|update|delete)\b", statement)
-            )
-            report("Query cancelled." if is_read else "Interrupted; the statement may still take effect.")
-            raise
-        except PostgresError as error:
-            raise StatementError(_explained(error, statement), sqlstate=error.sqlstate) from error
-        elapsed_s = time.perf_counter() - began
-        if isinstance(result, Answer):
+        if isinstance(result, AnswerStream):
+            with _reporting(statement), result:
+                self._print_pages(self._timed_pages(result))
+        elif isinstance(result, Answer):
             self._print(result)
         elif result is None:
             self._status("OK")
@@ -145,7 +142,22 @@ class Interpreter:
                 self._print(result.returned)
             self._status(f"{count_rows(result.affected)} affected")
         if self.timer:
-            self._status(f"Time: {elapsed_s * 1e3:,.1f} ms")
+            self._status(f"Time: {self._elapsed_s * 1e3:,.1f} ms")
+
+    @contextmanager
+    def _timed(self) -> Iterator[None]:
+        began = time.perf_counter()
+        yield
+        self._elapsed_s += time.perf_counter() - began
+
+    def _timed_pages(self, stream: AnswerStream) -> Iterator[Answer]:
+        """Yield the pages. The statement's time includes fetching them, but not printing them."""
+        while True:
+            with self._timed():
+                page = next(stream, None)
+            if page is None:
+                return
+            yield page
 
     @property
     def _is_postgres(self) -> bool:
@@ -196,22 +208,19 @@ class Interpreter:
         return result
 
     def _sql(self, statement: str, dialect: str) -> Any:
-        return self.session._executors.of(dialect).run(statement, (), None)
+        return self.session._executors.of(dialect).run(statement, (), None, may_stream=True)
 
     def _status(self, message: str) -> None:
         (print if self.mode == "table" else report)(message)
 
     def _print(self, answer: Answer) -> None:
-        if self.mode != "table":
-            print_data(answer, self.mode, raw=self.raw)
-        elif 0 < self.max_rows < len(answer):
-            print_table(answer, self.max_rows)
-            print(
-                f"(first {self.max_rows:,} of {count_rows(len(answer))}; for all: .maxrows 0, --max-rows 0)"
-            )
+        self._print_pages(AnswerStream.of(answer), len(answer))
+
+    def _print_pages(self, pages: Iterator[Answer], n_total: int | None = None) -> None:
+        if self.mode == "table":
+            print_table(pages, self.max_rows, n_total)
         else:
-            print_table(answer, len(answer))
-            print(f"({count_rows(len(answer))})")
+            print_data(pages, self.mode, raw=self.raw)
 
     def _list_tables(self) -> None:
         names = tuple(self.schemas())
@@ -265,6 +274,22 @@ class Interpreter:
                 raise StatementError(f"usage: {known} {COMMANDS[known][0]}".rstrip())
             case _:
                 raise StatementError(f"unknown command {name!r}; .help lists the commands")
+
+
+@contextmanager
+def _reporting(statement: str) -> Iterator[None]:
+    """Report the interruption of a statement, and add the position to its error."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        verb = keyword(statement)
+        is_read = verb in ("SELECT", "EXPLAIN", "VALUES") or (
+            verb == "WITH" and not re.search(r"(?i)\b(into|update|delete)\b", statement)
+        )
+        report("Query cancelled." if is_read else "Interrupted; the statement may still take effect.")
+        raise
+    except PostgresError as error:
+        raise StatementError(_explained(error, statement), sqlstate=error.sqlstate) from error
 
 
 def _explained(error: PostgresError, statement: str) -> str:

@@ -10,8 +10,9 @@ import crescando
 from crescando.certificates import Authority
 from crescando.cli.interpreter import Interpreter
 from crescando.cli.main import main
-from crescando.cli.output import table_lines
+from crescando.cli.output import TableLayout
 from crescando.cli.scripts import is_ready, split_commands
+from tests.tiny_pages import tiny_pages
 
 SETUP = "CREATE TABLE t (id INT PRIMARY KEY, s TEXT); INSERT INTO t VALUES (1, '=a;b'), (20, NULL);"
 QUERY = "SELECT * FROM t ORDER BY id"
@@ -194,12 +195,40 @@ def test_omitted_rows_are_reported_and_only_on_a_terminal(cli, monkeypatch):
     assert cli("sql", ".maxrows 0", *script)[1].endswith("(62 rows)\n")
 
 
+def test_a_result_is_printed_page_by_page(cli, monkeypatch):
+    def failing_at_the_end(stream, next_page=crescando.AnswerStream.__next__):
+        try:
+            return next_page(stream)
+        except StopIteration:
+            raise crescando.errors.ReadLostError("the host has failed") from None
+
+    monkeypatch.setattr("crescando.cli.output.ALIGNED_ROWS", 20)
+    numbers = range(960, 1020)
+    script = f"CREATE TABLE t (id INT); INSERT INTO t VALUES {', '.join(f'({n})' for n in numbers)}"
+    query = "SELECT id FROM t ORDER BY id"
+    with tiny_pages():
+        table = cli("sql", script, query)[1].splitlines()[2:]
+        head = cli("sql", "--max-rows", "2", script, "SELECT id FROM t", query)[1].splitlines()[2:]
+        assert cli("sql", "--csv", script, query)[1].split() == ["id", *map(str, numbers)]
+        found = cli("sql", "--json", script, query, "SELECT id FROM t WHERE id < 0")[1].splitlines()
+        monkeypatch.setattr(crescando.AnswerStream, "__next__", failing_at_the_end)
+        status, unfinished, error = cli("sql", "--json", script, "SELECT id FROM t")
+
+    assert list(map(json.loads, found)) == [[{"id": n} for n in numbers], []]
+    assert table[:3] == [" id", "---", "960"]
+    assert [each.strip() for each in table[2:]] == [*map(str, numbers), "(60 rows)"]
+    assert head[7:9] == ["960", "961"]
+    assert head[4].startswith("(first 2 of more than ")
+    assert (status, unfinished[0], unfinished[-1]) == (2, "[", "}")
+    assert "statement 3 (line 1): the host has failed" in error
+
+
 def test_wide_results_fit_and_lose_nothing():
     rows = [{"id": 1, "long": "東" * 100, **{f"c{n}": "x" * n for n in range(20)}}]
     with crescando.open() as store:
         table = store.create_table("t", like=rows, primary_key="id")
         table.insert(rows).result()
-        lines = list(table_lines(table.select(), 1, 41))
+        lines = list(TableLayout(41).lines([table.select()]))
     assert max(map(cell_len, lines)) <= 41
     assert ("".join(lines).count("東"), "".join(lines).count("x")) == (100, 190)
 

@@ -14,7 +14,7 @@ import pytest
 
 import crescando
 from crescando import Answer, DataType, Interval, col
-from crescando.cli.output import table_lines
+from crescando.cli.output import TableLayout
 from crescando.errors import CrescandoError, FileError, TypeMismatchError
 from crescando.testing.conformance import check_engine
 from tests.datatypes.values import BEYOND_ARROW, KINDS, NAMES, fill, schema_of, stored, values_of
@@ -146,7 +146,9 @@ def test_arrow_refuses_what_it_would_change_but_the_shell_prints_it(store, kind,
     answer = store.sql(f"SELECT {name} FROM extreme WHERE id = 4")
     with pytest.raises(TypeMismatchError, match=f"column '{name}'.*as a string"):
         answer.to_arrow()
-    assert list(table_lines(answer, 1, None))[2] == ('{"1 mon"}' if kind == "interval[]" else str(value))
+    assert list(TableLayout(None).lines([answer.slice(0, 1)]))[2] == (
+        '{"1 mon"}' if kind == "interval[]" else str(value)
+    )
     assert repr(answer.to_pandas()[name][0]) == repr(answer.rows()[0][0])
 
 
