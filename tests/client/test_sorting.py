@@ -7,11 +7,14 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
+import crescando
 from crescando.client.data import sorting
 from crescando.client.execution import clauses
 from crescando.client.execution.clauses import sort_and_slice
 from crescando.datatypes.vardecimal import VARDECIMAL, pack
+from crescando.engine.columns import radix
 from crescando.engine.guard import GUARD, call_with
+from crescando.engine.scan.read import rowset
 from crescando.engine.statement.shape import Column, column_of
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.interpreter.vectors import numbered, ordered
@@ -19,6 +22,7 @@ from crescando.schema import DataType
 from tests.engine.compiled import using
 from tests.engine.workbench import count_calls
 from tests.scale import scaled
+from tests.sql.paths import in_duckdb
 
 NUMBERS = ["1", "1.0", "1.00", "-1.0", "-1", "0", "0.00", "NaN", "-1e30", "1.0000000000000000000001", "0.5"]
 
@@ -66,8 +70,8 @@ def test_both_kernel_sets_agree():
 def test_the_radix_sort_agrees_with_python(seed, monkeypatch):
     rng = Random(seed)
     for _ in range(25):
-        monkeypatch.setattr(sorting, "_BLOCK_ROWS", rng.choice([8, 100, 1 << 15]))
-        monkeypatch.setattr(sorting, "_FEW_STRINGS", rng.choice([-100, 4, 64]))
+        monkeypatch.setattr(radix, "_BLOCK_ROWS", rng.choice([8, 100, 1 << 15]))
+        monkeypatch.setattr(radix, "_FEW_STRINGS", rng.choice([-100, 4, 64]))
         n_rows, prefix = rng.choice([2, 60, 400]), rng.randbytes(rng.choice([0, 7, 30]))
         makers = {
             DataType.BYTES: lambda: prefix + bytes(rng.choices(b"\0\1\xff", k=rng.choice([0, 1, 2, 9, 20]))),  # noqa: B023
@@ -87,6 +91,21 @@ def test_the_radix_sort_agrees_with_python(seed, monkeypatch):
             expected.sort(key=ranked.__getitem__, reverse=is_descending)
         start, stop = rng.choice([(0, n_rows), (0, 1), sorted(rng.sample(range(n_rows + 1), 2))])
         assert sorting.sort_order(keys, start, stop).tolist() == expected[start:stop]
+
+
+def test_storage_keeps_the_rows_of_a_large_limit(monkeypatch):
+    monkeypatch.setattr(radix, "ROWS_MIN", 50)
+    monkeypatch.setattr(rowset, "_PENDING_MIN", 100)
+    monkeypatch.setattr(radix, "radix_order", spy := Mock(wraps=radix.radix_order))
+    rows = [(n, str(n * 7_919 % 2_003), f"k{n % 3}" if n % 4 else None, Decimal(n % 9)) for n in range(2_000)]
+    with crescando.open() as store, using("numpy"):  # Programs leave only larger limits to a cycle.
+        store.sql("CREATE TABLE t (id int PRIMARY KEY, s text, kind text, n decimal(30, 2))")
+        store.table("t").insert([dict(zip(("id", "s", "kind", "n"), x, strict=True)) for x in rows]).result()
+        for order in "s", "s DESC", "kind DESC, s", "n * 3 DESC", "upper(kind), id % 7":
+            spy.reset_mock()
+            query = f"SELECT * FROM t ORDER BY {order}, id"
+            assert store.sql(f"{query} LIMIT 500 OFFSET 70").rows() == in_duckdb(store, query).rows()[70:570]
+            assert any(each.args[2:] == (569, 570) for each in spy.call_args_list)
 
 
 def test_a_large_sort_claims_its_memory_and_can_be_cancelled():

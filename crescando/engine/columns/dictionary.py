@@ -20,6 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns import radix
 from crescando.engine.columns.descriptor import Descriptor
 from crescando.engine.columns.pages import with_capacity
 from crescando.engine.columns.string_heap import (
@@ -550,7 +551,7 @@ class Dictionary:
         self.lineage.n_ranked = spent
         used, index = np.unique(codes, return_inverse=True)
         ranks = np.empty(len(used), np.int32)
-        ranks[sort_slices(self._heap, *self._slices(used))] = np.arange(len(used))
+        ranks[self._order_of(used)] = np.arange(len(used))
         return ranks[index]
 
     def ranks(self) -> I32:
@@ -566,6 +567,12 @@ class Dictionary:
         """Return the codes sorted by string. The caller must not modify the array."""
         return self._sort().order
 
+    def _order_of(self, codes: NDArray[Any]) -> I64:
+        """Return the permutation that sorts distinct codes by their strings."""
+        if len(codes) < radix.ROWS_MIN:
+            return sort_slices(self._heap, *self._slices(codes))
+        return radix.radix_order([radix.SortKey(codes, None, self)], len(codes), 0, len(codes))
+
     def _sort(self) -> _SortOrder:
         """Merge the strings added since the last call into the sort order."""
         current, n = self._sorted, self.n_strings
@@ -573,11 +580,11 @@ class Dictionary:
         if done == n:
             return current
         begins, lengths = self._slices(np.arange(done, n))
-        inner = sort_slices(self._heap, begins, lengths)
-        starts, lengths = begins[inner], lengths[inner]
-        prefixes = load_prefixes(self._heap, starts, lengths)
+        inner = self._order_of(np.arange(done, n))
+        prefixes = load_prefixes(self._heap, begins, lengths).take(inner)
         codes = (inner + done).astype(np.int32)
         if done:
+            starts, lengths = begins[inner], lengths[inner]
             indices, _ = self._search(current, self._heap, starts, lengths, np.zeros(len(starts), np.bool_))
             codes = np.insert(current.order, indices, codes)
             prefixes = np.insert(current.prefixes, indices, prefixes)

@@ -136,6 +136,11 @@ class StringArray(Sequence[Any]):
         wide = self.offsets.astype(np.int64, copy=False)
         return wide[1:] - wide[:-1]
 
+    def slices(self, indices: NDArray[Any]) -> tuple[U8, I64, I64]:
+        """Return the heap, and the starts and lengths of some strings."""
+        starts = self.offsets.take(indices).astype(np.int64, copy=False)
+        return self.heap, starts, self.offsets[1:].take(indices) - starts
+
     def to_list(self) -> list[Any]:
         """Return all elements as Python objects. The list is cached, so the caller must not modify it."""
         if self._decoded is None:

@@ -13,7 +13,7 @@ Benchmarks for the thresholds: ``bench-shared`` and ``bench-engine``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, pairwise
@@ -21,6 +21,7 @@ from itertools import groupby, pairwise
 import numpy as np
 
 from crescando.engine import kernels, paging
+from crescando.engine.columns import radix
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.frame_of_reference import FrameOfReference
@@ -322,15 +323,18 @@ class TopRows(AllRows):
         return self._gather((output,), np.arange(self._n_pending), self._n_pending)[0]
 
     def _trim(self) -> None:
-        """Keep only the first rows of each read, in sort order."""
+        """Keep only the first rows of each read, in any order."""
         operations = self._operations()
-        kept = self._first(operations)
+        kept = self._first(operations, needs_order=False)
         values = self._outputs(range(len(self._terms)), kept, np.arange(len(kept)), len(kept))
         self._chunks = [_RowChunk(operations[kept], values)]
         self._n_pending = self._n_trimmed = len(kept)
 
-    def _first(self, operations: I64) -> I64:
+    def _first(self, operations: I64, *, needs_order: bool = True) -> I64:
         """Return the first pending rows of each read, in order; columns are read only while ties remain."""
+        if len(self._limits) == 1 and (limit := self.n_wanted) >= radix.ROWS_MIN:
+            start = 0 if needs_order else limit - 1
+            return radix.radix_order(self._sort_keys(), len(operations), start, limit)
         kept = every = np.arange(len(operations))
         runs = operations
         for output, is_descending in self._is_descending.items():
@@ -348,6 +352,12 @@ class TopRows(AllRows):
         ordered = operations[kept]
         first: I64 = kept[_ranks(ordered) < self._limits[ordered]]
         return first
+
+    def _sort_keys(self) -> Iterator[radix.SortKey]:
+        for output, is_descending in self._is_descending.items():
+            value = self._pending(output)
+            strings = value.get_dictionary() if value.type.is_textual else None
+            yield radix.SortKey(value.data, value.valid, strings, is_descending)
 
 
 class ConstantRows(AllRows):
