@@ -1,4 +1,4 @@
-"""Vectorised LIKE, case conversion, length, concatenation, substring and casts for encoded strings.
+"""Vectorised LIKE, case conversion, length, concatenation and casts for encoded strings.
 
 Functions take a dictionary and codes, and work per distinct string where that is cheaper than per row. String
 results get a new dictionary. Positions and lengths count code points. LIKE has no default escape character,
@@ -106,41 +106,6 @@ def concatenate_strings(
     return target, codes, errors_where(long[index], Cause.OVERFLOW)
 
 
-def substrings(
-    dictionary: Dictionary, codes: Array, starts: Array, counts: Array | None
-) -> tuple[Dictionary, I64, Errors | None]:
-    """Return up to `counts` code points (or bytes) from 1-based `starts`. A negative count is an error."""
-    if len(starts) == 1 and (counts is None or (len(counts) == 1 and counts[0] >= 0)):
-        start = int(starts[0])
-        part = slice(max(start, 1) - 1, None if counts is None else max(start + int(counts[0]) - 1, 0))
-        used, index = decode_used(dictionary, codes)
-        target = Dictionary(binary=dictionary.binary)
-        return target, target.intern([each[part] for each in used])[index], None
-    shape = np.broadcast_shapes(codes.shape, starts.shape, () if counts is None else counts.shape)
-    rows = [np.broadcast_to(codes, shape).tolist(), np.broadcast_to(starts, shape).tolist()]
-    ends = [None] * shape[0] if counts is None else np.broadcast_to(counts, shape).tolist()
-    error = np.zeros(shape, np.uint8)
-    if counts is not None:
-        error = np.broadcast_to(counts < 0, shape).astype(np.uint8) * np.uint8(Cause.INVALID_ARGUMENT)
-
-    used, index = decode_used(dictionary, np.broadcast_to(codes, shape))
-    rows[0] = index.tolist()
-
-    def cut(index: int, start: int, count: int | None) -> Any:
-        first = max(start, 1) - 1
-        return used[index][first : None if count is None else max(start + max(count, 0) - 1, 0)]
-
-    cache: dict[tuple[Any, ...], Any] = {}
-    strings = []
-    for key in zip(*rows, ends, strict=True):
-        string = cache.get(key)
-        if string is None:
-            string = cache[key] = cut(*key)
-        strings.append(string)
-    target = Dictionary(binary=dictionary.binary)
-    return target, target.intern(strings), error if error.any() else None
-
-
 def like(
     dictionary: Dictionary, codes: Array, patterns: Dictionary, pattern_codes: Array
 ) -> NDArray[np.bool_]:
@@ -149,7 +114,7 @@ def like(
         (pattern,) = patterns.decode(pattern_codes)
         ends = prefix_and_suffix(pattern)
         if ends is not None:
-            return _match_affixes(dictionary, codes, *ends)
+            return match_affixes(dictionary, codes, *ends)
         if (found := like_by_automaton(dictionary, codes, pattern)) is not None:
             return found
         matches = like_matcher(pattern)
@@ -226,9 +191,7 @@ def like_bounds(dictionary: Dictionary, patterns: Dictionary) -> tuple[I64, I64]
     return low, high - 1
 
 
-def _match_affixes(
-    dictionary: Dictionary, codes: Array, prefix: str, suffix: str | None
-) -> NDArray[np.bool_]:
+def match_affixes(dictionary: Dictionary, codes: Array, prefix: str, suffix: str | None) -> NDArray[np.bool_]:
     """Return whether each string matches ``prefix%suffix`` or, if `suffix` is None, equals `prefix`."""
     if suffix is None:
         equal: NDArray[np.bool_] = codes == dictionary.find(prefix)

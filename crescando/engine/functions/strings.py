@@ -17,12 +17,12 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.expressions import case, strings
+from crescando.engine.expressions import case, string_parts, strings
 from crescando.engine.expressions.patterns import like_matcher
 from crescando.engine.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.engine.expressions.values import Errors, Value, interned
 from crescando.engine.functions.registry import Function, register, takes
-from crescando.engine.functions.vectors import Computed, constant_of
+from crescando.engine.functions.vectors import Computed, constant_of, is_small
 from crescando.engine.kernels.digits import md5_digits
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.schema import DataType
@@ -89,6 +89,39 @@ def _substr(string: str, start: int, count: int | None = None) -> str | Cause:
     return string[max(start, 1) - 1 : max(start + count - 1, 0)]
 
 
+def _cutting(bounds: string_parts.Bounds) -> Callable[..., Value | None]:
+    """Return the vectorised form of a function that keeps a range of characters."""
+    return lambda s, *numbers: None if is_small(s, *numbers) else string_parts.cut(s, numbers, bounds)
+
+
+def _substr_columns(string: Value, start: Value, count: Value | None = None) -> Value | None:
+    if count is None:
+        return _cutting(lambda length, i: (i - 1, length))(string, start)
+    if (count.data < 0).any():
+        return None
+    return _cutting(lambda _, i, n: (i - 1, i - 1 + n))(string, start, count)
+
+
+def _with_constants(vector: Callable[..., Computed | None]) -> Callable[..., Computed | None]:
+    """Adapt a vectorised function whose arguments after the first are Python values."""
+
+    def adapted(string: Value, *others: Value) -> Computed | None:
+        if is_small(string) or None in (constants := list(map(constant_of, others))):
+            return None
+        return vector(string, *constants)
+
+    return adapted
+
+
+def _containing(string: Value, sought: str) -> Computed | None:
+    found = string_parts.positions(string, sought)
+    return None if found is None else (found.data > 0, None)
+
+
+def _with_affixes(string: Value, prefix: str, suffix: str) -> Computed:
+    return strings.match_affixes(string.get_dictionary(), string.data, prefix, suffix), None
+
+
 def _replace(string: str, old: str, new: str) -> str | Cause:
     if not old:
         return string
@@ -133,8 +166,7 @@ def _case_mapping(name: str, description: str, scalar: Callable[[str], str]) -> 
     )  # fmt: skip
 
 
-def _untrimmed(value: Value, characters: Value | None = None) -> Incomplete | None:
-    """Return the strings that have nothing to trim, as is usual before a cast."""
+def _trimmed(name: str, value: Value, characters: Value | None = None) -> Computed | None:
     if (removed := " " if characters is None else constant_of(characters)) is None:
         return None
     slices = Slices(*value.get_dictionary().slices(value.data))
@@ -142,14 +174,17 @@ def _untrimmed(value: Value, characters: Value | None = None) -> Incomplete | No
     is_removed[np.frombuffer(removed.encode(), np.uint8)] = True
     first, last = slices.bytes_at(0), slices.bytes_at(slices.lengths - 1)
     is_declined = (is_removed[first] | is_removed[last]) & (slices.lengths > 0)
-    return Incomplete(Value(STRING, value.data, dictionary=value.dictionary), is_declined)
+    found = None
+    if is_declined.any() and not is_small(value):  # Before a cast, there is usually nothing to trim.
+        found = string_parts.trimmed(value, removed, at_start=name != "rtrim", at_end=name != "ltrim")
+    return found or Incomplete(Value(STRING, value.data, dictionary=value.dictionary), is_declined)
 
 
 def _trimming(name: str, description: str, strip: Callable[[str, str], str], *aliases: str) -> Function:
     return Function(
         name, "s[, t]", description, takes(STRING, STRING, returns=STRING, optional=1),
         lambda s, t=" ": strip(s, t), names=(name, *aliases), postgres=(name, *aliases), can_fail=False,
-        vector=_untrimmed,
+        vector=partial(_trimmed, name),
         # By default DuckDB removes other kinds of space too.
         duckdb=lambda types: name + ("({}, ' ')" if len(types) == 1 else "({all})"),
     )  # fmt: skip
@@ -159,13 +194,14 @@ def _padding(name: str, description: str) -> Function:
     return Function(
         name, "s, n[, t]", description, takes(STRING, INTEGER, STRING, returns=STRING, optional=1),
         partial(_pad, left=name == "lpad"), postgres=(name,), size=lambda s, n, t=0: n,
+        vector=_with_constants(lambda s, n, t=" ": string_parts.padded(s, n, t, is_left=name == "lpad")),
     )  # fmt: skip
 
 
-def _search(name: str, description: str, scalar: Callable[[str, str], bool], **names: Any) -> Function:
+def _search(name: str, description: str, scalar: Callable[[str, str], bool], **options: Any) -> Function:
     signatures = takes(STRING, STRING, returns=BOOL)
     return Function(
-        name, "s, t", description, signatures, scalar, can_fail=False, duckdb=name + "({all})", **names
+        name, "s, t", description, signatures, scalar, can_fail=False, duckdb=name + "({all})", **options
     )
 
 
@@ -191,21 +227,23 @@ register(
         [x for kind in (STRING, BYTES) for x in takes(kind, INTEGER, INTEGER, returns=kind, optional=1)],
         _substr, names=("substr", "substring"), postgres=("substr", "substring"),
         expects="a string or bytes, and integers",
-        vector=lambda s, i, n=None: _encoded(*strings.substrings(s.dictionary, s.data, i.data, n and n.data)),
+        vector=_substr_columns,
     ),
     Function(
         "substr_for", "s, i, n", "`substr`, with the standard's error for a negative `n`.",
         [x for kind in (STRING, BYTES) for x in takes(kind, INTEGER, INTEGER, returns=kind)],
-        lambda s, i, n: Cause.INVALID_SUBSTRING if n < 0 else _substr(s, i, n),
+        lambda s, i, n: Cause.INVALID_SUBSTRING if n < 0 else _substr(s, i, n), vector=_substr_columns,
     ),
     Function(
         "left", "s, n", "The first `n` characters; if negative, all but the last `-n`.",
         takes(STRING, INTEGER, returns=STRING), lambda s, n: s[:n], postgres=("left",), can_fail=False,
+        vector=_cutting(lambda length, n: (0, np.where(n < 0, length + n, n))),
     ),
     Function(
         "right", "s, n", "The last `n` characters; if negative, all but the first `-n`.",
         takes(STRING, INTEGER, returns=STRING), lambda s, n: s[-n:] if n else "",
         postgres=("right",), can_fail=False,
+        vector=_cutting(lambda length, n: (np.where(n < 0, -n, length - n), length)),
     ),
     _trimming("trim", "Removes the characters in `t` (default: space) from both ends.", str.strip, "btrim"),
     _trimming("ltrim", "Likewise, from the start.", str.lstrip),
@@ -216,6 +254,7 @@ register(
         "replace", "s, t, u", "Replaces every `t` with `u`. An empty `t` changes nothing.",
         takes(STRING, STRING, STRING, returns=STRING), _replace,
         postgres=("replace",), size=lambda s, t, u: s * np.maximum(u, 1.0), duckdb="replace({all})",
+        vector=_with_constants(string_parts.replaced),
     ),
     Function(
         "reverse", "s", "The characters in reverse order.",
@@ -236,11 +275,13 @@ register(
         "Field `n` of `s` split at `t`, or the empty string. "
         "A negative `n` counts from the end; 0 is an error.",
         takes(STRING, STRING, INTEGER, returns=STRING), _split_part, postgres=("split_part",),
+        vector=_with_constants(string_parts.split_part),
     ),
     Function(
         "strpos", "s, t", "Position of the first `t`, or 0.",
         takes(STRING, STRING, returns=INTEGER), lambda s, t: s.find(t) + 1,
         names=("strpos", "instr"), postgres=("strpos", "position"), can_fail=False, duckdb="strpos({all})",
+        vector=_with_constants(string_parts.positions),
     ),
     Function(
         "translate", "s, t, u",
@@ -262,9 +303,13 @@ register(
     _search(
         "starts_with", "Prefix test, without wildcards.", str.startswith,
         names=("starts_with", "startswith"), postgres=("starts_with",),
+        vector=_with_constants(lambda s, t: _with_affixes(s, t, "")),
     ),
-    _search("ends_with", "Suffix test.", str.endswith, names=("ends_with", "endswith")),
-    _search("contains", "Substring test.", str.__contains__),
+    _search(
+        "ends_with", "Suffix test.", str.endswith, names=("ends_with", "endswith"),
+        vector=_with_constants(lambda s, t: _with_affixes(s, "", t)),
+    ),
+    _search("contains", "Substring test.", str.__contains__, vector=_with_constants(_containing)),
     Function(
         "fit_length", "s, n", "The assignment of `s` to a column of length `n`.",
         takes(STRING, INTEGER, returns=STRING), fit_length, names=(), vector=_fit_columns,
