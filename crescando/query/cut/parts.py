@@ -14,6 +14,7 @@ from crescando.query.cut.fragments import Fragment, Read, read_of
 from crescando.query.cut.key_filters import KeyTest, key_tests
 from crescando.query.cut.remainder import Remainder, is_slow_in_duckdb
 from crescando.query.cut.restrictions import KeyFilter, KeyForm, Restriction, first_rows_of
+from crescando.query.cut.unions import union_sources
 from crescando.query.execute.analytic.tables import used_columns
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
@@ -54,6 +55,7 @@ class Parts:
         cutter = Cutter(context, root, typing, conditions)
         self.fragments = cutter.fragments
         self._needs_interpreter = any(is_slow_in_duckdb(each, typing) for each in cutter.remainder)
+        self._needs_interpreter |= bool(union_sources(root, self.fragments))
         tests = key_tests(list(cutter.remainder), self.fragments, typing)
         staged = _staged(root, self.fragments, tests)
         _detach_inputs(cutter.remainder, {*self.fragments, *staged})

@@ -13,6 +13,7 @@ from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
+from crescando.query.cut.unions import appended
 from crescando.query.execute.analytic.calendar_frames import has_calendar_frame
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import CompiledQuery
@@ -24,6 +25,7 @@ from crescando.query.execute.interpreter.operators import Interpreter, Steps
 from crescando.query.execute.interpreter.vectors import DeclinedError, UnimplementedError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
+from crescando.query.extras import has_duckdb
 from crescando.query.logical import plan, walk
 from crescando.query.logical.tie_breakers import rarely_needed_keys
 from crescando.query.typer import KeptTypes, TypedColumn, Typing
@@ -66,7 +68,7 @@ class Remainder:
                 reached += (each for each in dict.fromkeys(below) if each not in reached)
         self.inputs = {query: columns for query, columns in given.items() if query in reached}
         self.programs = Programs(root, [each for each in reached if each not in given], self.inputs, types)
-        self.may_interpret = True
+        self.may_interpret, self._lacks_duckdb = True, not has_duckdb()
         self._steps = Steps()
         self._typed: tuple[Hashable, Typing] | None = None
 
@@ -82,11 +84,11 @@ class Remainder:
 
     def run(self, run: StatementRun, values: ParamValues, answers: Answers) -> tuple[Answer, str]:
         """Return the result, and the name of what has computed it."""
-        # A faulty installation must not go unnoticed until the tables have grown.
-        duck = installed_database()
+        if self._lacks_duckdb:  # That must not go unnoticed until the tables have grown.
+            installed_database()
         if (answer := self.interpreted(run, values, answers)) is not None:
             return answer, "the interpreter"
-        began_s = perf_counter()
+        duck, began_s = installed_database(), perf_counter()
         program: CompiledQuery = self.programs.get(values)
         answer_of = partial(Answer.of, _position(answers), tuple(self._root.names))
 
@@ -113,7 +115,9 @@ class Remainder:
             else:
                 n_bytes = _INPUT_FACTOR * sum([column_bytes(x) for each in given.values() for x in each])
                 with POOL.admitted(n_bytes, run.check_query) as reserved:
-                    columns = ClientGuard(run.check_query, reserved).run(interpreter.run, self._root)
+                    guard = ClientGuard(run.check_query, reserved)
+                    columns = guard.run(appended, self._root, given, typing)
+                    columns = columns or guard.run(interpreter.run, self._root)
         except DeclinedError as error:
             self.may_interpret = not isinstance(error, UnimplementedError)
             return None
