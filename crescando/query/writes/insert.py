@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from typing import Any
 
@@ -49,6 +49,7 @@ from crescando.expressions.parameters import NOW
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import column_from_list, concatenate, null_column
 from crescando.expressions.values.fitting import fitted_column
+from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import Arbiters, Request
 from crescando.query.bind.write_binder import width_mismatch
 from crescando.query.execute.plans import ParamValues, PlanContext
@@ -392,7 +393,7 @@ class InsertPlan(WritePlan):
             yield rows
 
     def _load(
-        self, run: StatementRun, batches: Iterable[TypedRows], locks: LoadLocks, schema: TableSchema
+        self, run: StatementRun, batches: Iterator[TypedRows], locks: LoadLocks, schema: TableSchema
     ) -> WriteResult:
         dispatcher = locks.dispatcher
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
@@ -417,9 +418,14 @@ class InsertPlan(WritePlan):
         )
         with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
             locks.watch(part)
-            n_rows = 0
+
+            def while_reading() -> None:
+                run.check_query()
+                part._keep_alive()  # A selective query can take longer than the lease to find a page.
+
+            n_rows, guard = 0, ClientGuard(while_reading)
             try:
-                for rows in batches:
+                while (rows := guard.run(next, batches, None)) is not None:
                     run.check()
                     # Without `omitted`, since the defaults have been filled in.
                     part._write_converted(TypedRows(rows.n_rows, rows.definitions, rows.columns), run.left_s)
