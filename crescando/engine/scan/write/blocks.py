@@ -94,7 +94,8 @@ class BlockWriter:
         keys = [block.take(key, rows[bad]) for key in self._table.declared_ids]
         order, range_indexes = np.full(len(bad), self._order), np.full(len(bad), block.segment.range_index)
         self._tally.rejected(order, range_indexes, keys, errors[bad])
-        return (errors == 0).nonzero()[0]
+        kept: I64 = (errors == 0).nonzero()[0]
+        return kept
 
     def _apply(self, block: Block, rows: I64, values: dict[int, Value] | None) -> None:
         """Store the new values of some rows, or without `values` delete them."""
