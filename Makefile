@@ -78,12 +78,15 @@ test-rest: kernels ## Run the other tests; CI runs both targets
 	@# Many of these tests wait for other processes, so a third worker keeps both cores busy.
 	$(PYTEST) -n 3 $(addprefix --ignore ,$(FIRST_TIER))
 
-test-full: $(DBT) ## Run both with all seeds and cases, then the next four targets
+test-full: $(DBT) ## Run both with all seeds and cases, then the next five targets
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest
-	$(MAKE) test-thresholds test-placements test-sqlalchemy test-spark-versions
+	$(MAKE) test-thresholds test-pages test-placements test-sqlalchemy test-spark-versions
 
 test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones
 	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
+
+test-pages: kernels ## Run the SQL tests with pages so small that every result is streamed
+	$(PYTEST) -p tests.tiny_pages $(SQL_TESTS) tests/dbapi tests/transactions
 
 test-placements: kernels ## Run the tests of writes with reference tables, and partitioned outside the primary key
 	$(PYTEST) -p tests.placements --placement=reference $(PLACEMENT_TESTS)
