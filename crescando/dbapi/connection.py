@@ -406,6 +406,8 @@ class Cursor:
 
     def fetchall(self) -> list[tuple[Any, ...]]:
         """Return the remaining rows."""
+        if self._stream is not None:
+            self._stream.are_kept = True
         return list(self._result())
 
     def setinputsizes(self, sizes: object) -> None:

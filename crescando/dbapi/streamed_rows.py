@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Self
 
 from crescando.client.data.answer import Answer
+from crescando.client.data.room import require_room, row_bytes
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.dbapi.errors import OperationalError, translated
 from crescando.protocol.result_block import SLICE_ROWS, Row
@@ -17,6 +18,8 @@ class StreamedRows:
     ----------
     error : Exception or None
         Why it has stopped. An iterator over its rows ends after an error, so the cursor raises this instead.
+    are_kept : bool
+        Whether the caller keeps all rows, so that each further page needs memory of its own.
     """
 
     def __init__(self, stream: AnswerStream) -> None:
@@ -25,6 +28,7 @@ class StreamedRows:
         self._start = self._n_rows = 0
         self._is_counted = False
         self.error: Exception | None = None
+        self.are_kept = False
 
     def __iter__(self) -> Self:
         return self
@@ -34,6 +38,8 @@ class StreamedRows:
             while self._page is None or self._start >= len(self._page):
                 with translated():
                     page = next(self._pages, None)
+                    if page is not None and self.are_kept and self._n_rows:
+                        require_room(row_bytes(page._columns))
                 if page is None:
                     self._is_counted = True
                     break

@@ -17,7 +17,7 @@ import sqlalchemy as sa
 import crescando
 from crescando import dbapi
 from crescando.client.bulk import part_reader, snapshot_pages
-from crescando.client.execution import answer_stream
+from crescando.client.data import room
 from crescando.engine import paging
 from crescando.engine.scan.programs.facts import OutdatedError
 from crescando.engine.scan.programs.rows import OutputRows
@@ -262,12 +262,31 @@ def test_a_long_pause_in_a_huge_result_ends_it(embedded, monkeypatch):
 
 
 def test_a_result_that_does_not_fit_names_the_streaming_call(embedded, monkeypatch):
-    monkeypatch.setattr(answer_stream, "widened_bytes", lambda _: 1 << 40)
+    monkeypatch.setattr(room, "widened_bytes", lambda _: 1 << 40)
     n_refusals = POOL.counters()["memory_refusals"]
     with pytest.raises(QueryMemoryError, match=r"stream\(\)"):
         embedded.sql("SELECT * FROM t")
     assert POOL.counters()["memory_refusals"] == n_refusals + 1
     assert rows_of(embedded.stream("SELECT * FROM t")) == Counter(ROWS)
+
+
+@pytest.mark.parametrize("method", ["rows", "dicts", "to_numpy", "to_pandas", "to_arrow"])
+def test_a_conversion_that_does_not_fit_is_refused(embedded, monkeypatch, method):
+    monkeypatch.setattr("crescando.client.data.answer.CHECKED_ROWS", 2)
+    answer = embedded.sql("SELECT * FROM t")
+    assert Counter(answer.rows()) == Counter(ROWS)
+    monkeypatch.setattr(room, "widened_bytes", lambda _: 1 << 40)
+    with pytest.raises(QueryMemoryError, match=r"stream\(\)"):
+        getattr(answer, method)()
+    assert Counter(answer) == Counter(ROWS)
+
+
+def test_only_fetchall_needs_room_for_all_rows(embedded, monkeypatch):
+    monkeypatch.setattr(room, "widened_bytes", lambda _: 1 << 40)
+    cursor = dbapi.connect(embedded, autocommit=True).cursor()
+    with pytest.raises(dbapi.OperationalError, match="out of memory"):
+        cursor.execute("SELECT * FROM t").fetchall()
+    assert Counter(cursor.execute("SELECT * FROM t")) == Counter(ROWS)
 
 
 @pytest.mark.parametrize("dialect", ["crescando", "postgres"])

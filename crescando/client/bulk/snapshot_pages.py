@@ -21,6 +21,7 @@ from crescando._threads import Future
 from crescando.client.bulk.part_reader import RETRY_S, PartReader, empty_answer, keep_alive
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
+from crescando.client.data.room import array_bytes
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Deadline
 from crescando.client.futures.workers import WorkerPool
@@ -35,7 +36,6 @@ from crescando.errors import (
 )
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
-from crescando.protocol.narrowing import widened_bytes
 from crescando.protocol.pins import PinHolding, PinnedPart, PinReplicas, PinTicket
 from crescando.protocol.requests import Request
 from crescando.scopes import covers, merged
@@ -135,7 +135,7 @@ class SnapshotPages:
             self._is_ended = True
             self._snapshot.release()
         else:
-            self._n_bytes += sum(widened_bytes(column) for each in page._pages() for column in each)
+            self._n_bytes += array_bytes(page._pages())
             self._ahead.append(page)
 
     # While the consumer pauses.

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from html import escape
+from itertools import chain
 from typing import Any, cast
 
 import msgspec
@@ -12,6 +13,7 @@ from numpy.typing import NDArray
 
 from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.pandas import converted_values, frame
+from crescando.client.data.room import array_bytes, frame_bytes, require_room, row_bytes
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
@@ -21,6 +23,9 @@ from crescando.protocol.narrowing import widened
 from crescando.protocol.result_block import ResultPage
 from crescando.schema import DataType
 from crescando.types import Position
+
+CHECKED_ROWS = 1 << 16
+"""A conversion of more rows first checks that it has the memory."""
 
 ROWS_SHOWN = 10
 """Number of rows in `repr`."""
@@ -37,7 +42,8 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     Row order is unspecified without ``order_by``. Conversions never contact the store. NULL becomes None
     in Python, a masked entry in NumPy, a missing value in pandas and null in Arrow; NaN stays NaN. A
-    ``timestamp`` is returned in UTC, and a ``timestamp_ntz`` without a time zone.
+    ``timestamp`` is returned in UTC, and a ``timestamp_ntz`` without a time zone. A large conversion that
+    does not fit into memory raises `QueryMemoryError`.
 
     An SQL query can repeat a column name. `dicts`, `to_numpy` and `to_polars` then number the repetitions:
     ``id``, ``id_1``.
@@ -114,7 +120,31 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     def rows(self) -> list[tuple[Any, ...]]:
         """Return the rows as tuples of Python values."""
         page = self._page
+        if page.stop - page.start > CHECKED_ROWS:
+            return list(chain.from_iterable(each.rows() for each in self._pieces_with_room()))
         return page.block.rows(page.start, page.stop)
+
+    def _pieces(self) -> Iterator[Answer]:
+        """Yield the rows in parts that can be converted on their own."""
+        for page in self._pages():
+            whole = Answer(self.position, self.latest, PagedBlock.whole(self.names, [page]))
+            if len(whole) <= CHECKED_ROWS:
+                yield whole
+            else:
+                for start in range(0, len(whole), CHECKED_ROWS):
+                    yield whole._apart(start, start + CHECKED_ROWS)
+
+    def _pieces_with_room(self) -> Iterator[Answer]:
+        """Like `_pieces`, for a caller that keeps their rows. Their true size shows only as they are made."""
+        for each in self._pieces():
+            require_room(row_bytes(each._columns))
+            yield each
+
+    def _pages_with_room(self, measure: Callable[[Sequence[Page]], int]) -> Sequence[Page]:
+        pages = self._pages()
+        if len(self) > CHECKED_ROWS:
+            require_room(measure(pages))
+        return pages
 
     def stored_rows(self) -> list[tuple[Any, ...]]:
         """Return the rows in the internal form of their types, for a plug-in that encodes them exactly."""
@@ -134,12 +164,15 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         return Answer(self.position, self.latest, part)
 
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
+        if len(self) > CHECKED_ROWS:
+            return chain.from_iterable(map(Answer.rows, self._pieces()))
         return iter(self.rows())
 
     def dicts(self) -> list[dict[str, Any]]:
         """Return the rows as dicts keyed by column name."""
         names = _unique_names(self.names)
-        return [dict(zip(names, row, strict=True)) for row in self.rows()]
+        rows = chain.from_iterable(self._pieces_with_room()) if len(self) > CHECKED_ROWS else self.rows()
+        return [dict(zip(names, row, strict=True)) for row in rows]
 
     def to_numpy(self) -> dict[str, NDArray[Any]]:
         """Return the columns as one-dimensional arrays that the caller owns.
@@ -151,6 +184,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             ``datetime64[us]`` (UTC), intervals without months ``timedelta64[us]``, and other values objects.
             A column that contains NULL is a masked array.
         """
+        self._pages_with_room(frame_bytes)
         return dict(zip(_unique_names(self.names), map(numpy_array, self._columns), strict=True))
 
     def to_pandas(self) -> Any:
@@ -166,7 +200,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         ModuleNotFoundError
             If pandas is not installed.
         """
-        return frame(self.names, self._pages())
+        return frame(self.names, self._pages_with_room(frame_bytes))
 
     def to_arrow(self) -> Any:
         """Return a pyarrow Table.
@@ -183,7 +217,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
         from crescando.client.data.arrow_results import paged_array
 
-        columns = zip(*self._pages(), strict=True)
+        columns = zip(*self._pages_with_room(array_bytes), strict=True)
         return pa.Table.from_arrays(list(map(paged_array, self.names, columns)), list(self.names))
 
     def to_polars(self) -> Any:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from crescando.engine.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.narrowing import widened
-from crescando.protocol.result_block import ResultBlock, ResultPage, Row
+from crescando.protocol.result_block import ResultBlock, ResultPage
 from crescando.schema import DataType
 
 Page = tuple[Column, ...]
@@ -44,12 +44,3 @@ class PagedBlock(ResultBlock):
     def types(self) -> tuple[DataType, ...]:
         """See `ResultBlock.types`."""
         return tuple([each.type for each in self.pages[0]])
-
-    def rows(self, start: int, stop: int) -> list[Row]:
-        """See `ResultBlock.rows`."""
-        if len(pages := self.pages) == 1 or stop - start < self._n_rows:
-            return super().rows(start, stop)
-        rows: list[Row] = []
-        for each in pages:
-            rows += PagedBlock.whole(self.names, [each]).rows()
-        return rows

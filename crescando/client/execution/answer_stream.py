@@ -12,13 +12,11 @@ from crescando._signals import ends_work
 from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
+from crescando.client.data.room import array_bytes, require_room
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
 from crescando.client.futures.workers import WorkerPool
-from crescando.engine import guard, paging
+from crescando.engine import paging
 from crescando.errors import ReadCancelledError, ReadLostError
-from crescando.memory.guard import ClientGuard
-from crescando.memory.pool import POOL
-from crescando.protocol.narrowing import widened_bytes
 
 _WHAT = "the next page of the result"
 
@@ -115,7 +113,7 @@ class AnswerStream:
             self._first, self._whole, self._rest = None, None, iter(())
             return whole
         try:
-            return self._collect() if guard.GUARD.get() else ClientGuard(_do_nothing).run(self._collect)
+            return self._collect()
         except BaseException as error:
             self._fail(error)
             raise
@@ -125,9 +123,9 @@ class AnswerStream:
         for answer in self:
             pages += answer._pages()
             # The pages are narrow. A result is of no use unless there is room to convert it.
-            n_bytes += sum(widened_bytes(column) for page in answer._pages() for column in page)
-            if n_bytes > paging.PAGE_BYTES and n_bytes > POOL.available_bytes():
-                guard.claim_whole(n_bytes)
+            n_bytes += array_bytes(answer._pages())
+            if n_bytes > paging.PAGE_BYTES:
+                require_room(n_bytes)
         rows = PagedBlock.whole(self.names, pages or self._no_rows._pages())
         return Answer(self.position, self.position, rows, self.warnings)
 
