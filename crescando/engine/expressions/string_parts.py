@@ -1,4 +1,4 @@
-"""Cuts, pads and searches all strings of a value at once, without decoding them.
+"""Cuts, pads, joins and searches all strings of a value at once, without decoding them.
 
 Each function returns None for the arguments that it does not handle, which leaves them to the function for
 single values. A search compares bytes, since UTF-8 can only match at the start of a character.
@@ -7,6 +7,7 @@ single values. A search compares bytes, since UTF-8 can only match at the start 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import prod
 from typing import Any
 
 import numpy as np
@@ -17,7 +18,7 @@ from crescando.engine.expressions.arithmetic import magnitude
 from crescando.engine.expressions.slices import Slices
 from crescando.engine.expressions.values import Value
 from crescando.engine.guard import claim
-from crescando.engine.kernels.base import I64
+from crescando.engine.kernels.base import I64, Mask
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.schema import DataType
 
@@ -26,6 +27,9 @@ _POSITION_MAX = 1 << 61
 
 _SOUGHT_BYTES_MAX = 64
 """A search makes one pass over its candidates for each byte."""
+
+_ROWS_PER_RESULT = 16
+"""If results repeat more often, Python computes the distinct ones faster than NumPy all rows."""
 
 Bounds = Callable[..., tuple[Any, Any]]
 """Takes the lengths of strings and further integers; returns the first character to keep, and the end."""
@@ -38,10 +42,9 @@ class _Strings:
         strings, self.index = joining.strings_of(value)
         self._kind, self.heap, offsets = value.type, strings.heap, strings.offsets.astype(np.int64)
         self.starts, self.stops = offsets[:-1], offsets[1:]
-        claim(8 * self.heap.size)  # For the offsets of characters or matches.
         self._characters: I64 | None = None
         if not strings.binary and self.heap.max(initial=0) >= 0x80:
-            self._characters = np.append(np.flatnonzero(self.heap & 0xC0 != 0x80), self.heap.size)
+            self._characters = np.append(_offsets(self.heap & 0xC0 != 0x80), self.heap.size)
 
     def n_characters(self, starts: I64, stops: I64) -> I64:
         """Return the number of characters between offsets."""
@@ -61,7 +64,7 @@ class _Strings:
 
     def matches(self, sought: bytes) -> tuple[I64, I64, I64]:
         """Return the offsets of all matches, and each string's first index into them and number."""
-        found = np.flatnonzero(self.heap[: max(self.heap.size - len(sought) + 1, 0)] == sought[0])
+        found = _offsets(self.heap[: max(self.heap.size - len(sought) + 1, 0)] == sought[0])
         for at, byte in enumerate(sought[1:], 1):
             found = found[self.heap[found + at] == byte]
         if sought[1:]:
@@ -73,6 +76,11 @@ class _Strings:
         """Return a result for each distinct string, or else for each row, as a value."""
         found = joining.value_of(results, self._kind)
         return found.take(self.index) if are_distinct else found
+
+
+def _offsets(is_chosen: Mask) -> I64:
+    claim(8 * int(np.count_nonzero(is_chosen)))
+    return np.flatnonzero(is_chosen)
 
 
 def _joined(*parts: Slices) -> StringArray:
@@ -111,7 +119,7 @@ def trimmed(value: Value, removed: str, *, at_start: bool, at_end: bool) -> Valu
         return None
     strings, is_kept = _Strings(value), np.ones(256, np.bool_)
     is_kept[list(removed.encode())] = False
-    kept = np.concatenate([[-1], np.flatnonzero(is_kept[strings.heap]), [strings.heap.size]])
+    kept = np.concatenate([[-1], _offsets(is_kept[strings.heap]), [strings.heap.size]])
     starts = kept[kept.searchsorted(strings.starts)] if at_start else strings.starts
     stops = kept[kept.searchsorted(strings.stops) - 1] + 1 if at_end else strings.stops
     return strings.value(_joined(strings.between(starts, stops)))
@@ -160,3 +168,17 @@ def replaced(value: Value, old: str, new: str) -> Value | None:
     return strings.value(
         joining.runs_of(joining.joined([replacements, fields], len(fields.starts)), counts + 1)
     )
+
+
+def separated(separator: str, values: Sequence[Value]) -> Value | None:
+    """Compute ``concat_ws`` of values that have one length."""
+    n_rows, between = len(values[0].data), joining.constant(separator.encode())
+    if _ROWS_PER_RESULT * prod(len(each.get_dictionary()) for each in values) < n_rows:
+        return None
+    parts, has_earlier = list[Slices](), np.zeros(n_rows, np.bool_)
+    for each in values:
+        parts += between.only(has_earlier & each.known()), joining.rows_of(each)
+        has_earlier |= each.known()
+    if sum(int(each.lengths.max()) for each in parts) > STRING_LENGTH_MAX:
+        return None
+    return joining.value_of(joining.joined(parts[1:], n_rows), DataType.STRING)

@@ -9,8 +9,10 @@ from typing import AnyStr
 
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.unicode_escapes import decoded
-from crescando.engine.expressions import case
+from crescando.engine.expressions import case, string_parts
+from crescando.engine.expressions.values import Value
 from crescando.engine.functions.registry import define
+from crescando.engine.functions.vectors import aligned, constant_of, is_small
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 
 _define = partial(define, "formatting")
@@ -42,12 +44,19 @@ def check_length(length: int) -> None:
         raise DataError("22003", f"a computed string can have at most {STRING_LENGTH_MAX:,} characters")
 
 
+def _joined_columns(separator: Value, *parts: Value) -> Value | None:
+    if is_small(*parts) or (constant := constant_of(separator)) is None:
+        return None
+    return string_parts.separated(constant, aligned(*parts))
+
+
 @_define(
     "concat_ws",
     "concat_ws: text text -> text",
     accepts_null=True,
     is_variadic=True,
     size=lambda separator, *parts: separator * len(parts) + sum(parts),
+    vector=_joined_columns,
     duckdb="concat_ws({all})",
 )
 def _joined(separator: str | None, *parts: str | None) -> str | None:

@@ -41,6 +41,10 @@ def test_no_python_runs_for_each_row(strings):
             constant(2),
             counts,
         )
+        sparse = STRING, [rng.choice([None, "", "é"]) for _ in range(N_ROWS)]
+        for separator in map(constant, ("", ", ")):
+            check("concat_ws", separator, strings)
+            check("concat_ws", separator, sparse, strings, sparse)
         for op in "lpad", "rpad":
             for length in 0, 3, 12:
                 check(op, strings, constant(length))
@@ -69,5 +73,6 @@ def test_irregular_arguments(strings):
         check("replace", (STRING, generated("aaab")), other, constant("x"))
         check("split_part", (STRING, generated("aaab")), other, constant(2))
         check("rpad", strings, constant(6), other)
+        check("concat_ws", other, strings, strings)
     for op in "trim", "strpos", "contains":
         check(op, constant(""), constant("a"))

@@ -37,7 +37,9 @@ _STRING_BYTES_MAX, _INLINE_STRING_BYTES_MAX = 1 << 26, 1 << 22
 """What one string operand can amount to in all rows."""
 
 _SLOW_FAMILIES = "regexes", "arrays", "plug-ins"
-_CHEAP_SCALARS = "parse_date", "parse_timestamp", "parse_instant", "concat_ws"
+_CHEAP_SCALARS = "parse_date", "parse_timestamp", "parse_instant"
+_EXPANDING = "lpad", "rpad", "replace"
+"""They are vectorised, but short arguments can have very long results."""
 
 _LIST_FUNCTIONS = {"array_to_string": 256, "collation_key": 256, "instant_series": 1, "timestamp_series": 1}
 """Their results have size limits, so each ends soon for this many rows."""
@@ -50,7 +52,7 @@ def _is_fast(term: Term) -> bool:
     if (function := FUNCTIONS.get(term.op)) and term.op not in (*_CHEAP_SCALARS, *_LIST_FUNCTIONS):
         family = FAMILY_OF[term.op]
         is_vectorised = function.vector or (family == "wide decimals" and term.op in wide.OPERATORS)
-        if not is_vectorised or family in _SLOW_FAMILIES:
+        if not is_vectorised or family in _SLOW_FAMILIES or term.op in _EXPANDING:
             return False
     return all(map(_is_fast, term.args))
 
