@@ -251,9 +251,10 @@ def test_an_update_in_a_transaction_lets_the_event_loop_run(store):
     assert any(0 < each < N_ROWS for each in seen)
 
 
-@pytest.mark.parametrize(("freed_bytes", "n_attempts"), [(0, 1), (100 * MIB, 2)])
-def test_duckdb_tries_again_once_the_caches_have_made_room(monkeypatch, freed_bytes, n_attempts):
-    monkeypatch.setattr(POOL, "reclaim", lambda: freed_bytes)
+@pytest.mark.parametrize(("before", "after", "n_attempts"), [(99, 99, 1), (99, 199, 2), (9_000, 9_100, 1)])
+def test_duckdb_tries_again_once_the_caches_have_made_room(monkeypatch, before, after, n_attempts):
+    monkeypatch.setattr(POOL, "reclaim", lambda: 100 * MIB)
+    monkeypatch.setattr(POOL, "available_bytes", Mock(side_effect=[before * MIB, after * MIB]))
     query = Mock(side_effect=ReadFailedError("no memory", sqlstate="53200"))
     with pytest.raises(ReadFailedError):
         RunningQueries().run(query, Cancellation(), is_repeatable=True, is_exempt=False)

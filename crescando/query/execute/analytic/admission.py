@@ -17,12 +17,20 @@ T = TypeVar("T")
 OUT_OF_MEMORY = "53200"
 
 _RETRY_BYTES_MIN = 32 << 20
-"""A query that has failed alone is repeated if clearing the caches frees this much."""
+_RETRY_SHARE_MIN = 0.1
+"""A query that has failed alone is repeated if clearing the caches adds both of these to its memory."""
 
 
 @dataclass(eq=False)
 class _Attempt:
     had_neighbours: bool = False
+
+
+def _gains_memory(available_bytes: int) -> bool:
+    """Clear the caches, and compare with the start of an attempt, whose own garbage is no gain."""
+    POOL.reclaim()
+    gained_bytes = POOL.available_bytes() - available_bytes
+    return gained_bytes >= max(_RETRY_BYTES_MIN, _RETRY_SHARE_MIN * available_bytes)
 
 
 class RunningQueries:
@@ -47,14 +55,14 @@ class RunningQueries:
         self, query: Callable[[], T], cancellation: Cancellation, *, is_repeatable: bool, is_exempt: bool
     ) -> T:
         """Call `query`, and once more if its neighbours or caches may have held the memory that it needs."""
-        attempt = _Attempt()
+        attempt, available_bytes = _Attempt(), POOL.available_bytes()
         try:
             with self._shared(attempt, cancellation, is_exempt):
                 return query()
         except ReadFailedError as error:
             if error.sqlstate != OUT_OF_MEMORY or not is_repeatable:
                 raise
-            if not attempt.had_neighbours and POOL.reclaim() < _RETRY_BYTES_MIN:
+            if not attempt.had_neighbours and not _gains_memory(available_bytes):
                 raise
         with self._exclusive(cancellation):
             return query()
