@@ -14,6 +14,7 @@ from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.query.cut.unions import appended
+from crescando.query.execute.analytic import memory_limit
 from crescando.query.execute.analytic.calendar_frames import has_calendar_frame
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import CompiledQuery
@@ -84,7 +85,9 @@ class Remainder:
 
     def run(self, run: StatementRun, values: ParamValues, answers: Answers) -> tuple[Answer, str]:
         """Return the result, and the name of what has computed it."""
-        if self._lacks_duckdb:  # That must not go unnoticed until the tables have grown.
+        # An invalid setting or a missing package must not go unnoticed until the tables have grown.
+        memory_limit.configured()
+        if self._lacks_duckdb:
             installed_database()
         if (answer := self.interpreted(run, values, answers)) is not None:
             return answer, "the interpreter"
