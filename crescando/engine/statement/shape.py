@@ -567,8 +567,8 @@ def _accept_array(_type: Any, value: Any) -> Any:
 
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array, order="deterministic")
 _SHAPE_DECODER = msgspec.msgpack.Decoder(Shape)
-_READ_DECODER = msgspec.msgpack.Decoder(ReadShape)
-_JOIN_DECODER = msgspec.msgpack.Decoder(JoinShape)
+_READ_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(ReadShape)
+_JOIN_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(JoinShape)
 _FIELDS_DECODER = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _N_FIELDS = len(Shape.__struct_fields__)
 _LONGER_ARRAYS = frozenset(_ENCODER.encode([None] * n)[:1] for n in range(_N_FIELDS + 1, 17))
@@ -578,7 +578,7 @@ _CONSTANTS_DECODER = msgspec.msgpack.Decoder(tuple[Any, ...], ext_hook=_decode_a
 _COLUMNS_DECODER = msgspec.msgpack.Decoder(tuple[Column, ...], ext_hook=_decode_array, dec_hook=_accept_array)
 
 
-def _decoder_of(data: bytes) -> msgspec.msgpack.Decoder[Any]:
+def _decoder_of(data: bytes) -> msgspec.msgpack.Decoder[Shape]:
     """Recognize a subclass by its first own field, so that stored shapes keep their meaning."""
     if data[:1] not in _LONGER_ARRAYS or len(fields := _FIELDS_DECODER.decode(data)) <= _N_FIELDS:
         return _SHAPE_DECODER
