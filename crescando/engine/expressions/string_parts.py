@@ -56,7 +56,8 @@ class _Strings:
         """Return the offsets some characters further."""
         if self._characters is None:
             return offsets + n_characters
-        return self._characters[self._characters.searchsorted(offsets) + n_characters]
+        found: I64 = self._characters[self._characters.searchsorted(offsets) + n_characters]
+        return found
 
     def between(self, starts: I64, stops: I64) -> Slices:
         """Return parts of the heap, which are empty where they would end before their start."""

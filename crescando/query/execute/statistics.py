@@ -26,7 +26,7 @@ def statistic(
     count = aggregate("count", x)
 
     def comoment(a: Expr, b: Expr) -> Expr:
-        sums = []
+        sums: list[Expr] = []
         for term in a, b, a * b, call("product_error", a, b):
             function = "checked_sum" if term is a or term is b else "sum"
             sums += aggregate(function, term), aggregate("sum_remainder", term)
