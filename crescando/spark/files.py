@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -67,18 +67,22 @@ def can_ship() -> bool:
     return SparkContext._active_spark_context is not None
 
 
-def ship(data: bytes) -> str:
-    """Send a file to the executors, which keep it until the application ends, and return its name."""
+def ship(chunks: Iterable[bytes]) -> Path:
+    """Write a file and send it to the executors, which keep it under its name until the application ends."""
     from pyspark import SparkContext
 
     directory = _roots()[-1] / _STATE
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile(dir=directory, prefix="crescando-", delete=False) as file:
-        file.write(data)
+        try:
+            file.writelines(chunks)
+        except BaseException:
+            os.unlink(file.name)
+            raise
     # A query's own thread would add the file to its session, not to the application.
     with ThreadPoolExecutor(1) as other:
         other.submit(SparkContext.getOrCreate().addFile, file.name).result()
-    return Path(file.name).name
+    return Path(file.name)
 
 
 def recall(key: str) -> Any:

@@ -99,13 +99,15 @@ def interval_sizes(keys: Answer, bounds: Sequence[Bound]) -> list[int]:
     return [stop - start for start, stop in pairwise([0, *starts, len(keys)])]
 
 
-def _sort_key(column: ColumnDef) -> Expr:
-    """Return the column if its values are known to be exact as constants, and otherwise its hash."""
+def has_exact_constants(column: ColumnDef) -> bool:
+    """Return whether a column's values are known to be exact as constants, so that they can be bounds."""
     kind = column.type
     is_string = kind is DataType.STRING and column.string_type.name in ("text", "varchar", "uuid")
-    if kind.is_exact or kind.is_timestamp or kind is DataType.DATE or (is_string and not column.enum):
-        return col(column.name)
-    return call("hash_row", 0, col(column.name))
+    return kind.is_exact or kind.is_timestamp or kind is DataType.DATE or (is_string and not column.enum)
+
+
+def _sort_key(column: ColumnDef) -> Expr:
+    return col(column.name) if has_exact_constants(column) else call("hash_row", 0, col(column.name))
 
 
 def _at_least(keys: Sequence[Expr], bound: Bound) -> Expr:

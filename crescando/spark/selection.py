@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -108,6 +108,26 @@ class Selection:
             "PushedLimit": "" if self.limit is None else str(self.limit),
         }
         return [f"{label}: [{items}]" for label, items in entries.items() if items]
+
+
+def interval_filters(columns: Sequence[str], low: Sequence[object], high: Sequence[object]) -> list[Fragment]:
+    """Return the conditions of an interval of rows, like `KeyOrder.within`."""
+    filters = []
+    for name, bound, negation in (("low", low, ""), ("high", high, "NOT ")):
+        if bound:
+            params = {f"{name}{at}": value for at, value in enumerate(bound) if value is not None}
+            filters.append(Fragment(negation + _at_least(columns, bound, name), params, DataType.BOOL))
+    return filters
+
+
+def _at_least(columns: Sequence[str], bound: Sequence[object], name: str, at: int = 0) -> str:
+    column, value = quoted(columns[at]), f":{name}{at}"
+    if at == len(bound) - 1:
+        return f"({column} IS NOT NULL AND {column} >= {value})"
+    rest = _at_least(columns, bound, name, at + 1)
+    if bound[at] is None:
+        return f"({column} IS NOT NULL OR {rest})"
+    return f"({column} IS NOT NULL AND {column} >= {value} AND ({column} > {value} OR {rest}))"
 
 
 def _listed(items: Iterable[object]) -> str:
