@@ -1,6 +1,7 @@
 """Makes pages a few rows long, so that small results are streamed like large ones.
 
-``python -m pytest -p tests.tiny_pages`` does so for each test that is not marked ``real_thresholds``.
+``python -m pytest -p tests.tiny_pages`` does so for each test that is not marked ``real_pages`` or
+``real_thresholds``.
 ``python -m tests.tiny_pages MODULE [ARGUMENT ...]`` does so for a program, such as a server.
 """
 
@@ -37,7 +38,8 @@ def tiny_pages(n_rows=PAGE_ROWS):
 @pytest.fixture(autouse=True)
 def with_tiny_pages(request):
     """A file of tests that always need tiny pages imports this fixture."""
-    with nullcontext() if request.node.get_closest_marker("real_thresholds") else tiny_pages():
+    is_exempt = any(map(request.node.get_closest_marker, ["real_pages", "real_thresholds"]))
+    with nullcontext() if is_exempt else tiny_pages():
         yield
 
 

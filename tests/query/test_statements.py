@@ -14,6 +14,7 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.client.execution.handles import ReadHandle
+from crescando.engine.statement.shape import with_options
 from crescando.query import executor
 from crescando.query.ddl.rendering import create_table_statement
 from crescando.query.writes import insert
@@ -242,7 +243,7 @@ def test_statements_are_parsed_once_and_share_the_shapes_of_the_table_api(store,
     store.sql(text, (1,))
     monkeypatch.setattr(executor, "parsed_from", None)
     assert store.sql(text, (2,)).rows() == [("x",)]
-    assert shapes == shapes[:1] * 4
+    assert shapes[1:] == [with_options(shapes[0], is_capped=True)] * 3
 
 
 def test_explain_executes_nothing(store):

@@ -141,6 +141,7 @@ def as_planned(store, query):
     return store.sql(query)
 
 
+@pytest.mark.real_pages
 @pytest.mark.parametrize("path", [as_planned, in_duckdb])
 class TestCalls:
     @quick_cover
