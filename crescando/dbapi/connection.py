@@ -345,6 +345,7 @@ class Cursor:
         self.connection = connection
         self.arraysize = 1
         self._is_closed = False
+        self.description: tuple[ColumnDescription, ...] | None
         self._rows: Iterator[tuple[Any, ...]]
         self._stream: StreamedRows | None = None
         self._clear()
@@ -440,7 +441,7 @@ class Cursor:
         self.connection._check()
 
     def _clear(self) -> None:
-        self.description: tuple[ColumnDescription, ...] | None = None
+        self.description = None
         self._rowcount = -1
         self._rows = iter(())
         if self._stream is not None:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from crescando._signals import ends_work
 from crescando._threads import Future
 from crescando.client.data.answer import Answer
-from crescando.client.data.paged import PagedBlock
+from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.room import array_bytes, require_room
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
 from crescando.client.futures.workers import WorkerPool
@@ -119,7 +119,8 @@ class AnswerStream:
             raise
 
     def _collect(self) -> Answer:
-        pages, n_bytes = [], 0
+        pages: list[Page] = []
+        n_bytes = 0
         for answer in self:
             pages += answer._pages()
             # The pages are narrow. A result is of no use unless there is room to convert it.
