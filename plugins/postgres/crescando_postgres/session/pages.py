@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 
 from crescando import Answer, AnswerStream
 from crescando.errors import CrescandoError
-from crescando.expressions.values.columns import concatenate
 from crescando.memory.pool import bytes_of
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
@@ -121,6 +121,6 @@ class Pages:
         slices = [page.slice(x.start, x.stop) async for page, x in self.parts(indexes[:: indexes.step])]
         if not slices:
             return (), range(0)
-        columns = list(map(concatenate, zip(*(each._columns for each in slices), strict=True)))
-        whole = Answer.of(slices[0].position, slices[0].names, columns)
-        return whole, range(sum(map(len, slices)))[:: indexes.step]
+        unread = AnswerStream(slices[0], iter(slices[1:]), lambda: None)
+        whole = await asyncio.to_thread(unread.read_all)  # It may wait for memory.
+        return whole, range(len(whole))[:: indexes.step]
