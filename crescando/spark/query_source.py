@@ -19,7 +19,7 @@ from typing import IO, Any, NamedTuple
 from crescando.catalog.constraints import quoted
 from crescando.client.bulk.rows import decode_columns, encode_columns
 from crescando.client.data.answer import Answer
-from crescando.engine.statement.shape import Column
+from crescando.client.data.paged import Page
 from crescando.errors import ReadFailedError, SpecError
 from crescando.expressions.binder.arguments import expr
 from crescando.expressions.draws import has_draws
@@ -54,7 +54,7 @@ class KeptResult(NamedTuple):
     data: bytes = b""
     file: str = ""
 
-    def pages(self) -> Iterator[tuple[Column, ...]]:
+    def pages(self) -> Iterator[Page]:
         """Yield the columns of each page."""
         with self._open() as file:
             while length := file.read(_LENGTH_BYTES):
