@@ -20,6 +20,11 @@ from crescando.schema import DataType
 
 _SEPARATE_MAX = 50
 
+_DECODED_ROWS = 1 << 16
+
+_COPIED_BYTES_MAX = 256
+"""Rows always share a longer string, since many copies of it could exhaust the memory."""
+
 
 def frame(names: Sequence[str], pages: Sequence[Page]) -> Any:
     """Return one or more pages as a DataFrame; see `Answer.to_pandas` for the dtypes."""
@@ -82,10 +87,29 @@ def _strings(pd: Any, pieces: Sequence[Column]) -> Any:
     # Before pandas 3, strings are objects. The rows of a page share those that are equal.
     objects, start = np.empty(sum(map(len, pieces)), object), 0
     for each in pieces:
-        strings = each.strings
-        choices = np.empty(len(strings) + 1, object)  # The last is None.
-        choices[:-1] = strings.decode(strings.starts, strings.lengths)
-        codes = each.values if each.valid is None else np.where(each.valid, each.values, -1)
-        objects[start : start + len(each)] = choices[codes]
+        is_diverse = (
+            2 * len(each.strings) > len(each) and each.strings.lengths.max(initial=0) <= _COPIED_BYTES_MAX
+        )
+        decode = _decode_rows if is_diverse else _decode_entries
+        decode(each, objects[start : start + len(each)])
         start += len(each)
     return pd.Series(objects, dtype=object, copy=False)
+
+
+def _decode_entries(column: Column, objects: NDArray[Any]) -> None:
+    """Decode each entry of the dictionary once."""
+    strings = column.strings
+    choices = np.empty(len(strings) + 1, object)  # The last is None.
+    choices[:-1] = strings.decode(strings.starts, strings.lengths)
+    objects[:] = choices[column.values if column.valid is None else np.where(column.valid, column.values, -1)]
+
+
+def _decode_rows(column: Column, objects: NDArray[Any]) -> None:
+    """Decode the string of each row. If few repeat, that is faster than visiting objects in random order."""
+    strings = column.strings
+    for start in range(0, len(column), _DECODED_ROWS):
+        part = column.slice(start, start + _DECODED_ROWS)
+        rows = slice(None) if part.valid is None else part.valid
+        _, starts, lengths = strings.slices(part.values[rows])
+        decoded = np.fromiter(strings.decode(starts, lengths), object, len(starts))
+        objects[start : start + len(part)][rows] = decoded
