@@ -159,6 +159,15 @@ def test_only_a_scroll_cursor_keeps_pages_beyond_a_limit(db, monkeypatch):
         db.execute("FETCH FIRST b")
 
 
+def test_a_scroll_cursor_fails_before_it_exhausts_the_memory(db, monkeypatch):
+    monkeypatch.setattr("crescando_postgres.session.pages.bytes_of", lambda _: 1 << 40)
+    db.execute(f"DECLARE a SCROLL CURSOR WITH HOLD FOR {SORTED}")
+    db.execute(f"DECLARE b NO SCROLL CURSOR WITH HOLD FOR {SORTED}")
+    with pytest.raises(psycopg.errors.OutOfMemory):
+        db.execute("MOVE ALL a")
+    assert len(db.execute("FETCH ALL b").fetchall()) == N_ROWS
+
+
 @pytest.mark.parametrize("ending", ["CLOSE c", "CLOSE ALL", "COMMIT", "ROLLBACK", "SELECT 1 / 0"])
 def test_the_end_of_a_cursor_closes_its_stream(server, streams, ending):
     with logged_in(server) as client:

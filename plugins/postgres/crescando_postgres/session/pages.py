@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 
 from crescando import Answer, AnswerStream
+from crescando.client.data.room import require_room
 from crescando.errors import CrescandoError
 from crescando.memory.pool import bytes_of
 from crescando_postgres.errors import PgError
@@ -74,6 +75,8 @@ class Pages:
                 self._interrupts.check()
                 try:
                     page = await self._interrupts.wait(self._stream.next_nowait())
+                    if page is not None and self.kept_bytes_max and self._pages:
+                        await asyncio.to_thread(require_room, bytes_of(page._columns))
                 except CrescandoError as error:
                     raise self._explain(error) from None
                 if page is None:
