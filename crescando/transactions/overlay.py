@@ -26,8 +26,8 @@ from crescando.engine import guard
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import read_failed, rows_rejected
-from crescando.engine.statement.shape import Kind, Shape, Term
+from crescando.engine.statement.row_errors import LargeResultError, read_failed, rows_rejected
+from crescando.engine.statement.shape import Aggregate, Kind, Shape, Term, with_options
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
@@ -297,8 +297,19 @@ class Overlay:
     def _fetch_stored(
         self, where: Term | None, parameters: Values, skipped: list[Predicate]
     ) -> Steps[list[Values]]:
-        request = self.layout.read(where, parameters)
-        return self._rows_of((yield from self.reads.run(exclude(request, skipped), is_cached=True)))
+        request = exclude(self.layout.read(where, parameters), skipped)
+        capped = replace(request, shape=with_options(request.shape, is_capped=True))
+        try:
+            return self._rows_of((yield from self.reads.run(capped, is_cached=True)))
+        except LargeResultError:
+            pass
+        # Too many rows are refused before they are fetched.
+        counting = self.layout.shape(
+            Kind.READ, request.shape.where, aggregates=(Aggregate("count", None, "n"),)
+        )
+        counted = yield from self.reads.run(replace(request, shape=counting))
+        self._require_room(sum(each.block.count(each.index) for each in counted.groups))
+        return self._rows_of((yield from self.reads.run(request, is_cached=True)))
 
     def _rows_of(self, outcome: ReadOutcome) -> list[Values]:
         self._require_room(sum(map(len, outcome.pages)))

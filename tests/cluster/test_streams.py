@@ -33,6 +33,7 @@ from crescando.errors import (
 from crescando.memory.pool import POOL
 from crescando.query.execute.select import TableQuery
 from crescando.roles.storage.bulk import pin_worker
+from crescando.transactions import overlay
 from tests.tiny_pages import tiny_pages
 
 N, PAGE = 3_000, 100
@@ -338,6 +339,16 @@ def test_a_transaction_streams_its_own_writes_and_a_pin_its_state(embedded):
             assert rows_of(transaction.stream("SELECT * FROM t")) == Counter(ROWS[10:])
         assert rows_of(pinned.stream("SELECT * FROM t")) == Counter(ROWS)
         assert pinned.sql("SELECT count(*) FROM t").rows() == [(N,)]
+
+
+def test_a_transaction_counts_many_rows_before_it_fetches_them(embedded, monkeypatch):
+    update = "UPDATE t SET id = id RETURNING id"
+    with dbapi.connect(embedded) as connection:
+        assert len(connection.cursor().execute(update).fetchall()) == len(ROWS)
+    monkeypatch.setattr(overlay, "CHANGED_MAX", len(ROWS) - 1)
+    monkeypatch.setattr(overlay.Overlay, "_rows_of", None)
+    with dbapi.connect(embedded) as connection, pytest.raises(dbapi.OperationalError, match="at most"):
+        connection.cursor().execute(update)
 
 
 def test_rowcount_is_that_of_the_whole_result(embedded):
