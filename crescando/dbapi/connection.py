@@ -16,6 +16,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
 from crescando.dbapi.streamed_rows import StreamedRows
+from crescando.engine import paging
 from crescando.expressions.binder.template import Params
 from crescando.query.dialects import NATIVE, checked_dialect
 from crescando.query.executor import UnbatchableError
@@ -399,10 +400,13 @@ class Cursor:
 
     def fetchmany(self, size: int | None = None) -> list[tuple[Any, ...]]:
         """Return up to `size` rows."""
+        size = self.arraysize if size is None else size
         try:
-            rows = islice(self._result(), self.arraysize if size is None else size)
+            rows = islice(self._result(), size)
         except ValueError:
             raise ProgrammingError("the fetch size must be a non-negative integer") from None
+        if self._stream is not None:
+            self._stream.are_kept = size is None or size > paging.PAGE_ROWS
         return list(rows)
 
     def fetchall(self) -> list[tuple[Any, ...]]:

@@ -19,7 +19,7 @@ class StreamedRows:
     error : Exception or None
         Why it has stopped. An iterator over its rows ends after an error, so the cursor raises this instead.
     are_kept : bool
-        Whether the caller keeps all rows, so that each further page needs memory of its own.
+        Whether the caller keeps the rows of several pages, so that each further page needs memory of its own.
     """
 
     def __init__(self, stream: AnswerStream) -> None:

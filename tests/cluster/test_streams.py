@@ -282,12 +282,16 @@ def test_a_conversion_that_does_not_fit_is_refused(embedded, monkeypatch, method
     assert Counter(answer) == Counter(ROWS)
 
 
-def test_only_fetchall_needs_room_for_all_rows(embedded, monkeypatch):
+def test_only_a_fetch_of_several_pages_needs_room_for_their_rows(embedded, monkeypatch):
     monkeypatch.setattr(room, "widened_bytes", lambda _: 1 << 40)
     cursor = dbapi.connect(embedded, autocommit=True).cursor()
     with pytest.raises(dbapi.OperationalError, match="out of memory"):
         cursor.execute("SELECT * FROM t").fetchall()
+    with pytest.raises(dbapi.OperationalError, match="out of memory"):
+        cursor.execute("SELECT * FROM t").fetchmany(N)
     assert Counter(cursor.execute("SELECT * FROM t")) == Counter(ROWS)
+    cursor.execute("SELECT * FROM t")
+    assert Counter(row for rows in iter(lambda: cursor.fetchmany(3), []) for row in rows) == Counter(ROWS)
 
 
 @pytest.mark.parametrize("dialect", ["crescando", "postgres"])
