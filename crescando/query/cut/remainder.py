@@ -69,6 +69,8 @@ class Remainder:
                 reached += (each for each in dict.fromkeys(below) if each not in reached)
         self.inputs = {query: columns for query, columns in given.items() if query in reached}
         self.programs = Programs(root, [each for each in reached if each not in given], self.inputs, types)
+        # An invalid setting or a missing package must not go unnoticed until the tables have grown.
+        memory_limit.configured()
         self.may_interpret, self._lacks_duckdb = True, not has_duckdb()
         self._steps = Steps()
         self._typed: tuple[Hashable, Typing] | None = None
@@ -85,8 +87,6 @@ class Remainder:
 
     def run(self, run: StatementRun, values: ParamValues, answers: Answers) -> tuple[Answer, str]:
         """Return the result, and the name of what has computed it."""
-        # An invalid setting or a missing package must not go unnoticed until the tables have grown.
-        memory_limit.configured()
         if self._lacks_duckdb:
             installed_database()
         if (answer := self.interpreted(run, values, answers)) is not None:

@@ -55,7 +55,7 @@ assert entered.wait(120)
 @pytest.mark.parametrize(
     ("method", "statement"),
     [
-        ("__init__", "SELECT n, sum(count(*)) OVER (ORDER BY n) FROM t GROUP BY n"),
+        ("__init__", "WITH RECURSIVE r (n) AS (SELECT n FROM t UNION SELECT n FROM r) SELECT n FROM r"),
         ("check", "CREATE VIEW v AS SELECT n, rank() OVER (ORDER BY n) FROM t"),
     ],
 )
