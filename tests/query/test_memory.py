@@ -85,6 +85,7 @@ def test_a_large_query_waits_for_room_while_small_ones_and_writes_pass(store, le
 @quick_cover
 @pytest.mark.parametrize("is_blocking", [True, False], ids=["short way", "log"])
 @pytest.mark.parametrize("sql", [*LARGE.values(), "SELECT * FROM short"], ids=[*LARGE, "in the cycle"])
+@pytest.mark.real_pages
 def test_a_query_that_cannot_fit_fails_alone(store, leave_free, sql, is_blocking):
     run = runner(store, is_blocking)
     run(sql)
@@ -97,6 +98,7 @@ def test_a_query_that_cannot_fit_fails_alone(store, leave_free, sql, is_blocking
 
 
 @pytest.mark.parametrize("is_blocking", [True, False], ids=["short way", "log"])
+@pytest.mark.real_pages
 def test_refused_queries_leave_nothing_behind(store, leave_free, is_blocking):
     def n_errors_after_refusals():
         for sql in [*LARGE.values()] * 3:
