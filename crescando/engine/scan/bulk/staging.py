@@ -154,7 +154,7 @@ def _range_indexes(table: ScanTable, positions: U64) -> I64:
 
 
 def _encoded_ordinals(rows: I64) -> ColumnData:
-    """Give the ascending row numbers of all chunks one frame, so that segments take them as they are."""
+    """Encode the ascending row numbers of all chunks in one frame, which segments then take unchanged."""
     base = 1 << 15
     if not len(rows) or rows[-1] >= 2 * base:
         return rows

@@ -27,7 +27,7 @@ def forward_only() -> PgError:
 
 
 class Pages:
-    """Gives the rows of a stream by index. `explain` turns the error of a page into the one to report.
+    """Returns the rows of a stream by index. `explain` turns the error of a page into the one to report.
 
     Attributes
     ----------
