@@ -128,6 +128,11 @@ class PartReader:
         # One replica returns the rows of a table in the same order each time.
         return _Tally(self._number if self._is_join or len(self._part.owners) > 1 else None)
 
+    def _check_query(self) -> None:
+        """Raise if the query of a stream is cancelled. A schema change that reads parts runs to its end."""
+        if self._is_stream:
+            guard.check()
+
     def prefetch(self) -> None:
         """Request the next page, unless that has been done."""
         part, (shape, parameters) = self._part, self._encoded
@@ -147,7 +152,7 @@ class PartReader:
         held: list[Answer] = []
         n_held_bytes = 0
         while self._strip < self._part.n_strips:
-            guard.check()  # Many pages may be fetched before the caller gets control.
+            self._check_query()  # Many pages may be fetched before the caller gets control.
             reply, is_first = self._next_reply()
             if is_first:
                 held, n_held_bytes = [], 0
@@ -200,7 +205,7 @@ class PartReader:
             if reply.kind == "restarted" or self._owners[0] != owner:
                 self._offset, self._number = 0, self._number + 1
                 self._skipped = _Tally(self._yielded.seed) if self._yielded.n_rows else None
-            guard.check()
+            self._check_query()
         if (reply.strip, reply.offset) <= (self._strip, self._offset):
             raise InvariantError(
                 f"{self._owners[0]} returned rows from before the point at which the read resumed"
@@ -239,7 +244,7 @@ class PartReader:
         may_be_slow = self._is_stream or self._yielded.n_rows or not others
         patience = Deadline(backend.idle_timeout(REPLICA_TIMEOUT_S))
         while not is_done_within(fetched, min(deadline.left_s(), RETRY_S)):
-            guard.check()
+            self._check_query()
             is_stranded = backend.is_silent(self._owners[0]) and not all(map(backend.is_silent, others))
             if is_stranded or not deadline.left_s() or not (may_be_slow or patience.left_s()):
                 return False
