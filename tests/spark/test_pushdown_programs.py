@@ -135,7 +135,8 @@ def test_a_planted_translation_is_found(spark, store, at, parquet, planted, monk
 
 def test_a_planted_order_is_found(spark, store, at, parquet, monkeypatch):
     monkeypatch.setattr(planner, "CARRIED_BYTES", 3_000)
-    monkeypatch.setattr(sorting, "_ascending", lambda keys: np.arange(len(keys[0])))  # Only in the driver.
+    # Only in the driver.
+    monkeypatch.setattr(sorting, "sort_order", lambda _, start, stop: np.arange(start, stop))
     frame, archive = spark.table("programs"), (store.table("programs_archive"), at)
     assert any(History(seed, frame).disagreement(lambda: None, archive) for seed in range(30))
 
