@@ -12,6 +12,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.reuse import OBSERVED_READS, row_counts
 from crescando.client.futures.pending import Pending
 from crescando.engine.guard import call_with
+from crescando.engine.statement.row_errors import LargeResultError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
@@ -88,7 +89,14 @@ class Explain(SqlPlan):
         token = EXPLAINING.set(self._parsed)
         observing = OBSERVED_READS.set(reads if self._parsed.is_analyze else None)
         try:
-            lines = _analyzed(plan, run, params) if self._parsed.is_analyze else plan.explain(run, params)
+            if not self._parsed.is_analyze:
+                lines = plan.explain(run, params)
+            else:
+                try:
+                    lines = _analyzed(plan.capped or plan, run, params)
+                except LargeResultError:
+                    reads.clear()
+                    lines = _analyzed(plan, run, params)
             declined = plan.declined_paths(run, params)
         finally:
             OBSERVED_READS.reset(observing)

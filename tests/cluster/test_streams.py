@@ -355,6 +355,12 @@ def test_a_transaction_counts_many_rows_before_it_fetches_them(embedded, monkeyp
         connection.cursor().execute(update)
 
 
+@pytest.mark.parametrize("sql", QUERIES)
+def test_a_large_result_can_be_analyzed(embedded, sql):
+    lines = embedded.sql(f"EXPLAIN ANALYZE {sql}").column("plan")
+    assert any(f"{QUERIES[sql].total()} rows" in line for line in lines), "\n".join(lines)
+
+
 def test_rowcount_is_that_of_the_whole_result(embedded):
     cursor = dbapi.connect(embedded).execute("SELECT * FROM t")
     first = cursor.fetchmany(150)

@@ -62,7 +62,6 @@ def explained_rows(session, query):
 
 @pytest.mark.parametrize("query", [GROUPS, JOIN, RANKS], ids=["groups", "join", "ranks"])
 @pytest.mark.parametrize("level", [None, "REPEATABLE READ"])
-@pytest.mark.real_pages
 def test_a_session_switches_off_reuse_for_itself(store, query, level):
     with store.subsession() as on, store.subsession() as off:
         off.sql("SET crescando.reuse = off")
