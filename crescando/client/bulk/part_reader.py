@@ -129,7 +129,7 @@ class PartReader:
         return _Tally(self._number if self._is_join or len(self._part.owners) > 1 else None)
 
     def _check_query(self) -> None:
-        """Raise if the query of a stream is cancelled. A schema change that reads parts runs to its end."""
+        """Raise if the query of a stream is cancelled. Other readers complete the page that they await."""
         if self._is_stream:
             guard.check()
 
@@ -152,7 +152,8 @@ class PartReader:
         held: list[Answer] = []
         n_held_bytes = 0
         while self._strip < self._part.n_strips:
-            self._check_query()  # Many pages may be fetched before the caller gets control.
+            if held or self._is_stream:  # Many pages may be fetched before the caller gets control.
+                guard.check()
             reply, is_first = self._next_reply()
             if is_first:
                 held, n_held_bytes = [], 0
