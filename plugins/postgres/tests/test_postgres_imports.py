@@ -15,7 +15,7 @@ CATALOG = (
 DEFINITIONS = "errors schema"
 SERVICES = (
     "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
-    "client.execution.outages cluster.embedded memory.host_memory memory.pool "
+    "client.data.room client.execution.outages cluster.embedded memory.host_memory memory.pool "
     "nodes.server.systemd query.usage runtime.interpreter transactions.load_locks transactions.lock_listing "
     "warming _logs"
 )

@@ -63,7 +63,8 @@ def test_queries_that_fit_succeed_beside_one_that_does_not(store, limited):
 def test_an_invalid_limit_is_reported(store, limited, monkeypatch, size):
     monkeypatch.setenv(memory_limit.VARIABLE, size)
     with pytest.raises(ConfigError, match=memory_limit.VARIABLE):
-        store.sql(SORTED.format(1))
+        # The setting is read when a query is planned, so no other test may have run this one.
+        store.sql(SORTED.format(1).replace("max(r)", "min(r) AS lowest"))
 
 
 def test_an_error_after_the_first_rows_keeps_its_code(store):
