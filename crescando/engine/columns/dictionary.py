@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns import radix
 from crescando.engine.columns.descriptor import Descriptor
-from crescando.engine.columns.pages import with_capacity
+from crescando.engine.columns.pages import enlarge_in_steps, with_capacity, zeros_in_steps
 from crescando.engine.columns.string_heap import (
     NARROW_BYTES,
     StringArray,
@@ -74,8 +74,8 @@ _DECODED_BYTES_MAX = 4 << 20
 _COPY_BYTES = 1 << 20
 """A dictionary is rebuilt in steps of about this size, which bounds temporary memory."""
 
-_HASHED_STRINGS = 1 << 17
-"""A hash table is rebuilt in steps of this many strings, for the same reason."""
+_HASHED_STRINGS = 1 << 15
+"""A hash table is rebuilt in steps of this many strings, each of a few milliseconds."""
 
 _LOAD_SIXTHS = 5
 """The hash table's maximum load factor, in sixths."""
@@ -290,6 +290,62 @@ class Dictionary:
             # At least double, so that a string is rehashed once on average.
             self._resize(max(_size_for_estimate(total), 2 * size if size > _SLOTS_MIN else 0))
 
+    def has_room(self, n_strings: int, n_bytes: int) -> bool:
+        """Return whether so many more strings can be interned without rehashing or copying the others."""
+        return (
+            self._table_fits(n_strings)
+            and self._end + n_bytes + HEAP_PADDING <= len(self._heap)
+            and self._offsets_size(n_strings) <= len(self._offsets)
+        )
+
+    def make_room(self, n_strings: int, n_bytes: int) -> Iterator[None]:
+        """Establish `has_room` in short steps; there are none if it holds already.
+
+        The dictionary can be used at each yield, and the steps can be abandoned.
+        """
+        while not self.has_room(n_strings, n_bytes):
+            if not self._table_fits(n_strings):
+                yield from self._enlarge_table(n_strings)
+            elif self._offsets_size(n_strings) > len(self._offsets):
+                yield from self._enlarge_offsets(n_strings)
+            else:
+                yield from self._enlarge_heap(n_bytes)
+            yield
+
+    def _table_fits(self, n_more: int) -> bool:
+        return not self.n_unhashed and 6 * (self.n_strings + n_more) <= _LOAD_SIXTHS * len(self._table)
+
+    def _offsets_size(self, n_more: int = 0) -> int:
+        n = self.n_strings + n_more
+        return grouped_size(n) if self._offsets.itemsize == 1 else n + 1
+
+    def _enlarge_table(self, n_more: int) -> Iterator[None]:
+        """Fill a new hash table beside the present one, unless that is replaced or outgrown meanwhile."""
+        old_size, n_hashed = len(self._table), 0
+        size = max(_size_for(self.n_strings), _size_for_estimate(self.n_strings + n_more), 3 * old_size // 2)
+        table = yield from zeros_in_steps(size, np.uint32)
+        while len(self._table) == old_size and 6 * self.n_strings <= _LOAD_SIXTHS * size:
+            n_hashed = self._hash_into(table, n_hashed)
+            if n_hashed == self.n_strings:
+                self.descriptor.clear()
+                self._table, self._n_hashed = table, n_hashed
+                return
+            yield
+
+    def _enlarge_offsets(self, n_more: int) -> Iterator[None]:
+        wanted = self._offsets_size(n_more)
+        offsets = yield from enlarge_in_steps(lambda: self._offsets, self._offsets_size, wanted)
+        if offsets is not None:
+            self.descriptor.clear()
+            self._offsets, self._strings = _whole_groups(offsets) if offsets.itemsize == 1 else offsets, None
+
+    def _enlarge_heap(self, n_bytes: int) -> Iterator[None]:
+        wanted = self._end + n_bytes + HEAP_PADDING
+        heap = yield from enlarge_in_steps(lambda: self._heap, lambda: self._end, wanted)
+        if heap is not None:
+            self.descriptor.clear()
+            self._heap, self._strings = heap, None
+
     def intern(self, strings: Iterable[Any]) -> NDArray[Any]:
         """Return each Python string's code, adding new ones. A lone surrogate raises `TypeMismatchError`."""
         return self.intern_array(StringArray.of(strings))
@@ -423,10 +479,7 @@ class Dictionary:
         if grouped != (self._offsets.dtype == np.uint8):
             self._convert_offsets(grouped)
         if grouped:
-            grown = with_capacity(self._offsets, grouped_size(first), grouped_size(n))
-            # The NumPy kernels reshape the array into groups, so spare capacity must be whole groups too.
-            n_extra = len(grown) % GROUP_BYTES
-            self._offsets = grown[:-n_extra] if n_extra else grown
+            self._offsets = _whole_groups(with_capacity(self._offsets, grouped_size(first), grouped_size(n)))
             return begin
         if end >= NARROW_BYTES:
             self._offsets = self._offsets.astype(np.int64, copy=False)
@@ -528,16 +581,22 @@ class Dictionary:
 
     def _resize(self, size: int) -> None:
         """Rebuild the hash table with `size` slots."""
-        n = self.n_strings
-        table = np.zeros(size, np.uint32)
-        for first in range(0, n, _HASHED_STRINGS):
-            hashes = hash_strings(
-                self._heap, *self._slices(np.arange(first, min(first + _HASHED_STRINGS, n)))
-            )
-            kernels.selected(insert_codes)(table, _code_bits(table), hashes, first)
+        table, n_hashed = np.zeros(size, np.uint32), 0
+        while n_hashed < self.n_strings:
+            n_hashed = self._hash_into(table, n_hashed)
         self.descriptor.clear()
         self._table = table
-        self._n_hashed = n
+        self._n_hashed = n_hashed
+
+    def _hash_into(self, table: U32, first: int) -> int:
+        """Add some strings from code `first` on to a hash table, and return the next code."""
+        starts, lengths = self._slices(np.arange(first, min(first + _HASHED_STRINGS, self.n_strings)))
+        if self.longest > LENGTH_MAX:
+            n = starts.searchsorted(starts[0] + _HASHED_STRINGS * LENGTH_MAX)
+            starts, lengths = starts[:n], lengths[:n]
+        hashes = hash_strings(self._heap, starts, lengths)
+        kernels.selected(insert_codes)(table, _code_bits(table), hashes, first)
+        return first + hashes.size
 
     def ranks_among(self, codes: NDArray[Any]) -> I32:
         """Return ranks that order some codes among themselves, and mean nothing beside other ranks.
@@ -639,6 +698,12 @@ class Dictionary:
             self._translations.clear()
         self._translations[key] = (other, len(self), len(other), codes)
         return codes
+
+
+def _whole_groups(offsets: U8) -> U8:
+    """Trim the spare capacity of grouped offsets, which the NumPy kernels reshape into groups."""
+    n_extra = offsets.size % GROUP_BYTES
+    return offsets[:-n_extra] if n_extra else offsets
 
 
 def _grouped_offsets(lengths: NDArray[Any]) -> U8:

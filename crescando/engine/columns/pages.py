@@ -7,6 +7,7 @@ its own, whose pages become resident only when written.
 from __future__ import annotations
 
 import mmap
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import Any
 
@@ -32,6 +33,9 @@ its last, and a new mapping costs a fault for each page.
 _DOUBLING_BYTES = 1 << 28
 """Above this size, growth tapers to one half."""
 
+STEP_BYTES = 1 << 21
+"""The memory that one step of a gradual enlargement writes, which takes about a millisecond."""
+
 
 def with_capacity(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
     """Return an array with capacity for `wanted` items that keeps the first `used`.
@@ -52,6 +56,33 @@ def with_capacity(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
         larger = allocate_array(wanted + wanted // 16, array.dtype, wanted)
     larger[:used] = array[:used]
     return larger
+
+
+def enlarge_in_steps(
+    current: Callable[[], NDArray[Any]], used: Callable[[], int], wanted: int
+) -> Generator[None, None, NDArray[Any] | None]:
+    """Return a larger copy of an append-only array, or None if its owner replaces it between two steps."""
+    array, done = current(), 0
+    larger, step = with_capacity(array, 0, wanted), STEP_BYTES // array.itemsize
+    # The end is left to the last step, because an append may still complete it.
+    while used() - done > 2 * step:
+        larger[done : done + step] = array[done : done + step]
+        done += step
+        yield
+        if current() is not array:
+            return None
+    larger[done : used()] = array[done : used()]
+    return larger
+
+
+def zeros_in_steps(n: int, dtype: type[np.generic]) -> Generator[None, None, NDArray[Any]]:
+    """Return resident zeros. The first random writes to `np.zeros` would fault in all pages at once."""
+    array = np.empty(n, dtype)
+    step = STEP_BYTES // array.itemsize
+    for start in range(0, n, step):
+        array[start : start + step] = 0
+        yield
+    return array
 
 
 def allocate_array(n: int, dtype: np.dtype[Any], n_expected: int) -> NDArray[Any]:

@@ -1,0 +1,50 @@
+"""A dictionary that grows in steps while it is in use."""
+
+import random
+
+import pytest
+
+from crescando.engine.columns import dictionary, pages
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dictionary_view import DictionaryView
+
+
+@pytest.fixture(autouse=True)
+def short_steps(monkeypatch):
+    monkeypatch.setattr(pages, "STEP_BYTES", 256)
+    monkeypatch.setattr(pages, "_SPARE_BYTES", 0)
+    monkeypatch.setattr(dictionary, "_HASHED_STRINGS", 100)
+    monkeypatch.setattr(dictionary, "DECODED_MAX", 64)
+
+
+def test_interning_replaces_no_array_after_making_room(kernel_set):
+    strings = Dictionary(map(str, range(2_000)))
+    strings.intern(["grouped"])
+    assert len(list(strings.make_room(9_000, 50_000))) > 40
+    assert not list(strings.make_room(9_000, 50_000))
+    table, heap, offsets = strings._table, strings._heap, strings._offsets
+    assert strings.intern(map(str, range(2_000, 11_000))).tolist() == list(range(2_001, 11_001))
+    assert strings._table is table
+    assert strings._heap is heap
+    assert strings._offsets is offsets
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_dictionary_can_be_used_between_the_steps(seed, kernel_set):
+    chance, expected = random.Random(seed), [""]
+    strings, jobs, views = Dictionary(), [iter(()), iter(())], []
+    for turn in range(400):
+        job = chance.randrange(2)
+        for _ in range(chance.randrange(8)):
+            if next(jobs[job], True) or chance.random() < 0.005:
+                jobs[job] = strings.make_room(chance.randrange(len(expected)), 3 * len(expected))
+        padding = "x" * 300 * (seed % 2 and turn == 250)
+        n_new = len(expected) if turn == 50 * seed else chance.randrange(9)
+        new = [f"{len(expected) + index}{padding}" for index in range(n_new)]
+        assert strings.intern(new).tolist() == list(range(len(expected), len(expected) + n_new))
+        expected += new
+        if turn % 60 == 0:
+            views.append(DictionaryView(strings))
+    for each in (strings, *views):
+        assert each.strings.to_list() == expected[: len(each)]
+        assert each.find_all(expected) == [*range(len(each)), *[-1] * (len(expected) - len(each))]
