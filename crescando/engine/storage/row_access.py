@@ -51,6 +51,12 @@ FEW_KEYS = 12
 ZONED_ROWS_MIN, ZONES_MAX = 1 << 19, 8
 """In this many rows, a search for one key reads only the zones that can have it, if they are this few."""
 
+INDEXED_ROWS = 1 << 19
+"""A lookup of `FEW_KEYS` indexes no further segment after this many rows, and searches the others."""
+
+_SEARCHED_ROWS = 1 << 16
+"""Rows of an unindexed segment that are decoded at a time, which keeps them in the cache."""
+
 ROW_MASK = (1 << ROW_BITS) - 1
 
 _PLAIN_ROW_NS = 6
@@ -144,6 +150,8 @@ class RowReader(_Access):
         except _UNENCODABLE:
             return None
         if status == STALE and (may_index or self._is_indexed(table, segments)):
+            if self.is_primary and len(keys) <= FEW_KEYS and _left_unindexed(segments):
+                return self._read_plainly(table, segments, keys)
             for segment in segments if self.is_primary else ():
                 segment.index(table.key_ids)
             for column in table.dictionaries.keys() & self._key:
@@ -228,12 +236,20 @@ class RowReader(_Access):
                 for row, index in zip(rows.tolist(), found.tolist(), strict=True):
                     places[indices[index]] = number << ROW_BITS | row
             return places
+        unindexed = _left_unindexed(segments)
+        for segment in segments if unindexed else ():
+            if segment not in unindexed:  # Even if no key leads there, so that the searches end.
+                segment.index(key_ids)
         for index, key in enumerate(keys):
             hashed, number = (0, 0) if None in key else (hash_key(key), len(segments))
             # Later segments are larger, so the key is more likely to be there.
             while number:
                 segment = segments[number := number - 1]
-                if (row := segment.locator(key_ids).find_one(segment, key, hashed)) >= 0:
+                if segment in unindexed:
+                    row = _search_key(segment, key_ids, key)
+                else:
+                    row = segment.locator(key_ids).find_one(segment, key, hashed)
+                if row >= 0:
                     places[index] = number << ROW_BITS | row
                     break
         return places
@@ -377,6 +393,31 @@ class RowWriter(_Access):
             if len(given.strings):
                 data = dictionaries[column].intern_array(given.strings)[data]
             segment.store(column, target, data, given.valid)
+
+
+def _left_unindexed(segments: list[Segment]) -> set[Segment]:
+    """Return the segments whose key indexes are left to later lookups."""
+    left, n_rows = set[Segment](), 0
+    for segment in segments:
+        if segment.n_rows > TAIL_ROWS and not segment.is_indexed:
+            if n_rows >= INDEXED_ROWS:
+                left.add(segment)
+            n_rows += segment.n_rows
+    return left
+
+
+def _search_key(segment: Segment, key_ids: tuple[int, ...], key: Values) -> int:
+    """Return the live row with a primary key, or -1, without using the locator."""
+    for start in range(0, segment.n_rows, _SEARCHED_ROWS):
+        values = segment.data[key_ids[0]][start : min(start + _SEARCHED_ROWS, segment.n_rows)]
+        rows = start + (values == key[0]).nonzero()[0]
+        for column, value in zip(key_ids[1:], key[1:], strict=True):
+            rows = rows[segment.data[column][rows] == value]
+        if segment.alive is not None:
+            rows = rows[segment.alive[rows]]
+        if len(rows):
+            return int(rows[0])
+    return -1
 
 
 def by_segment(places: Sequence[int]) -> dict[int, tuple[list[int], list[int]]]:

@@ -47,6 +47,9 @@ GROWTH = 4
 FEW_ROWS = 4
 """Up to this many rows per key range are appended row by row, which avoids NumPy's cost per call."""
 
+COMPACTED_ROWS = 1 << 19
+"""After moving this many rows, compaction leaves further segments to later operations."""
+
 DRAIN_VALUES = 1 << 17
 """The values that one step of draining moves, which takes about 2 ms."""
 
@@ -283,11 +286,13 @@ class SegmentSet:
         return segments[-1]
 
     def compact_segments(self) -> None:
-        """Compact sparse segments and merge small ones. Call only between cycles."""
+        """Compact sparse segments, up to `COMPACTED_ROWS`, and merge small ones. Call only between cycles."""
+        n_moved = 0
         for segments in self.segments:
             for segment in segments:
-                if segment.is_sparse:
+                if segment.is_sparse and n_moved < COMPACTED_ROWS:
                     segment.compact()
+                    n_moved += segment.n_rows
                     self.n_compactions += 1
             segments[:] = self._merge_segments([segment for segment in segments if segment.n_rows])
 
