@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -10,6 +10,7 @@ from crescando._threads import Future
 from crescando.backend.catalog import CatalogRequests
 from crescando.backend.driver import Callback, resolving
 from crescando.client.futures.promise import resolve, then
+from crescando.engine.preparing import LongTable
 from crescando.engine.statement.shape import encode_parameters
 from crescando.errors import UnknownTableError
 from crescando.protocol.messages import Explain, PinRequest, ReadReplica, SizeRequest
@@ -28,6 +29,15 @@ class OutOfBandRequests(CatalogRequests):
         start = partial(self._send_to, process, make_message, resolving(done))
         self._schedule(start, done, needs_leader=False)
         return done
+
+    @property
+    def long_tables(self) -> Mapping[int, LongTable]:
+        """What the storage processes have reported of their long tables, by id."""
+        return self.core.long_tables
+
+    def responding_storages(self) -> list[ProcessId]:
+        """Return the storage processes that are connected and not silent."""
+        return [each for each in tuple(self.core.reachable) if not self.is_silent(each)]
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process a request about a pinned snapshot."""

@@ -168,6 +168,10 @@ class DiskJournal:
             elif isinstance(work, (Commit, Publish, Abort)):
                 self._loads.end(work.load)
 
+    def note_prepared(self, took_s: float) -> None:
+        if self._logged_bytes:
+            self._replay_s += took_s
+
     def commit(self, took_s: float) -> JournalStatus:
         n_bytes, loads = self._flush(), self._loads
         if n_bytes:

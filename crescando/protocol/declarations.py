@@ -11,6 +11,7 @@ from crescando.consensus.multipaxos.plugin import MultiPaxos
 from crescando.consensus.plugin import Payloads
 from crescando.engine.base import Results
 from crescando.process import Declaration
+from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare
 from crescando.protocol.discovery import (
     NODE,
     ChangeRouters,
@@ -116,6 +117,8 @@ COMMON = (
     ),
     Declaration(SampleRequest, [(CLIENT, STORAGE)]),
     Declaration(SampleReply, [(STORAGE, CLIENT)]),
+    *_each([(CLIENT, STORAGE)], Estimate, Prepare, EndPreparation),
+    *_each([(STORAGE, CLIENT)], BranchReply, LongTables),
     # Loads, pins and migration.
     Declaration(
         ReadPinned,

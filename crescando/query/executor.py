@@ -331,7 +331,7 @@ class Executor:
         if (control := parse_control(text)) is not None:
             return self.run_control(control, params, timeout_s) if may_write else refuse_non_query()
         run = self.new_run(timeout_s, is_atomic)
-        run.may_stream, run.may_write = may_stream, may_write
+        run.may_stream, run.may_write, run.is_blocking = may_stream, may_write, True
         return self.blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
     def run_control(self, control: Control, params: Params, timeout_s: float | None) -> Any:

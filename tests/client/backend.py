@@ -69,6 +69,7 @@ class EngineBackend:
             engine.set_ranges(owned)
         self.tables: dict[str, TableSchema] = {}
         self.heard: dict[str, TableSchema] = {}
+        self.long_tables = {}
         self.n_batches = 0
         self.n_closed = 0
         self.catalog_changes = set()
@@ -112,6 +113,9 @@ class EngineBackend:
 
     def throttle(self) -> None:
         """Nothing waits."""
+
+    def responding_storages(self):
+        return []
 
     def submit_batch(
         self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer=False

@@ -27,6 +27,7 @@ from crescando.engine.base import (
     TransferChunk,
 )
 from crescando.engine.expressions.aggregate import States
+from crescando.engine.preparing import LongTable
 from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Count, Rejection, Written
 from crescando.errors import RemoteProtocolError
@@ -37,6 +38,7 @@ from crescando.protocol import messages as direct
 from crescando.protocol import migration as copying
 from crescando.protocol import pins as pinned
 from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare
 from crescando.protocol.feeds import Changed
 from crescando.protocol.requests import Explanation
 from crescando.protocol.samples import SampleReply, SampleRequest
@@ -208,6 +210,11 @@ MESSAGES: list[Any] = [
     direct.PinReply(7, pinned.PinnedRows(ROWS.names, ROWS.columns, 3, 0)),
     direct.PinReply(7, pinned.PinFault("read", "overflow", (3, "x", None))),
     direct.SizeReply(6, ((10, 640), (0, 0))),
+    Estimate(8, (b"shape", b"parameters")),
+    Prepare(8, b"token", ((b"shape", b"parameters"),), (b"check", b""), 5),
+    EndPreparation(8, b"token"),
+    BranchReply(8, "full", 5, "a reason"),
+    LongTables((LongTable(1, 70_000, {0: 0.0, 1: 0.5}),)),
     SampleRequest(8, 1, 0, True),
     SampleReply(8, ((ROWS.columns[0], ROWS.columns[0]),)),
     copying.FetchParts(COPY, 4, 1 << 20),

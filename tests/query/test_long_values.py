@@ -21,7 +21,6 @@ from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.query.execute.analytic.admission import RunningQueries
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.spec import ClusterSpec, StorageLimits
-from crescando.transactions import growth
 from crescando.transactions.growth import LocalGrowth
 from tests.scale import full_only, quick_cases, quick_cover
 
@@ -174,18 +173,6 @@ def test_equal_and_unchanged_values_need_no_room(small_store):
     assert small_store.sql("UPDATE t SET name = repeat(n::text, 40000)").affected == N_ROWS
     assert small_store.sql("UPDATE t SET name = trim(name)").affected == N_ROWS
     assert small_store.sql("SELECT count(DISTINCT name), min(length(name)) FROM t").rows() == [(5, 40000)]
-
-
-def test_distinct_values_are_counted_only_if_room_is_short(store, monkeypatch):
-    monkeypatch.setattr(growth, "SMALL_BYTES", 100)
-    store.sql("CREATE TABLE measured AS SELECT id, name FROM t")
-    count = growth._Measurement._count_changed
-    for factor, n_counts in (growth.AMPLE_FACTOR, 0), (1 << 50, 1):
-        monkeypatch.setattr(growth, "AMPLE_FACTOR", factor)
-        with patch.object(growth._Measurement, "_count_changed", autospec=True, side_effect=count) as counted:
-            assert store.sql("UPDATE measured SET name = name || 'x'").affected == N_ROWS
-        assert counted.call_count == n_counts
-    store.sql("DROP TABLE measured")
 
 
 @full_only

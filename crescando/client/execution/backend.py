@@ -14,6 +14,7 @@ from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.engine.preparing import LongTable
 from crescando.engine.statement.shape import Shape
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
@@ -367,6 +368,19 @@ class Backend(Protocol):
 
     def outage(self) -> Exception | None:
         """Return the error to report if the cluster is known to be unavailable."""
+        ...
+
+    @property
+    def long_tables(self) -> Mapping[int, LongTable]:
+        """What the storage processes have reported of their long tables, by id."""
+        ...
+
+    def responding_storages(self) -> list[ProcessId]:
+        """Return the storage processes that are connected and not silent."""
+        ...
+
+    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
+        """Send ``make_message(request_number)`` to a process, out of band; the result is its reply."""
         ...
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:

@@ -42,6 +42,7 @@ from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
 from crescando.client.execution.unread import UnreadWrites
+from crescando.client.execution.write_sizes import may_be_large
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
@@ -608,6 +609,7 @@ def _has_rules(request: Request, dispatcher: Dispatcher) -> bool:
         or request.is_atomic
         or (request.shape.assignments and _has_checked_strings(request.shape))
         or (request.shape.returning and dispatcher.order.may_return_much(request))
+        or ((long_tables := dispatcher.backend.long_tables) and may_be_large(long_tables, request))
     ):
         return True
     steps = request.steps
@@ -643,6 +645,8 @@ class SentOperation(Pending, gc=False, eq=False):
     _is_resending: bool = False
     is_withdrawn: bool = False
     is_cancelled: bool = False
+    is_blocking: bool = False
+    """Whether its caller has no handle, so that no other thread can rely on its place in the order."""
     shape: Shape | None = None
     """That of a write with rules, to locate a row error."""
 

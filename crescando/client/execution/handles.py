@@ -434,6 +434,11 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
     def _abandon(self) -> None:
         self._withdraw(is_abandoned=True)
 
+    def _mark_blocking(self) -> None:
+        for each in self._operations:
+            if type(operation := getattr(each, "flight", each)) is SentOperation:
+                operation.is_blocking = True
+
     def _withdraw(self, *, is_abandoned: bool) -> None:
         if len(self._operations) > 1 and type(self._operations[0]) is SentOperation:
             return

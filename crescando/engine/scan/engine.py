@@ -32,11 +32,13 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.functions.cache import RESULTS
 from crescando.engine.join_plan import JoinPlan
-from crescando.engine.memory import UNRESERVED_BYTES, Pool
+from crescando.engine.memory import UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan
 from crescando.engine.position_samples import PositionSample
+from crescando.engine.preparing import LARGE_ROWS, LongTable
 from crescando.engine.scan import executors
+from crescando.engine.scan.branches.survey import Survey
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle_guard import ReadsCancelled
 from crescando.engine.scan.executors import LONG_ROWS, Chooser
@@ -94,6 +96,8 @@ from crescando.segment_format import Layout
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
 
 if TYPE_CHECKING:
+    from crescando.engine.scan.branches.branch import Branch
+    from crescando.engine.scan.branches.registry import ScanBranches
     from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot
     from crescando.engine.scan.cycle import Cycle
 
@@ -128,6 +132,7 @@ _COUNTERS = (
     "operations_per_scan_max",
     "operations_per_scan_last",
     "dirty_rows",
+    "branch_commits",
     "rows_scanned",
     "rows_reused",
     "reusing_reads",
@@ -182,6 +187,8 @@ class ScanEngine(OldEngineMethods):
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables)
+        self.branches: ScanBranches | None = None
+        self._survey = Survey()
         resources = Resources(
             self._evaluator,
             self._joins.indexes,
@@ -225,6 +232,22 @@ class ScanEngine(OldEngineMethods):
             table.set_ranges(self._ranges, lazily=lazily)
         self._loads.set_ranges(self._ranges)
         self._to_compact.update(self._tables)
+
+    def use_branches(self) -> ScanBranches:
+        """Return the branches on which large writes are prepared; see `PreparingEngine`."""
+        if self.branches is None:
+            from crescando.engine.scan.branches.registry import ScanBranches
+
+            self.branches = ScanBranches(self._tables, self._shapes, self._evaluator)
+        return self.branches
+
+    def reservation(self) -> Reservation:
+        """See `PreparingEngine.reservation`."""
+        return self._generations.pool.reservation()
+
+    def long_tables(self) -> tuple[LongTable, ...]:
+        """See `PreparingEngine.long_tables`."""
+        return self._survey.of(self._tables)
 
     def shadow(self, ranges: Sequence[KeyRange]) -> ScanEngine:
         """Return a shadow engine for additional key ranges; see `Engine.shadow`."""
@@ -329,6 +352,8 @@ class ScanEngine(OldEngineMethods):
 
     def _before_change(self, table: int | None = None) -> None:
         """Prepare deferred reads and pins for a change that is not an ordinary write."""
+        if table is not None and self.branches is not None:
+            self.branches.close_table(table)
         self._settle_reads(table)
         self._versions.before_change(None if table is None else (table,))
 
@@ -899,6 +924,7 @@ class ScanEngine(OldEngineMethods):
             "loads": self._loads.n_open,
             "bytes": sum(x.n_bytes for x in tables)
             + self._retained_bytes(snapshots)
+            + (self.branches.n_bytes if self.branches else 0)
             + self._joins.kept_bytes
             + self._shapes.n_bytes
             + self._programs.n_bytes,
@@ -958,6 +984,9 @@ class ScanEngine(OldEngineMethods):
             return
         recorder = ChangeRecorder(table) if table.schema.id in self._captured else None
         parts = [(groups, False)]  # The next is the last.
+        prepared = self.branches.find(groups) if table.n_branches and self.branches else {}
+        if prepared:
+            parts = [*reversed(split(groups, np.array(sorted(prepared))))]
         # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings.
         with np.errstate(all="ignore"):
             while parts:
@@ -965,7 +994,8 @@ class ScanEngine(OldEngineMethods):
                 table.compact()
                 sample = self._sample(table)
                 if is_large:
-                    n_dirty = self._write_blocks(table, groups[0], n_operations, builder, recorder)
+                    branch = prepared.get(groups[0].order.item(0))
+                    n_dirty = self._write_blocks(table, groups[0], n_operations, builder, recorder, branch)
                 else:
                     try:
                         cycle = self._scanned(table, groups, n_operations, cancelled)
@@ -995,18 +1025,27 @@ class ScanEngine(OldEngineMethods):
         n_operations: int,
         builder: ResultBuilder,
         recorder: ChangeRecorder | None,
+        branch: Branch | None,
     ) -> int:
-        """Apply a large write; return the number of rows that it matches."""
-        from crescando.engine.scan.write.blocks import BlockWriter
+        """Apply a large write, from its branch if it has one; return about how many rows it changes."""
+        from crescando.engine.scan.write.blocks import BlockWriter, WriteReport
         from crescando.engine.scan.write.writer import WriteTally
 
         tally = WriteTally(n_operations, self._ranges)
-        writer = BlockWriter(table, group, tally, self._evaluator, self._sample(table), recorder)
-        for block in writer.blocks(self._block_rows):
-            writer.write(block)
+        report = WriteReport(table, group, tally, recorder)
+        if branch is not None:
+            n_changed = branch.commit(report)
+            self._counters["branch_commits"] += 1
+        else:
+            writer = BlockWriter(table, group, report, self._evaluator, self._sample(table))
+            for block in writer.blocks(self._block_rows):
+                writer.write(block)
+            n_changed = writer.n_matched
+            self._counters["rows_scanned"] += writer.n_scanned
         builder.add_writes(group, tally)
-        self._counters["rows_scanned"] += writer.n_scanned
-        return writer.n_matched
+        if n_changed >= LARGE_ROWS:
+            self._survey.forget(table.schema.id)
+        return n_changed
 
     def _scanned(
         self, table: ScanTable, groups: list[ShapeGroup], n_operations: int, cancelled: Cancelled | None

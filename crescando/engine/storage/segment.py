@@ -12,7 +12,7 @@ Invariants:
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
@@ -128,6 +128,7 @@ class Segment(SegmentData):
         "range_index",
         "string_columns",
         "versions",
+        "watchers",
     )
 
     def __init__(
@@ -160,6 +161,8 @@ class Segment(SegmentData):
         self._zones: Zones | None = None
         self.versions: dict[int, int] = {}
         """By column id, the number of updates that `zones` has recorded."""
+        self.watchers: tuple[Callable[[Iterable[int], I64 | int], None], ...] = ()
+        """They receive the arguments of `note_update`, once `zones` is in use."""
         self._sizes: list[_Footprint] = []
         """Caches one. It is replaced after a change, so a racing reader fills the old list."""
         self._origin: SegmentSnapshot | None = None
@@ -324,6 +327,8 @@ class Segment(SegmentData):
         """Record that rows in use are overwritten; every writer of the arrays must call this."""
         if self._zones is None:
             return
+        for watcher in self.watchers:
+            watcher(column_ids, rows)
         size = zones.ZONE_ROWS
         changed: Collection[int]
         if not isinstance(rows, np.ndarray):
@@ -337,6 +342,40 @@ class Segment(SegmentData):
         for column_id in column_ids:
             version = self.versions[column_id] = self.versions.get(column_id, 0) + 1
             self._zones.note_update(column_id, changed, version)
+
+    def _note_masked_update(self, column_ids: Collection[int], is_changed: Mask) -> None:
+        """Like `note_update`, but list the rows only if a watcher needs them."""
+        if self.watchers:
+            self.note_update(column_ids, is_changed.nonzero()[0])
+        else:
+            starts = np.arange(0, len(is_changed), zones.ZONE_ROWS)
+            self.note_update(column_ids, starts[np.logical_or.reduceat(is_changed, starts)])
+
+    def emptied(self, types: dict[int, DataType]) -> Segment:
+        """Return a segment without rows or positions, in which to build columns for `replace_columns`."""
+        segment = Segment(self.range_index, self.capacity, types, self._position_rule)
+        segment._positions = None
+        return segment
+
+    def replace_columns(self, other: Segment, is_changed: Mask) -> None:
+        """Take over the columns of a segment with as many rows, which differ only where `is_changed`."""
+        self._note_masked_update(other.data.keys(), is_changed)
+        for column_id, column in other.data.items():
+            self.data[column_id] = column
+            if column_id in other.valid:
+                self.valid[column_id] = other.valid[column_id]
+            elif column_id in self.valid:
+                self.valid[column_id] = BitColumn.of(self.capacity, True)
+            self._histories.pop(column_id, None)
+        self._sizes = []
+
+    def delete_where(self, is_deleted: Mask) -> None:
+        """Like `mark_deleted`, for a mask of the rows in use."""
+        self._note_masked_update((zones.DELETIONS,), is_deleted)
+        alive = np.ones(self.capacity, np.bool_) if self.alive is None else self.alive.copy()
+        alive[: self.n_rows] &= ~is_deleted
+        self.alive, self._sizes = alive, []
+        self.n_dead += int(np.count_nonzero(is_deleted))
 
     def append(self, values: Mapping[int, Any], position: int) -> None:
         """Add one row, with every column as in `put`."""

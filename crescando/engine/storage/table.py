@@ -139,6 +139,8 @@ class ScanTable(SegmentSet):
         """Like `key_ids`, but with a global key in place of the hidden one. Errors and loads use these."""
         self.staged: dict[str, StagedRows] = {}
         self.n_collections = 0  # Dictionary rebuilds so far.
+        self.n_branches = 0
+        """Its open branches, which would have to begin again if rows moved."""
         self.n_changed = 0
         """Roughly how many rows may have left unused strings since the last `reclaim`."""
         self.cleanup_sizes: dict[int, int] = {}  # By column: the dictionary size for the next search.
@@ -286,7 +288,8 @@ class ScanTable(SegmentSet):
 
     def compact(self) -> None:
         """Compact sparse segments and rebuild mostly unused dictionaries. Call only between cycles."""
-        self.compact_segments()
+        if not self.n_branches:
+            self.compact_segments()
         for column_id in self._due_for_gc():
             self._collect_garbage(column_id, self.dictionaries[column_id])
 
@@ -353,8 +356,8 @@ class ScanTable(SegmentSet):
 
     @property
     def shares_dictionaries(self) -> bool:
-        """Whether this table is a shadow or has one, so that dictionary codes must not change."""
-        return self._is_shadow or bool(self._shadows)
+        """Whether this table is a shadow, or has one or a branch, so that codes must not change."""
+        return self._is_shadow or bool(self._shadows) or self.n_branches > 0
 
     def _collect_garbage(self, column_id: int, dictionary: Dictionary, *, low_memory: bool = False) -> None:
         """Rebuild a dictionary and recode its column if over half of its strings are unused.

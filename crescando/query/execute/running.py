@@ -53,6 +53,7 @@ class StatementRun:
         "dispatcher",
         "duckdb_workers",
         "is_atomic",
+        "is_blocking",
         "is_ddl",
         "may_change",
         "may_join",
@@ -71,6 +72,8 @@ class StatementRun:
         self._deadline = Deadline(timeout_s)
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self.is_atomic = dispatcher.atomic_statements
+        self.is_blocking = False
+        """Whether the caller waits for the result, and receives no handle."""
         self.may_stream = False
         """Whether the caller accepts an `AnswerStream` for a result that is larger than a page."""
         self.may_write = True
@@ -112,6 +115,8 @@ class StatementRun:
     def track(self, step: Any) -> Any:
         """Make `cancel` cancel `step`, and return it."""
         self._step = step
+        if self.is_blocking and self.may_change and isinstance(step, WriteHandle):
+            step._mark_blocking()
         if self._is_cancelled:
             self.cancel()
         return step

@@ -28,6 +28,7 @@ from operator import attrgetter
 from typing import Any
 
 from crescando.engine.base import Failed, Partials, Results, Rows
+from crescando.engine.preparing import LongTable
 from crescando.engine.statement.plugin_failures import PLUGIN_FAILURE
 from crescando.engine.statement.relations import JoinRefusedError, Lack
 from crescando.engine.write_results import Written
@@ -47,6 +48,7 @@ from crescando.errors import (
     refusal_error,
 )
 from crescando.process import Output, earliest
+from crescando.protocol.branches import LongTables
 from crescando.protocol.commits import CONFLICT
 from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import ChunkAck, FetchChunk, StagingReply
@@ -151,6 +153,9 @@ class Client:
         self.resubmitted = 0
         self.changed: list[int] = []
         """The followed tables that have signalled changes; the driver takes them."""
+        self.long_tables: dict[int, LongTable] = {}
+        """By id, the longest part of each. A change replaces the object, so any thread may read it."""
+        self._long_tables_of: dict[ProcessId, tuple[LongTable, ...]] = {}
         self.writes = SessionWrites()
         self._routes_tables = isinstance(config_type, type) and issubclass(
             config_type, (BaseConfig, TableConfig)
@@ -329,6 +334,12 @@ class Client:
         self._pages.on_disconnected(peer)
         self._uploader.on_disconnected(peer)
 
+    def _on_long_tables(self, peer: ProcessId, message: LongTables) -> None:
+        current = {key: each for key, each in self._long_tables_of.items() if key in self.reachable}
+        self._long_tables_of = current | {peer: message.tables}
+        parts = [each for tables in self._long_tables_of.values() for each in tables]
+        self.long_tables = {each.table: each for each in sorted(parts, key=attrgetter("n_rows"))}
+
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         self._has_side_work = True
         self._reconnector.schedule(peer, now_s + self.limits.inquire_s)
@@ -380,6 +391,8 @@ class Client:
                 )
             case Changed():
                 self.changed.append(message.table)
+            case LongTables():
+                self._on_long_tables(peer, message)
             case Pong():
                 self.suspicions.on_pong(peer, now_s - message.sent_s)
             case ChunkAck() | FetchChunk() | StagingReply():

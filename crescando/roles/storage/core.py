@@ -25,6 +25,7 @@ import msgspec
 from crescando.engine.base import Explained, Failed, FormerRows, Results
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.process import Output, Usage, earliest
+from crescando.protocol.branches import EndPreparation, Estimate, LongTables, Prepare
 from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import ChunkData, ChunkEntry, ChunkUnknown, FetchChunk, StagingRequest
 from crescando.protocol.messages import (
@@ -63,6 +64,7 @@ from crescando.roles.storage.bulk.migration_worker import TableChange, TransferW
 from crescando.roles.storage.bulk.pin_reads import PinReads
 from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.bulk.pins import PinManager
+from crescando.roles.storage.bulk.preparations import Preparations
 from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier, transaction_refusal
 from crescando.roles.storage.cycles import CycleResult, CycleWork, ExplainJob
@@ -104,6 +106,9 @@ from crescando.types import FULL_RING, ProcessId, Scope
 LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
 """The limits of a light cycle, which may run in the event loop; the time is far below a heartbeat interval.
 """
+
+SURVEYED_BYTES = 1 << 14
+"""After a cycle with larger writes, the engine looks for tables that have become long."""
 
 _OPERATION = {Operation}
 _NONE_CANCELLED: frozenset[tuple[ProcessId, int]] = frozenset()
@@ -192,6 +197,9 @@ class Storage:
             put=lambda step, at: self.waiting.put(step, at, 0),
             shape_of=self.arrivals.shapes.of,
         )
+        self.preparations = Preparations(self.arrivals.shapes.of)
+        self._survey_upto = 0
+        """Until this position is executed, cycles may change the long tables without large writes."""
         self._cycle_budget: CycleBudget | None = None  # None in a cycle of maintenance.
         self._cycle_bytes = 0
         self._headroom: int | None = None
@@ -327,6 +335,7 @@ class Storage:
             self.reporter.on_disconnected(peer)
             self._leased_reads.on_disconnected(peer)
             self.pins.on_disconnected(peer)
+            self.preparations.on_disconnected(peer, self.multicast.delivered)
             self._retirement.on_disconnected(peer)
             self.multicast.on_disconnected(peer, now_s)
 
@@ -350,8 +359,12 @@ class Storage:
         match message:
             case Deliver() | DeliverRead() | Pulse():
                 self.multicast.on_message(peer, message, now_s)
-            case OutcomesAck() | PageCredit() | Attach() | Inquire():
+            case OutcomesAck() | PageCredit() | Inquire():
                 self.reporter.on_message(peer, message)
+            case Attach():
+                self.reporter.on_message(peer, message)
+                if self.preparations.long_tables:
+                    self.reporter.notify(peer, LongTables(self.preparations.long_tables))
             case _:
                 self._wake(now_s)
                 self._on_side_message(peer, message, now_s)
@@ -370,6 +383,8 @@ class Storage:
             case ReadPinned():
                 if not self._pin_reads.take(peer, message, now_s):
                     self._out.reset.append(peer)
+            case Estimate() | Prepare() | EndPreparation():
+                self.preparations.on_message(peer, message, self.multicast.delivered, now_s)
             case Lease():
                 self._leased_reads.lease.on_lease(message)
             case Retire():
@@ -445,6 +460,10 @@ class Storage:
             self._pin_reads.on_executed(result.pinned)
             if result.pinned_bytes is not None:
                 self._on_measured(result.n_bytes)
+        if result.long_tables is not None and result.long_tables != self.preparations.long_tables:
+            # This precedes the results, so a client knows of its own load before its next write.
+            self.preparations.long_tables = result.long_tables
+            reporter.notify_all(LongTables(result.long_tables))
         reporter.report(result.results)
         if result.validation is not None:
             self.certifier.on_executed(result.validation)
@@ -465,6 +484,7 @@ class Storage:
 
     def _on_maintained(self, now_s: float) -> None:
         self._pacer.on_maintenance(now_s - self._busy_since_s, now_s)
+        self.preparations.on_executed(self.multicast.delivered)
         for job in self._size_requests:
             if job.is_done:
                 self._out.send.append((job.client, SizeReply(job.request, tuple(job.sizes))))
@@ -608,6 +628,11 @@ class Storage:
         if not self.pins.is_idle:
             out.send += self.pins.take_to_send(now_s)
             out.wake_at_s, is_active = earliest(out.wake_at_s, self.pins.wake_at_s), True
+        if self.preparations.is_active:
+            out.send += self.preparations.take_to_send(self.multicast.delivered, now_s)
+            out.wake_at_s, is_active = earliest(out.wake_at_s, self.preparations.wake_at_s), True
+            if not self._is_busy and self.preparations.has_work(self._reached):  # A lease may have expired.
+                out.wake_at_s = earliest(out.wake_at_s, now_s + POLL_S)
         if self._is_checkpointing:
             out.wake_at_s, is_active = earliest(out.wake_at_s, now_s + POLL_S), True
         self._expiry_s = earliest(caches.wake_at_s, self.staging.expiry_s)
@@ -649,7 +674,14 @@ class Storage:
         return has_loads or not (self.transfers.is_idle and self.reporter.is_idle)
 
     @property
+    def _reached(self) -> int:
+        """Between cycles, the log position that the engine reflects. Some messages need no cycle."""
+        return self.multicast.delivered if self.has_empty_queue else self.executed
+
+    @property
     def _has_maintenance(self) -> bool:
+        if self.preparations.is_active and self.preparations.has_work(self._reached):
+            return True
         if self._size_requests or self._transfer_worker.wants_tidying:
             return True
         if (self._digests and self._digests[0].has_begun) or self._samples:
@@ -676,7 +708,7 @@ class Storage:
         if not self._has_maintenance:
             return self._next_cycle()
         has_other_work = self._has_operations or self._has_other_work
-        self._pacer.is_repairing = self.transfers.is_repairing
+        self._pacer.is_repairing = self.transfers.is_repairing or self.preparations.is_active
         if self._pacer.claim_cycle(now_s, has_other_work=has_other_work):
             return self._maintenance_cycle(now_s)
         if has_other_work:
@@ -758,6 +790,7 @@ class Storage:
             # Read-only transactions send many, so they skip the journal and the other effects.
             self.pins.on_config(message, self.config, at, self._now_s)
             return
+        self._survey_upto = at
         orders = [] if previous is None else self._load_orders(message, previous)
         writes = self._published_writes(body, message) if isinstance(body, Publish) and body.written else []
         if isinstance(body, Publish):
@@ -866,6 +899,7 @@ class Storage:
             self._no_pins,
             self._journal,
             validation=validation,
+            surveys=measures or executed < self._survey_upto or written_bytes > SURVEYED_BYTES,
             now_s=now_s,
         )
         if measures:
@@ -912,6 +946,7 @@ class Storage:
             tuple(self._size_requests),
             tuple(self._digests),
             tuple(job for job in self._samples if job.after <= self.executed or not self._has_operations),
+            self.preparations.take_work(self._reached, self.memory.room),
         )
         self._cycle_budget = None
         measures = self.memory.begin_cycle(0, now_s, is_forced=bool(self.transfers.receiving))
@@ -920,6 +955,7 @@ class Storage:
             self.executed,
             measures=measures,
             maintenance=maintenance,
+            surveys=measures or bool(maintenance.preparations.ended),
             transfers=self._transfer_worker,
             pins=self.pins.take_work(self.memory.watermark * self.memory.limit_bytes, measures=measures),
             journal=self._journal,

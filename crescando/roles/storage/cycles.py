@@ -21,6 +21,7 @@ from crescando.engine.base import (
     ReclaimingEngine,
     Results,
 )
+from crescando.engine.preparing import LongTable, can_prepare
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Shape
 from crescando.roles.limits import UNLIMITED
@@ -82,6 +83,8 @@ class CycleWork:
     """Like `is_light`, but it may have commits and append to the log on disk."""
     is_bare: bool = False
     """Whether it is small and a single list of operations and commits."""
+    surveys: bool = False
+    """Whether to describe the long tables afterwards."""
 
     @property
     def has_only_operations(self) -> bool:
@@ -119,11 +122,14 @@ class CycleWork:
         """
         # Looked up on the class, since the adapter of a plug-in forwards any attribute.
         run = self._run_bare if self.is_bare else self._run
-        if not (self.defers and hasattr(type(engine), "execute_or_defer")):
-            return run(engine, engine.execute, clock, cpu_clock)
-        deferring = cast("DeferringEngine", engine)
-        done = run(engine, deferring.execute_or_defer, clock, cpu_clock)
-        done.deferred = deferring.deferred()
+        if self.defers and hasattr(type(engine), "execute_or_defer"):
+            deferring = cast("DeferringEngine", engine)
+            done = run(engine, deferring.execute_or_defer, clock, cpu_clock)
+            done.deferred = deferring.deferred()
+        else:
+            done = run(engine, engine.execute, clock, cpu_clock)
+        if self.surveys and can_prepare(engine):
+            done.long_tables = engine.long_tables()
         return done
 
     def _run_bare(
@@ -271,3 +277,4 @@ class CycleResult:
     journal: JournalStatus | None = None
     validation: Validation | None = None
     deferred: Sequence[DeferredScan] = ()
+    long_tables: tuple[LongTable, ...] | None = None

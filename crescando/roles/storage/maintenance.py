@@ -1,4 +1,4 @@
-"""Run the work that no operation waits for: size estimates, transfers, checkpoints, digests and tidying.
+"""Run the work that no logged operation waits for: branches, transfers, checkpoints, digests and tidying.
 
 This *maintenance* advances in short steps, in cycles of its own, so that it never comes between an operation
 and its result. `MaintenancePacer` decides in the event loop when such a cycle starts, and `MaintenanceWork`
@@ -10,7 +10,7 @@ Invariants:
 - Maintenance pauses between its cycles in proportion to the time that clients use.
 - A long cycle of operations is followed by several of maintenance, whose share would otherwise fall as the
   tables grow.
-- A repair that restores replicas gets a third of the time at least.
+- A repair that restores replicas, or the branch of a waiting client, gets a third of the time at least.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     TimeBudget,
     TransferWorker,
 )
+from crescando.roles.storage.bulk.preparation_worker import PreparationWork
 from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.persistence import Journal
 from crescando.roles.storage.samples import SampleJob
@@ -64,7 +65,7 @@ class MaintenancePacer:
     n_cycles : int
         The cycles of maintenance so far.
     is_repairing : bool
-        Whether the maintenance restores lost replicas.
+        Whether the maintenance is as urgent as restoring lost replicas.
     """
 
     def __init__(self, target_max_s: float) -> None:
@@ -149,6 +150,7 @@ class MaintenanceWork:
     size_requests: tuple[SizeJob, ...] = ()
     digests: tuple[DigestJob, ...] = ()
     samples: tuple[SampleJob, ...] = ()
+    preparations: PreparationWork = field(default_factory=PreparationWork)
 
     def run(
         self,
@@ -158,14 +160,18 @@ class MaintenanceWork:
         clock: Callable[[], float] | None,
     ) -> None:
         """Advance the jobs, which record their own results."""
+        self.preparations.run_brief(engine)
         jobs: list[Callable[[TimeBudget], None]] = [
             partial(worker.advance, engine, self.exports, self.imports, self.operations_max),
             *(partial(each.advance, engine) for each in self.size_requests),
             *(each.advance for each in self.digests),
             *(partial(each.advance, engine) for each in self.samples),
+            *(partial(each.advance, engine, self.preparations.room) for each in self.preparations.running),
         ]
         if journal is not None:
             jobs.append(journal.advance)
+            for ended in self.preparations.ended:
+                journal.note_prepared(ended.spent_s)
         # Rotate the first job, because there may be no time for a second.
         budget, first = TimeBudget(clock, self.target_s), self.turn % len(jobs)
         for job in jobs[first:] + jobs[:first]:

@@ -98,6 +98,10 @@ class Journal(Protocol):
         """Add the writes among executed operations to the current group commit."""
         ...
 
+    def note_prepared(self, took_s: float) -> None:
+        """Record time that a write has spent on a branch, since its replay would take as long."""
+        ...
+
     def commit(self, took_s: float) -> JournalStatus:
         """End a cycle: log its writes."""
         ...

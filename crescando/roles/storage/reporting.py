@@ -128,6 +128,10 @@ class Reporter:
         if client in self._clients:
             self.to_send.append((client, message))
 
+    def notify_all(self, message: Any) -> None:
+        """Send a message to every connected client."""
+        self.to_send += [(client, message) for client in self._clients]
+
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
         to_send, self.to_send = self.to_send, []
         return to_send

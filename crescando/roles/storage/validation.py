@@ -15,6 +15,7 @@ from itertools import islice
 
 from crescando.engine.base import Engine, Failed, Results
 from crescando.engine.expressions.row_hash import WORD
+from crescando.engine.preparing import Statement, can_prepare
 from crescando.engine.statement.operations import Entry, Operations
 from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.protocol.commits import CONFLICT, CONFLICT_MESSAGE, digests_of
@@ -213,7 +214,13 @@ def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingC
             reads.append(Operation(commits[0].position, _NO_PROCESS, len(reads), *check))
             owners.append(commit)
     answers: dict[int, int] = {}
-    for results in engine.execute(reads) if reads else ():
+    unanswered = reads
+    if reads and can_prepare(engine) and (branches := engine.branches) is not None:
+        for read in reads:
+            if (digest := branches.digest(Statement(read.shape, read.parameters), read.scope)) is not None:
+                answers[read.number] = digest
+        unanswered = [each for each in reads if each.number not in answers]
+    for results in engine.execute(unanswered) if unanswered else ():
         for page in results.partials:
             answers.update(zip(page.number.tolist(), digests_of(page), strict=True))
     for commit, read in zip(owners, reads, strict=True):

@@ -6,6 +6,7 @@ Invariants:
 
 - Consecutive guarded writes are pipelined. One that aborts runs again only if no later one has committed.
 - Any other operation is sent after the outcomes of all earlier all-or-nothing writes are known.
+- The exception is a large write of a blocking call. Only other threads can follow it, and they do not wait.
 - Identity values are generated after the outcomes of all earlier writes that supply keys are known.
 - Callers only append to the queue, because an interrupt could stop them between sending an entry and removing
   it. The store's threads advance it, one at a time, and never wait.
@@ -28,6 +29,7 @@ from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
+from crescando.client.execution.write_sizes import may_be_large
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps, block_all
@@ -96,6 +98,9 @@ class SessionOrder:
         self._claiming: AtomicWrite | None = None
         """The last write in `_sent` that may move an identity counter."""
         self._running: AtomicWrite | None = None
+        self._apart: list[AtomicWrite] = []
+        """The large writes that have left the queue."""
+        self._estimating: Promise[None] | None = None
         self._n_alone = 0
         """The writes that must run by themselves before `_measure_ahead` is tried again."""
         session.current_values.await_unlocked = partial(await_sequence, session)
@@ -129,6 +134,8 @@ class SessionOrder:
                 generation.is_needed or Claims(self._backend, supplied_keys(writes_of(request))).keys
             )
             is_measured = any(may_lengthen(self._session, each) for each in writes_of(request))
+            if long_tables := self._backend.long_tables:
+                is_measured = is_measured or may_be_large(long_tables, request)
             if request.steps or (request.shape.returning and self.may_return_much(request)):
                 is_measured = is_measured or needs_measuring(self._session, writes_of(request))
             if not (is_claiming or is_measured) and is_plain(self._session, request):
@@ -156,9 +163,11 @@ class SessionOrder:
         return done
 
     def drain(self, timeout_s: float | None) -> None:
-        """Block on a `barrier`."""
+        """Block on a `barrier`, and on the large writes of other threads."""
         if self._session.backend is not self._backend:
             block_all([self.barrier()], timeout_s)
+        if self._apart:
+            block_all([each.pending for each in self._apart.copy()], timeout_s)
 
     def end_backoff(self) -> None:
         """End the backoff of a write, whose next attempt then finds the session closed."""
@@ -284,10 +293,22 @@ class SessionOrder:
             else:
                 self._complete(entry)
             return True
+        if isinstance(entry, AtomicWrite) and not entry.is_cancelled:
+            if (estimating := entry.estimating) is not None:
+                if estimating is not self._estimating:
+                    self._estimating = estimating
+                    estimating.add_done_callback(self._advance)
+                return False
+            if (request := entry.release_small()) is not None:
+                send = partial(self._backend.submit_batch, (request,), (entry.pending,), may_defer=True)
+                entry = self._waiting[0] = _Held(send, (entry.pending,))
         if isinstance(entry, AtomicWrite) and (request := entry.first_attempt()) is not None:
             self._send(entry, request)
         elif sent:
             return False
+        elif isinstance(entry, AtomicWrite) and entry.may_be_overtaken:
+            self._apart.append(entry)
+            self._session.spawn(self._run_apart(entry), "crescando-write")
         elif isinstance(entry, AtomicWrite):
             if entry.needs_size and len(self._waiting) > 1 and not self._n_alone:
                 self._is_running, self._running = True, entry
@@ -382,14 +403,21 @@ class SessionOrder:
         last = max(committed, default=-1)
         for index, write in enumerate(writes):
             self._running = write
-            try:
-                outcome = yield from write.steps(self._pause, is_overtaken=index < last)
-            except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                write.pending.set_exception(_detached(error))
-            else:
-                Pending.notify_all(Pending.fulfil_all([write.pending], [outcome]))
+            yield from self._finish(write, is_overtaken=index < last)
         self._running, self._is_running = None, False
         self._advance()
+
+    def _run_apart(self, write: AtomicWrite) -> Steps[None]:
+        yield from self._finish(write, is_overtaken=False)
+        self._apart.remove(write)
+
+    def _finish(self, write: AtomicWrite, *, is_overtaken: bool) -> Steps[None]:
+        try:
+            outcome = yield from write.steps(self._pause, is_overtaken=is_overtaken)
+        except Exception as error:  # noqa: BLE001  # The waiter receives it.
+            write.pending.set_exception(_detached(error))
+        else:
+            Pending.notify_all(Pending.fulfil_all([write.pending], [outcome]))
 
     def _pause(self, seconds: float) -> Steps[None]:
         self._paused = paused = Promise[None]()

@@ -4,8 +4,8 @@ A guarded write that aborts does not report why. Only then does the client look 
 the write again if there is none any longer.
 
 A plain write runs here too if it supplies identity keys, because its outcome decides whether they count, or
-if its `growth` or `returned_size` must be measured first. So does one that is plain except for a global key;
-see `_is_partial`.
+if it needs a `preparation`, or its `returned_size` must be measured first. So does one that is plain except
+for a global key; see `_is_partial`.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ from crescando.client.execution.batches import (
 from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
+from crescando.client.execution.preparation import Preparation, SizeEstimate
+from crescando.client.execution.write_sizes import may_be_large
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -169,6 +171,8 @@ class AtomicWrite:
     @property
     def is_withdrawn(self) -> bool:
         """Whether the caller has cancelled the write, so that no further attempt may begin."""
+        if self._estimate is not None and self.is_plain:
+            return self.is_cancelled  # Whatever its size, a plain write outlasts the task that awaited it.
         return getattr(self.pending, "is_withdrawn", False)
 
     @property
@@ -193,6 +197,9 @@ class AtomicWrite:
         self.is_plain = is_plain(dispatcher, request)
         self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
+        self._estimate: SizeEstimate | None = None
+        if may_be_large(dispatcher.backend.long_tables, request):
+            self._estimate = SizeEstimate(dispatcher.backend, request)
         self._may_return_much = bool(request.steps or request.shape.returning) and (
             returned_size.needs_measuring(dispatcher, writes)
         )
@@ -202,7 +209,8 @@ class AtomicWrite:
         if self.is_plain:
             self._direct: Request | None = completed(request, writes)
             return
-        if not _prefers_transaction(dispatcher, request) and (guards := self._guards()) is not None:
+        prefers_guards = self._estimate is not None or not _prefers_transaction(dispatcher, request)
+        if prefers_guards and (guards := self._guards()) is not None:
             self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
         elif _schema(request).global_key and (replacing := replacements(dispatcher, self._writes)):
             self.commit = checked_size(guarded_write((), replacing), dispatcher.backend.request_bytes_max)
@@ -214,13 +222,36 @@ class AtomicWrite:
         return getattr(self._source, "skips_duplicates", False)
 
     @property
+    def estimating(self) -> Promise[None] | None:
+        """What to wait for until it is known whether the write `is_large`."""
+        return None if self._estimate is None or self._estimate.done.done() else self._estimate.done
+
+    @property
+    def is_large(self) -> bool:
+        """Whether it must be prepared because of its many rows, as far as is known."""
+        return self._estimate is not None and self._estimate.turn is not None
+
+    @property
+    def may_be_overtaken(self) -> bool:
+        """Whether the later operations of its session need not wait for it."""
+        return getattr(self.pending, "is_blocking", False) and self.is_large and not self._generation.has_keys
+
+    def release_small(self) -> Request | None:
+        """Return the request of a write that has waited only for its estimate, and turned out small."""
+        if self._estimate is None or self.is_large or self._lengthening or self._may_return_much:
+            return None
+        return self.accept_size()
+
+    @property
     def needs_size(self) -> bool:
         """Whether only the measurement of its returned rows keeps the write from being pipelined."""
         return self._may_return_much and self.measurable() is not None
 
     def measurable(self) -> Request | None:
         """Return the request, if its effect on the rows of later writes can be estimated in advance."""
-        return None if self._direct is None or self._lengthening or self._replaces else self._request
+        if self._direct is None or self._lengthening or self._replaces or self.is_large:
+            return None
+        return self._request
 
     def measure(self, requests: Sequence[Request]) -> Steps[int]:
         """Run `returned_size.count_fitting` until this write is cancelled."""
@@ -236,7 +267,7 @@ class AtomicWrite:
 
     def first_attempt(self) -> Request | None:
         """Return the request with which the write can begin at once, if there is one."""
-        is_measured = self._lengthening or self._may_return_much
+        is_measured = self._lengthening or self._may_return_much or self.is_large
         is_ready = self._direct is not None and not (self.is_withdrawn or is_measured or self._replaces)
         if self._is_partial and sum(map(rows_of, self._writes)) > 1:
             return None  # No later write may overtake it: if it aborts, its valid rows must still be written.
@@ -375,7 +406,7 @@ class AtomicWrite:
                     break
                 if sent is None and self.is_withdrawn:
                     raise ReadCancelledError(CANCELLED)
-                return (yield from self._attempt(pause) if sent is None else self._outcome(sent))
+                return (yield from self._attempt() if sent is None else self._outcome(sent))
             except _RowsLockedError:
                 self._direct = self.commit = None
             except LastingDeadlockError:
@@ -405,7 +436,7 @@ class AtomicWrite:
             reason = "other writes changed the rows that it depends on; run it again"
         raise ConflictError(f"the write to table {_schema(self._request).name!r} had no effect: {reason}")
 
-    def _attempt(self, pause: Callable[[float], Steps[None]]) -> Steps[WriteOutcome]:
+    def _attempt(self) -> Steps[WriteOutcome]:
         for schema in map(_schema, self._writes):
             if schema.locked_by and self._dispatcher.locking.is_default:
                 self._direct = self.commit = None  # A transaction waits, with lock_timeout.
@@ -416,12 +447,21 @@ class AtomicWrite:
             return (yield from self._in_transaction(commits=True))
         if self._may_return_much and not (yield from returned_size.fits(self._dispatcher, self._writes)):
             return (yield from self._reading_first())
-        with (yield from growth.admit(self._dispatcher, self._lengthening, pause)):
+        if (estimating := self.estimating) is not None:
+            yield estimating
+        turn = None if self._estimate is None else self._estimate.turn
+        with closing(Preparation(self._dispatcher)) as preparation:
+            if prepared := self._lengthening if turn is None else self._writes:
+                yield from preparation.steps(prepared, request, turn, self._check_wanted)
             yield from self._claims.take_steps()
             sent = Pending()
             self.send(request, sent)
             self.pending.number = sent.number
             return (yield from self._outcome(sent))
+
+    def _check_wanted(self) -> None:
+        if self.is_withdrawn:
+            raise ReadCancelledError(CANCELLED)
 
     def _reading_first(self) -> Steps[WriteOutcome]:
         """Run a write whose returned rows storage might not be able to send."""

@@ -7,6 +7,9 @@ is complete when `BlockWriter.write` returns. `Segment` copies on write and reco
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 import numpy as np
 
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -29,25 +32,68 @@ BLOCKS_PER_DICTIONARY = 8
 """Each block may rank a growing dictionary again, so it has at least its strings divided by this as rows."""
 
 
+class WriteReport:
+    """Counts the effects of the only operation of `group` in `tally`, and captures them in `recorder`."""
+
+    def __init__(
+        self, table: ScanTable, group: ShapeGroup, tally: WriteTally, recorder: ChangeRecorder | None
+    ) -> None:
+        (self._order,) = group.order.tolist()
+        self._table, self._group, self._tally, self._recorder = table, group, tally, recorder
+        self.needs_rows = recorder is not None or bool(group.plan.shape.returning)
+        """Whether `count` cannot replace `apply`."""
+
+    def reject(self, block: Block, rows: I64, errors: Errors | None) -> I64 | slice:
+        """Count the rows with an error as rejected, and return the indices of the others."""
+        if errors is None or not errors.any():
+            return slice(None)
+        bad = errors.nonzero()[0]
+        keys = [block.take(key, rows[bad]) for key in self._table.declared_ids]
+        order, range_indexes = np.full(len(bad), self._order), np.full(len(bad), block.segment.range_index)
+        self._tally.rejected(order, range_indexes, keys, errors[bad])
+        kept: I64 = (errors == 0).nonzero()[0]
+        return kept
+
+    def count(self, block: Block, n_rows: int) -> None:
+        """Count changed rows."""
+        self._tally.affected_in(self._order, block.segment.range_index, n_rows)
+
+    def apply(self, block: Block, rows: I64, store: Callable[[], None]) -> None:
+        """Call `store`, which changes some rows, and record them."""
+        group, recorder = self._group, self._recorder
+        returned, exists_after = self._tally.returned(group), group.plan.shape.kind is Kind.UPDATE
+        before = {} if returned is None else returned.outputs_from(block, rows, True, is_before=True)
+        if recorder is not None:
+            recorder.before(block, rows, True)
+        store()
+        self.count(block, len(rows))
+        if not self.needs_rows:
+            return
+        operations, range_indexes = np.zeros_like(rows), np.full(len(rows), block.segment.range_index)
+        if recorder is not None:
+            positions, order = group.members.position[operations], group.order[operations]
+            recorder.after(block, rows, exists_after, positions, order, range_indexes)
+        if returned is not None:
+            after = returned.outputs_from(block, rows, exists_after, is_before=False)
+            returned.add(self._tally.cells(group, operations, range_indexes), before, after)
+
+
 class BlockWriter:
-    """Applies the only operation of `group` to the blocks of a table, and counts its effects in `tally`."""
+    """Applies the only operation of `group` to the blocks of a table."""
 
     def __init__(
         self,
         table: ScanTable,
         group: ShapeGroup,
-        tally: WriteTally,
+        report: WriteReport,
         evaluator: Evaluator,
         sample: TableSample,
-        recorder: ChangeRecorder | None = None,
     ) -> None:
-        (self._order,) = group.order.tolist()
         self._table = table
         self._group = group
-        self._tally = tally
+        self._report = report
         self._evaluator = evaluator
         self._sample = sample
-        self._recorder = recorder
         self._matcher = Matcher(group.plan, group.constants, group.every, table, evaluator, sample)
         self.n_scanned = 0
         self.n_matched = 0
@@ -72,7 +118,7 @@ class BlockWriter:
             return
         found, shape = Matched.join(chunks), self._group.plan.shape
         self.n_matched += len(found.rows)
-        rows = found.rows[self._reject(block, found.rows, found.errors)]
+        rows = found.rows[self._report.reject(block, found.rows, found.errors)]
         if not len(rows):
             return
         if shape.kind is Kind.DELETE:
@@ -80,41 +126,15 @@ class BlockWriter:
             return
         frame = RowFrame(block, self._group.constants, rows, 0, self._evaluator)
         values, errors = assigned_values(self._table, shape, frame)
-        kept = self._reject(block, rows, errors)
+        kept = self._report.reject(block, rows, errors)
         if isinstance(kept, slice):
             self._apply(block, rows, values)
         elif len(kept):
             self._apply(block, rows[kept], {column: value.take(kept) for column, value in values.items()})
 
-    def _reject(self, block: Block, rows: I64, errors: Errors | None) -> I64 | slice:
-        """Count the rows with an error as rejected, and return the indices of the others."""
-        if errors is None or not errors.any():
-            return slice(None)
-        bad = errors.nonzero()[0]
-        keys = [block.take(key, rows[bad]) for key in self._table.declared_ids]
-        order, range_indexes = np.full(len(bad), self._order), np.full(len(bad), block.segment.range_index)
-        self._tally.rejected(order, range_indexes, keys, errors[bad])
-        kept: I64 = (errors == 0).nonzero()[0]
-        return kept
-
     def _apply(self, block: Block, rows: I64, values: dict[int, Value] | None) -> None:
         """Store the new values of some rows, or without `values` delete them."""
-        group, recorder, exists_after = self._group, self._recorder, values is not None
-        returned = self._tally.returned(group)
-        before = {} if returned is None else returned.outputs_from(block, rows, True, is_before=True)
-        if recorder is not None:
-            recorder.before(block, rows, True)
-        self._store(block, rows + block.start, values)
-        self._tally.affected_in(self._order, block.segment.range_index, len(rows))
-        if recorder is None and returned is None:
-            return
-        operations, range_indexes = np.zeros_like(rows), np.full(len(rows), block.segment.range_index)
-        if recorder is not None:
-            positions, order = group.members.position[operations], group.order[operations]
-            recorder.after(block, rows, exists_after, positions, order, range_indexes)
-        if returned is not None:
-            after = returned.outputs_from(block, rows, exists_after, is_before=False)
-            returned.add(self._tally.cells(group, operations, range_indexes), before, after)
+        self._report.apply(block, rows, partial(self._store, block, rows + block.start, values))
 
     def _store(self, block: Block, stored_rows: I64, values: dict[int, Value] | None) -> None:
         if values is None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import get_args
 
 from crescando.errors import CrescandoError
+from crescando.protocol.branches import BranchReply
 from crescando.protocol.messages import ExplainReply, PinReply, RetireRefused, SizeReply, WatchReply
 from crescando.protocol.migration import ProgressReply
 from crescando.protocol.requests import GroupsPage, MultiPartRead, ResultPage
@@ -13,7 +14,16 @@ from crescando.protocol.samples import SampleReply
 from crescando.roles.client.tracking.records import Completion
 from crescando.types import Position, ProcessId
 
-DirectReply = ProgressReply | ExplainReply | PinReply | RetireRefused | WatchReply | SizeReply | SampleReply
+DirectReply = (
+    ProgressReply
+    | ExplainReply
+    | PinReply
+    | RetireRefused
+    | WatchReply
+    | SizeReply
+    | SampleReply
+    | BranchReply
+)
 """The replies to requests other than `ReadReplica`, whose rows arrive as `Results`."""
 
 DIRECT_REPLIES = get_args(DirectReply)

@@ -294,12 +294,12 @@ class TimeBudget:
     def __init__(self, clock: Callable[[], float] | None, seconds: float, owed_s: float = 0.0) -> None:
         self._clock = clock
         self._seconds = seconds
-        self._spent_s = owed_s
+        self.spent_s = owed_s
         self.n_chunks = 0
 
     def allows(self, *, is_first: bool) -> bool:
         """Return whether there is time for a step; `is_first` if it is the job's first in this cycle."""
-        return is_first if self._clock is None else self._spent_s < self._seconds
+        return is_first if self._clock is None else self.spent_s < self._seconds
 
     def spend(self, step: Callable[[], T]) -> T:
         """Run a step and charge its time."""
@@ -308,7 +308,7 @@ class TimeBudget:
             return step()
         begin_s = self._clock()
         result = step()
-        self._spent_s += self._clock() - begin_s
+        self.spent_s += self._clock() - begin_s
         return result
 
     def run(self, steps: Iterator[None]) -> bool:
@@ -323,7 +323,7 @@ class TimeBudget:
     @property
     def owed_s(self) -> float:
         """The time spent beyond the budget."""
-        return max(0.0, self._spent_s - self._seconds)
+        return max(0.0, self.spent_s - self._seconds)
 
 
 class TransferWorker:

@@ -1,0 +1,4 @@
+"""Prepare large updates and deletes in short steps, so that their commit only installs arrays.
+
+Reading order: branch, drafts, matching, registry, survey.
+"""

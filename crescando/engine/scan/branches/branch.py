@@ -1,0 +1,249 @@
+"""A *branch*: the effects of one update or delete, computed ahead of its log position.
+
+A write's effect on a row depends only on that row. A branch therefore needs no snapshot: it reads the live
+segments between cycles, and computes a row again if another write changes it. Its commit does the same for
+the last such rows, and installs the new arrays.
+
+Invariants:
+
+- A branch is only a cache. With or without it, a write has the same rows, counts and errors.
+- Anything may happen to the table between two steps. Each step first discards the drafts that are void.
+- New strings enter the table's dictionaries at once. Those keep their codes while a branch is open.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+
+import numpy as np
+
+from crescando.engine import guard
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.frame import Selection
+from crescando.engine.expressions.values import Errors
+from crescando.engine.scan.branches.drafts import CHECK_FAILED, SegmentDraft
+from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.write.blocks import WriteReport
+from crescando.engine.scan.write.writer import assigned_values
+from crescando.engine.statement.owned_ranges import in_scope
+from crescando.engine.storage.segment import Block, Segment
+from crescando.engine.storage.table import ScanTable
+from crescando.types import Scope
+
+SCANNED_ROWS = 1 << 16
+"""The rows that one step tests."""
+
+STRING_ROWS_MIN, STRING_ROWS_MAX = 16, 1 << 14
+STRING_BYTES = 1 << 20
+"""With strings, a step computes so many rows that it adds about this much, within those limits."""
+
+READY_ROWS = 1 << 13
+"""A branch is ready once its commit would have to compute at most this many rows."""
+
+
+class Branch:
+    """Implements `engine.preparing.Branch`. `check` counts the rows that would abort the write's commit."""
+
+    def __init__(self, table: ScanTable, write: BoundStatement, check: BoundStatement | None) -> None:
+        self.table, self.write, self.check = table, write, check
+        self._used = write.plan.used | (check.plan.used if check else frozenset())
+        self._assigned = {each: table.types[each] for each in sorted(write.plan.assigned)}
+        self._dictionaries = {x: table.dictionaries[x] for x in self._assigned if x in table.dictionaries}
+        self._drafts: dict[Segment, SegmentDraft] = {}
+        self._has_strings = any(table.types[each].is_textual for each in self._used)
+        self._step_rows = STRING_ROWS_MIN if self._has_strings else SCANNED_ROWS
+        # After a restart or a cleanup, the first lookup of a string would hash all of them.
+        unhashed = [each for each in self._dictionaries.values() if each.n_unhashed > STRING_ROWS_MAX]
+        self._growth: Iterator[None] | None = None
+        if unhashed:
+            self._growth = chain.from_iterable(each.make_room(STRING_ROWS_MAX, 0) for each in unhashed)
+        self.keeps_rows = self.is_open = True
+        self.string_bytes = self.step_bytes = 0
+        table.n_branches += 1
+
+    def close(self) -> None:
+        """Free the drafts, and have the table look for the strings that no row has received."""
+        if self.is_open and self.string_bytes:
+            self.table.schedule_gc()
+        self._release()
+
+    def _release(self) -> None:
+        if self.is_open:
+            self.table.n_branches -= 1
+        for draft in self._drafts.values():
+            draft.close()
+        self._drafts, self._growth, self.is_open = {}, None, False
+
+    @property
+    def n_bytes(self) -> int:
+        """The memory of the drafts. Any thread may read it."""
+        return sum(each.n_bytes for each in list(self._drafts.values())) if self.keeps_rows else 0
+
+    def measure_only(self) -> None:
+        """See `engine.preparing.Branch.measure_only`."""
+        self.keeps_rows, self.check = False, None
+        for segment, draft in self._drafts.items():
+            draft.close()
+            self._drafts[segment] = SegmentDraft(segment, self._used, self._assigned)
+            self._drafts[segment].n_seen = 0 if draft.has_moved else draft.n_seen
+
+    @property
+    def share_done(self) -> float:
+        """The share of the table's rows that it has seen."""
+        return min(sum(each.n_seen for each in self._drafts.values()) / max(self.table.n_stored, 1), 1.0)
+
+    def _current_drafts(self) -> list[SegmentDraft]:
+        earlier, current = dict(self._drafts), {}
+        for segment in self.table.all_segments():
+            if segment in earlier and not earlier[segment].has_moved:
+                current[segment] = earlier.pop(segment)
+            else:
+                current[segment] = SegmentDraft(segment, self._used, self._assigned)
+        for draft in earlier.values():
+            draft.close()
+        self._drafts = current
+        return list(current.values())
+
+    def step(self) -> bool:
+        """See `engine.preparing.Branch.step`."""
+        if self._growth is not None:
+            if next(self._growth, True):
+                self._growth = None
+            return False
+        drafts = self._current_drafts()
+        # Rows that keep arriving must not keep it from the others.
+        unseen = max(drafts, key=lambda each: each.segment.n_rows - each.n_seen, default=None)
+        with np.errstate(all="ignore"):
+            if unseen is not None and unseen.n_seen < unseen.segment.n_rows:
+                self._extend(unseen)
+            if any(each.n_seen < each.segment.n_rows - self._slack(each) for each in drafts):
+                self._plan_growth()
+                return False
+            if not self.keeps_rows or sum(each.n_stale for each in drafts) <= READY_ROWS:
+                return True
+            self._redo(max(drafts, key=lambda each: each.n_stale))
+        return False
+
+    def _slack(self, draft: SegmentDraft) -> int:
+        """Return how many rows of a segment may be left to the commit: only some that arrived meanwhile."""
+        return min(draft.segment.n_rows - draft.n_first, READY_ROWS)
+
+    def _plan_growth(self) -> None:
+        """Enlarge a dictionary in steps of its own before the next rows fill it."""
+        wanted = self._step_rows, 2 * self.step_bytes
+        for dictionary in self._dictionaries.values() if self.step_bytes else ():
+            if not dictionary.has_room(*wanted):
+                guard.claim_whole(dictionary.n_bytes)
+                self._growth = dictionary.make_room(*wanted)
+                return
+
+    def _block(self, segment: Segment, start: int, stop: int) -> Block:
+        return Block(segment, start, stop, self.table.types, self.table.dictionaries)
+
+    def _extend(self, draft: SegmentDraft) -> None:
+        """Compute the next unseen rows."""
+        segment, start = draft.segment, draft.n_seen
+        block = self._block(segment, start, min(start + SCANNED_ROWS, segment.n_rows))
+        rows = self.write.candidates(block)
+        if len(rows) > self._step_rows:
+            block = self._block(segment, start, start + rows.item(self._step_rows))
+            rows = rows[: self._step_rows]
+        if self.check is not None:
+            self._check(self.check, draft, self.check.candidates(block) + start)
+        self._write(draft, rows + start)
+        draft.n_seen = block.stop
+
+    def _redo(self, draft: SegmentDraft) -> None:
+        """Compute some stale rows again."""
+        if not len(rows := draft.take_stale(self._step_rows)):
+            return
+        source = Selection(self._block(draft.segment, 0, draft.segment.n_rows), rows)
+        if self.check is not None:
+            self._check(self.check, draft, rows[self.check.candidates(source)])
+        self._write(draft, rows[self.write.candidates(source)])
+
+    def _check(self, check: BoundStatement, draft: SegmentDraft, candidates: I64) -> None:
+        candidates = _live(draft.segment, candidates)
+        rows, errors = check.matches(self._block(draft.segment, 0, draft.segment.n_rows), candidates)
+        draft.checked[rows] = 1
+        if errors is not None:
+            draft.checked[candidates[errors != 0]] = CHECK_FAILED
+
+    def _write(self, draft: SegmentDraft, candidates: I64) -> None:
+        block, is_full = (
+            self._block(draft.segment, 0, draft.segment.n_rows),
+            len(candidates) == self._step_rows,
+        )
+        candidates, n_bytes = _live(draft.segment, candidates), self._dictionary_bytes()
+        rows, errors = self.write.matches(block, candidates)
+        _reject(draft, candidates, errors)
+        if self._assigned and len(rows):
+            values, errors = assigned_values(self.table, self.write.plan.shape, self.write.frame(block, rows))
+            if (kept := _reject(draft, rows, errors)) is not None:
+                rows, values = rows[kept], {column: value.take(kept) for column, value in values.items()}
+            if self.keeps_rows and len(rows):
+                draft.store(rows, values)
+        if self.keeps_rows:
+            draft.is_applied[rows] = True
+        self.step_bytes = self._dictionary_bytes() - n_bytes
+        self.string_bytes += self.step_bytes
+        if self._has_strings and (is_full or self.step_bytes > STRING_BYTES):
+            fitting = self._step_rows * STRING_BYTES // max(self.step_bytes, 1)
+            self._step_rows = max(min(fitting, 8 * self._step_rows, STRING_ROWS_MAX), 1)
+
+    def _dictionary_bytes(self) -> int:
+        return sum(each.string_bytes for each in self._dictionaries.values())
+
+    # At the log position.
+
+    def _catch_up(self) -> list[SegmentDraft]:
+        drafts = self._current_drafts()
+        with np.errstate(all="ignore"):
+            for draft in drafts:
+                while draft.n_stale:
+                    self._redo(draft)
+                while draft.n_seen < draft.segment.n_rows:
+                    self._extend(draft)
+        return drafts
+
+    def count_checked(self, scope: Scope) -> int | None:
+        """Return how many rows in a scope match the check now, or None if it fails on one."""
+        n_rows = 0
+        for draft in self._catch_up():
+            if np.count_nonzero(checked := draft.checked[: draft.n_seen]):
+                rows = checked.nonzero()[0]
+                rows = rows[in_scope(draft.segment.position[rows], scope)]
+                if (checked[rows] == CHECK_FAILED).any():
+                    return None
+                n_rows += len(rows)
+        return n_rows
+
+    def commit(self, report: WriteReport) -> int:
+        """Apply the write to the table and close the branch; return the number of changed rows."""
+        drafts = self._catch_up()
+        self._release()
+        counts = [int(np.count_nonzero(each.is_applied[: each.n_seen])) for each in drafts]
+        for draft, n_rows in zip(drafts, counts, strict=True):
+            block = self._block(draft.segment, 0, draft.n_seen)
+            if np.count_nonzero(causes := draft.causes[: draft.n_seen]):
+                report.reject(block, np.arange(draft.n_seen), causes)
+            if n_rows and report.needs_rows:
+                report.apply(block, draft.is_applied[: draft.n_seen].nonzero()[0], draft.install)
+            elif n_rows:
+                draft.install()
+                report.count(block, n_rows)
+        return sum(counts)
+
+
+def _live(segment: Segment, rows: I64) -> I64:
+    return rows if segment.alive is None else rows[segment.alive[rows]]
+
+
+def _reject(draft: SegmentDraft, rows: I64, errors: Errors | None) -> I64 | None:
+    """Record the errors of some rows. Return the indices of those without one, or None if none has one."""
+    if errors is None or not errors.any():
+        return None
+    draft.causes[rows] = errors
+    kept: I64 = (errors == 0).nonzero()[0]
+    return kept

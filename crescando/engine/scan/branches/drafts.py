@@ -1,0 +1,113 @@
+"""What a branch has prepared for one segment."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import numpy as np
+
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.frame_of_reference import take_encoded
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.values import Value
+from crescando.engine.storage import zones
+from crescando.engine.storage.segment import Segment
+from crescando.schema import DataType
+
+CHECK_FAILED = 2
+"""In `SegmentDraft.checked`, a row on which the check raises an error. One that it counts has 1."""
+
+
+class SegmentDraft:
+    """The outcome of a write for the first `n_seen` rows of a segment, apart from those that are stale.
+
+    It watches the segment until `close`. A row becomes stale when it is deleted, or a `used` column of it is
+    updated. The arrays of outcomes take memory only where they are written.
+
+    Attributes
+    ----------
+    is_applied : ndarray of bool
+        The rows that the write updates or deletes.
+    causes : ndarray of uint8
+        The `Cause` of each row that it rejects, or 0.
+    checked : ndarray of uint8
+        The outcome of the commit's check.
+    """
+
+    def __init__(self, segment: Segment, used: frozenset[int], assigned: dict[int, DataType]) -> None:
+        self.segment, self._row_order = segment, segment.zones.row_order
+        self._watched, self._assigned = used | {zones.DELETIONS}, assigned
+        self.n_seen = 0
+        self.n_first = segment.n_rows
+        """The rows that the segment had when the draft began."""
+        self.is_applied: Mask = np.zeros(segment.capacity, np.bool_)
+        self.causes = np.zeros(segment.capacity, np.uint8)
+        self.checked = np.zeros(segment.capacity, np.uint8)
+        self._is_stale: Mask = np.zeros(segment.capacity, np.bool_)
+        self.n_stale = 0
+        """An upper bound."""
+        self._columns: Segment | None = None
+        """The assigned columns as the write leaves them, once it has updated a row."""
+        segment.watchers += (self._on_update,)
+
+    def close(self) -> None:
+        """Stop watching the segment."""
+        self.segment.watchers = tuple(each for each in self.segment.watchers if each != self._on_update)
+
+    def _on_update(self, column_ids: Iterable[int], rows: I64 | int) -> None:
+        if not self._watched.isdisjoint(column_ids):
+            self._is_stale[rows] = True
+            self.n_stale += np.size(rows)
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether the segment's rows have been renumbered, which voids the draft."""
+        return self.segment.zones.row_order is not self._row_order
+
+    @property
+    def n_bytes(self) -> int:
+        """The approximate memory."""
+        columns = self._columns
+        if columns is None:
+            return self.n_seen
+        return self.n_seen + columns.n_bytes
+
+    def take_stale(self, n_rows_max: int) -> I64:
+        """Return some stale rows, and reset them as if the write did not match them."""
+        self._is_stale[self.n_seen : self.segment.n_rows] = False
+        stale = self._is_stale[: self.n_seen].nonzero()[0]
+        rows = stale[:n_rows_max]
+        self.n_stale = len(stale) - len(rows)
+        self._is_stale[rows] = self.is_applied[rows] = False
+        self.causes[rows] = self.checked[rows] = 0
+        if self._columns is not None:
+            self._copy(self._columns, rows[rows < self._columns.n_rows])
+        return rows
+
+    def store(self, rows: I64, values: dict[int, Value]) -> None:
+        """Record the new values of some ascending rows."""
+        if self._columns is None:
+            self._columns = self.segment.emptied(self._assigned)
+        self._extend(self._columns, rows.item(-1) + 1)
+        for column_id, value in values.items():
+            data = np.ascontiguousarray(value.data, PHYSICAL[self._assigned[column_id]])
+            self._columns.store(column_id, rows, data, value.valid)
+
+    def _extend(self, columns: Segment, n_rows: int) -> None:
+        if n_rows > columns.n_rows:
+            self._copy(columns, slice(columns.n_rows, n_rows))
+            columns.n_rows = n_rows
+
+    def _copy(self, columns: Segment, rows: I64 | slice) -> None:
+        for column_id in self._assigned:
+            values, bits = take_encoded(self.segment.data[column_id], rows), self.segment.valid.get(column_id)
+            columns.store(column_id, rows, values, None if bits is None else bits[rows])
+
+    def install(self) -> None:
+        """Change the segment. Every row must have been seen, and none may be stale."""
+        is_applied = self.is_applied[: self.n_seen]
+        if self._columns is not None:
+            self._extend(self._columns, self.n_seen)
+            self.segment.replace_columns(self._columns, is_applied)
+        elif not self._assigned:
+            self.segment.delete_where(is_applied)

@@ -1,0 +1,119 @@
+"""The open branches of one engine. A logged write finds its branch by its shape and parameters."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.plan import ShapePlan
+from crescando.engine.preparing import Statement
+from crescando.engine.scan.branches.branch import Branch
+from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.shapes import Shapes
+from crescando.engine.statement.shape import Kind, Parameter, Shape, encode_parameters
+from crescando.engine.storage.table import ScanTable
+from crescando.engine.validate import StaleShape, validate_parameters
+from crescando.errors import StatementError
+from crescando.schema import DataType
+from crescando.types import Scope
+
+
+class ScanBranches:
+    """Implements `engine.preparing.Branches`."""
+
+    def __init__(
+        self,
+        tables: dict[int, ScanTable],
+        shapes: Shapes,
+        evaluator: Evaluator,
+    ) -> None:
+        self._tables, self._shapes, self._evaluator = tables, shapes, evaluator
+        self._branches: list[Branch] = []
+
+    @property
+    def n_bytes(self) -> int:
+        """The memory of the drafts. Any thread may read it."""
+        return sum(each.n_bytes for each in self._branches)
+
+    def _bound(self, statement: Statement, *kinds: Kind) -> BoundStatement | None:
+        shape, parameters = statement
+        table = self._tables.get(shape.table)
+        if table is None or shape.kind not in kinds or type(shape) is not Shape:
+            return None
+        if not isinstance(plan := self._shapes.find(shape, self._tables).plan, ShapePlan):
+            return None
+        try:
+            validate_parameters(shape, table.schema, parameters)
+        except (StaleShape, StatementError):
+            return None
+        return BoundStatement(plan, parameters, self._evaluator)
+
+    def estimate(self, write: Statement) -> int:
+        """See `Branches.estimate`."""
+        if (bound := self._bound(write, Kind.UPDATE, Kind.DELETE)) is None:
+            return 0
+        table = self._tables[write.shape.table]
+        if not (sample := TableSample(table)).n_rows:
+            return 0
+        with np.errstate(all="ignore"):
+            return len(bound.candidates(sample)) * table.n_stored // sample.n_rows
+
+    def open(self, write: Statement, check: Statement | None) -> Branch | None:
+        """See `Branches.open`."""
+        if (bound := self._bound(write, Kind.UPDATE, Kind.DELETE)) is None:
+            return None
+        counted = self._bound(check, Kind.READ) if check and check.shape.table == write.shape.table else None
+        if counted is not None and not _is_count(counted):
+            counted = None
+        branch = Branch(self._tables[write.shape.table], bound, counted)
+        self._branches = [*(each for each in self._branches if each.is_open), branch]
+        return branch
+
+    def close_table(self, table: int) -> None:
+        """Close the branches of a table that is altered or dropped."""
+        for each in self._branches:
+            if each.table.schema.id == table:
+                each.close()
+        self._branches = [each for each in self._branches if each.is_open]
+
+    def _usable(self) -> list[Branch]:
+        return [each for each in self._branches if each.is_open and each.keeps_rows]
+
+    def digest(self, check: Statement, scope: Scope) -> int | None:
+        """See `Branches.digest`."""
+        for each in self._usable():
+            if each.check is not None and _is_same(each.check, *check):
+                return each.count_checked(scope)
+        return None
+
+    def find(self, groups: Sequence[ShapeGroup]) -> dict[int, Branch]:
+        """Return the branches of a batch's writes, by batch index."""
+        found: dict[int, Branch] = {}
+        for branch in self._usable():
+            for group in (each for each in groups if each.plan.shape == branch.write.plan.shape):
+                for index, parameters in zip(group.order.tolist(), group.members.rows(), strict=True):
+                    is_free = index not in found and branch not in found.values()
+                    if is_free and _is_same(branch.write, group.plan.shape, parameters):
+                        found[index] = branch
+        return found
+
+
+def _is_count(read: BoundStatement) -> bool:
+    """Return whether a read is ``sum(1)``."""
+    shape = read.plan.shape
+    if shape.group_by or [each.function for each in shape.aggregates] != ["sum"]:
+        return False
+    term = shape.aggregates[0].term
+    return isinstance(term, Parameter) and term.type is DataType.INT64 and read.parameters[term.index] == 1
+
+
+def _is_same(bound: BoundStatement, shape: Shape, parameters: tuple[Any, ...]) -> bool:
+    if bound.plan.shape != shape:
+        return False
+    # Unlike ``==``, the encoding distinguishes the two zeros, and equates NaN with itself.
+    return encode_parameters(shape, bound.parameters) == encode_parameters(shape, tuple(parameters))

@@ -1,0 +1,79 @@
+"""The messages with which a client has a large write prepared. They bypass the log, and change no row."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from crescando.engine.preparing import LongTable
+
+POLL_S = 0.25
+"""A storage process replies to `Prepare` when it is ready, or else after this time."""
+
+LEASE_S = 15.0
+"""A preparation ends if its client sends no request for this long."""
+
+EncodedStatement = tuple[bytes, bytes]
+"""A shape and its parameters."""
+
+
+class LongTables(msgspec.Struct, frozen=True, array_like=True, tag="long-tables"):
+    """All long tables of a storage process. It sends them to new clients, and after each change."""
+
+    tables: tuple[LongTable, ...]
+
+
+class Estimate(msgspec.Struct, frozen=True, array_like=True, tag="estimate-write"):
+    """Asks whether a write is large."""
+
+    request: int
+    write: EncodedStatement
+
+
+class Prepare(msgspec.Struct, frozen=True, array_like=True, tag="prepare-branch"):
+    """Begins the preparation `token` or, without `writes`, asks for its progress and renews its lease.
+
+    Attributes
+    ----------
+    writes : tuple
+        Several are only measured, since each would outdate the branches of the later ones.
+    turn : int or None
+        For a large write, the log position of its estimate. Those of one table are prepared in this order.
+    """
+
+    request: int
+    token: bytes
+    writes: tuple[EncodedStatement, ...] = ()
+    check: EncodedStatement | None = None
+    turn: int | None = None
+
+
+class EndPreparation(msgspec.Struct, frozen=True, array_like=True, tag="end-preparation"):
+    """Frees a branch, unless a write that has been delivered uses it."""
+
+    request: int
+    token: bytes
+
+
+BranchRequest = Estimate | Prepare | EndPreparation
+
+State = Literal["ready", "unprepared", "full", "exhausted"]
+
+
+class BranchReply(msgspec.Struct, frozen=True, array_like=True, tag="branch-reply"):
+    """The reply to each `BranchRequest`.
+
+    Attributes
+    ----------
+    state : str
+        ``ready`` if waiting would not help, or else ``unprepared``. The write must not be sent if the
+        process would be ``full``, or its free memory ``exhausted``; `reason` then has the details.
+    position : int
+        The last log position that the process has received.
+    """
+
+    request: int
+    state: State
+    position: int = -1
+    reason: str = ""

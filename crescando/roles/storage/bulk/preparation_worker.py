@@ -1,0 +1,141 @@
+"""The scan thread's side of large writes: estimates them, and advances their branches within the memory."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from crescando.engine import guard, preparing
+from crescando.engine.base import Engine
+from crescando.engine.memory import Reservation
+from crescando.engine.preparing import Branch, PreparingEngine, Statement, can_prepare
+from crescando.errors import QueryMemoryError
+from crescando.protocol.branches import State
+from crescando.roles.storage.bulk.migration_worker import TimeBudget
+from crescando.types import ProcessId
+
+UNCHECKED_BYTES = 1 << 20
+"""Less growth is left to the limit of ordinary writes."""
+
+
+@dataclass(slots=True)
+class EstimateJob:
+    """A client's request to know whether a write `is_large`."""
+
+    client: ProcessId
+    request: int
+    write: Statement
+    is_large: bool = False
+
+    def run(self, engine: Engine) -> None:
+        """Set `is_large`."""
+        if can_prepare(engine):
+            self.is_large = engine.use_branches().estimate(self.write) >= preparing.LARGE_ROWS
+
+
+class _MemoryGuard:
+    def __init__(self, reservation: Reservation) -> None:
+        self._reservation = reservation
+
+    def check(self) -> None:
+        self._reservation.check()
+
+    def claim(self, n_bytes: int) -> None:
+        self._reservation.claim(n_bytes, may_wait=False)
+
+
+class PreparationJob:
+    """Prepares one write, or measures the strings of several. Only the scan thread changes it.
+
+    Only new strings are a reason to refuse a write. If just the branch's arrays do not fit, the write runs in
+    place without them, so that a full process can still delete rows and update numbers.
+    """
+
+    def __init__(self, writes: Sequence[Statement], check: Statement | None) -> None:
+        self.state: State = "unprepared"
+        self.reason = ""
+        self.spent_s = 0.0
+        self._waiting, self._check = list(reversed(writes)), check
+        self._keeps_rows = len(writes) == 1
+        self._computes_strings = any(each.shape.computes_strings for each in writes)
+        self._branch: Branch | None = None
+        self._earlier_bytes = 0
+        self._first_room: int | None = None
+
+    def close(self) -> None:
+        """Free its branch."""
+        if self._branch is not None:
+            self._branch.close()
+        self._branch, self._waiting = None, []
+
+    def advance(self, engine: Engine, room: int | None, budget: TimeBudget) -> None:
+        """Continue while there is time. `room` is that of the process at its last measurement, if limited."""
+        if not can_prepare(engine):
+            self.state = "ready"
+            return
+        if self._first_room is None:
+            self._first_room = room
+        self.state, is_first, reservation = "unprepared", True, engine.reservation()
+        limit = 0 if room == 0 else self._first_room  # Other writes may have taken the room.
+
+        def step() -> None:
+            guard.call_with(guard.GUARD, _MemoryGuard(reservation), self._step, engine, limit)
+
+        begin_s = budget.spent_s
+        try:
+            while self.state == "unprepared" and budget.allows(is_first=is_first):
+                budget.spend(step)
+                is_first = False
+        except (QueryMemoryError, MemoryError) as error:
+            self.close()
+            self.state, self.reason = "exhausted" if self._computes_strings else "ready", str(error)
+        finally:
+            reservation.release()
+        self.spent_s += budget.spent_s - begin_s
+
+    def _step(self, engine: PreparingEngine, room: int | None) -> None:
+        if (branch := self._branch) is None or not branch.is_open:
+            self._open_next(engine)
+            return
+        is_ready = branch.step()
+        string_bytes = self._earlier_bytes + branch.string_bytes
+        expected = string_bytes + (0 if is_ready else branch.step_bytes)
+        if room is not None and expected > max(room, UNCHECKED_BYTES):
+            total = max(expected, int(branch.string_bytes / max(branch.share_done, 1e-9)))
+            self.state = "full"
+            self.reason = f"would add {total >> 20:,} MiB to a process that has room for {room >> 20:,} MiB"
+            self.close()
+            guard.unguarded(engine.reclaim)  # Its strings would leave no room for other writes.
+        elif self._keeps_rows and room is not None and expected + branch.n_bytes > room:
+            self._keeps_rows = False
+            branch.measure_only()
+        elif not self._keeps_rows and (is_ready or not self._computes_strings):
+            self._earlier_bytes = string_bytes
+            branch.close()
+        elif is_ready:
+            self.state = "ready"
+
+    def _open_next(self, engine: PreparingEngine) -> None:
+        if not self._waiting:
+            self.state = "ready"
+            return
+        self._branch = engine.use_branches().open(self._waiting.pop(), self._check)
+        if self._branch is not None and not self._keeps_rows:
+            self._branch.measure_only()
+
+
+@dataclass(frozen=True, slots=True)
+class PreparationWork:
+    """The part of a cycle of maintenance that concerns large writes."""
+
+    estimates: Sequence[EstimateJob] = ()
+    ended: Sequence[PreparationJob] = ()
+    running: Sequence[PreparationJob] = ()
+    room: int | None = None
+
+    def run_brief(self, engine: Engine) -> None:
+        """Do the work that needs no time budget."""
+        for job in self.ended:
+            job.close()
+        for estimate in self.estimates:
+            estimate.run(engine)

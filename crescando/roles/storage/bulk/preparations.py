@@ -1,0 +1,190 @@
+"""Manage the large writes that clients have one storage process prepare.
+
+This is the event loop's side; `preparation_worker` is the scan thread's.
+
+Invariants:
+
+- Each request gets one reply. If the process cannot prepare a write, it reports that it is ready.
+- A preparation ends at its client's request or disconnection, or with its lease. Its branch stays until the
+  writes delivered by then have run, since one of them may be its commit.
+- The large writes of a table take turns, in an order that all processes share. Otherwise, each commit would
+  leave the whole work of the next one to its log position.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from crescando.engine.preparing import LongTable, Statement
+from crescando.engine.statement.shape import decode_parameters
+from crescando.protocol.branches import (
+    LEASE_S,
+    POLL_S,
+    BranchReply,
+    BranchRequest,
+    EncodedStatement,
+    Estimate,
+    Prepare,
+    State,
+)
+from crescando.roles.storage.bulk.preparation_worker import EstimateJob, PreparationJob, PreparationWork
+from crescando.roles.storage.scheduler.decoding import DecodedShape
+from crescando.types import ProcessId
+
+REQUESTS_MAX = 4_096
+"""Limit on the queued estimates, and on the preparations. Further writes run unprepared."""
+
+CYCLE_ESTIMATES = 64
+
+
+@dataclass(slots=True)
+class _Preparation:
+    job: PreparationJob
+    table: int
+    turn: int | None
+    after: int
+    """The log position that must be executed before its next step: its start, or its end."""
+    until_s: float = 0.0
+    is_due: bool = True
+    is_refused: bool = False
+    is_ended: bool = False
+    request: int | None = None
+    reply_at_s: float = 0.0
+
+
+class Preparations:
+    """The estimates and preparations of one storage process. `shape_of` returns None for a malformed shape.
+
+    Attributes
+    ----------
+    long_tables : tuple of LongTable
+        What the clients have been sent.
+    """
+
+    def __init__(self, shape_of: Callable[[bytes], DecodedShape | None]) -> None:
+        self.long_tables: tuple[LongTable, ...] = ()
+        self.is_active = False
+        """Whether it has any request, preparation or reply."""
+        self._shape_of = shape_of
+        self._preparations: dict[tuple[bytes, ProcessId], _Preparation] = {}
+        self._estimates: list[EstimateJob] = []
+        self._work = PreparationWork()
+        self._to_send: list[tuple[ProcessId, Any]] = []
+
+    def on_message(self, peer: ProcessId, message: BranchRequest, delivered: int, now_s: float) -> None:
+        """Handle a client's request."""
+        self.is_active = True
+        if isinstance(message, Estimate):
+            if len(self._estimates) < REQUESTS_MAX and (write := self._decoded(message.write)):
+                self._estimates.append(EstimateJob(peer, message.request, write))
+                return
+        elif isinstance(message, Prepare):
+            found = self._preparations.get((message.token, peer)) or self._begin(peer, message, delivered)
+            if found is not None and not found.is_ended:
+                self._reply(peer, found, "unprepared")
+                found.request, found.reply_at_s, found.until_s = (
+                    message.request,
+                    now_s + POLL_S,
+                    now_s + LEASE_S,
+                )
+                found.is_due = not found.is_refused
+                if found.is_refused:
+                    self._reply(peer, found, found.job.state)
+                return
+        elif (found := self._preparations.get((message.token, peer))) is not None:
+            self._end(peer, found, delivered)
+        self._to_send.append((peer, BranchReply(message.request, "ready")))
+
+    def _decoded(self, encoded: EncodedStatement | None) -> Statement | None:
+        if encoded is None or (known := self._shape_of(encoded[0])) is None:
+            return None
+        try:
+            return Statement(known.shape, decode_parameters(known.shape, encoded[1]))
+        except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
+            return None
+
+    def _begin(self, peer: ProcessId, message: Prepare, delivered: int) -> _Preparation | None:
+        writes = [write for each in message.writes if (write := self._decoded(each))]
+        if not writes or len(self._preparations) >= REQUESTS_MAX:
+            return None
+        job = PreparationJob(writes, self._decoded(message.check))
+        begun = _Preparation(job, writes[0].shape.table, message.turn, delivered)
+        self._preparations[message.token, peer] = begun
+        return begun
+
+    def _reply(self, peer: ProcessId, preparation: _Preparation, state: State) -> None:
+        if preparation.request is not None:
+            self._to_send.append(
+                (peer, BranchReply(preparation.request, state, reason=preparation.job.reason))
+            )
+            preparation.request = None
+
+    def _end(self, peer: ProcessId, preparation: _Preparation, delivered: int) -> None:
+        self._reply(peer, preparation, "ready")
+        if not preparation.is_ended:
+            preparation.is_ended, preparation.after = True, delivered
+
+    def on_disconnected(self, peer: ProcessId, delivered: int) -> None:
+        """End the preparations of a client."""
+        for (_, client), each in self._preparations.items():
+            if client == peer:
+                each.request = None
+                self._end(peer, each, delivered)
+
+    def _runnable(self, executed: int) -> list[_Preparation]:
+        """Return those that the next cycle must advance or close."""
+        first: dict[int, tuple[int, bytes]] = {}
+        for (token, _), each in self._preparations.items():
+            if each.turn is not None:
+                first[each.table] = min(first.get(each.table, (each.turn, token)), (each.turn, token))
+        runnable = []
+        for (token, _), each in self._preparations.items():
+            has_turn = each.turn is None or first[each.table] == (each.turn, token)
+            if each.after <= executed and (each.is_ended or (each.is_due and has_turn)):
+                runnable.append(each)
+        return runnable
+
+    def has_work(self, executed: int) -> bool:
+        """Return whether it needs a cycle, given the log position that the engine has reached."""
+        return bool(self._estimates or self._runnable(executed))
+
+    def take_work(self, executed: int, room: int | None) -> PreparationWork:
+        """Return the work for a cycle of maintenance."""
+        runnable = self._runnable(executed)
+        ended = [each.job for each in runnable if each.is_ended]
+        self._preparations = {key: each for key, each in self._preparations.items() if each.job not in ended}
+        estimates, self._estimates = self._estimates[:CYCLE_ESTIMATES], self._estimates[CYCLE_ESTIMATES:]
+        self._work = PreparationWork(estimates, ended, [x.job for x in runnable if not x.is_ended], room)
+        return self._work
+
+    def on_executed(self, delivered: int) -> None:
+        """Report the results of that cycle."""
+        work, self._work = self._work, PreparationWork()
+        for job in work.estimates:
+            reply = BranchReply(job.request, "unprepared" if job.is_large else "ready", delivered)
+            self._to_send.append((job.client, reply))
+        for (_, client), each in self._preparations.items():
+            if each.job in work.running and each.job.state != "unprepared":
+                each.is_due, each.is_refused = False, each.job.state != "ready"
+                self._reply(client, each, each.job.state)
+
+    def take_to_send(self, delivered: int, now_s: float) -> list[tuple[ProcessId, Any]]:
+        """Expire leases, then return and clear the replies."""
+        for (_, client), each in self._preparations.items():
+            if now_s >= each.reply_at_s:
+                self._reply(client, each, "unprepared")
+            if now_s >= each.until_s:
+                self._end(client, each, delivered)
+        to_send, self._to_send = self._to_send, []
+        self.is_active = bool(self._preparations or self._estimates or self._work.estimates)
+        return to_send
+
+    @property
+    def wake_at_s(self) -> float | None:
+        """When a reply is due or a lease expires."""
+        current = [each for each in self._preparations.values() if not each.is_ended]
+        return min((x.until_s if x.request is None else x.reply_at_s for x in current), default=None)

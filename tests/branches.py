@@ -1,0 +1,45 @@
+"""Treats every update and delete as large, so that it is prepared on a branch, a few rows at a time.
+
+``python -m pytest -p tests.branches`` does so for the stores in this process, in each test that is not marked
+``real_thresholds``. With ``--drop-branches``, each replica also loses half of its branches.
+"""
+
+from contextlib import ExitStack, contextmanager, nullcontext
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from crescando.engine import preparing
+from crescando.engine.scan.branches import branch, matching
+
+
+@contextmanager
+def all_large(*, drops=False):
+    """Lower the thresholds in this process."""
+    step, random = branch.Branch.step, Random(0)
+
+    def dropping(self):
+        is_ready = step(self)
+        if is_ready and random.random() < 0.5:
+            self.close()
+        return is_ready
+
+    with ExitStack() as stack:
+        stack.enter_context(patch.object(preparing, "LARGE_ROWS", 0))
+        stack.enter_context(patch.object(matching, "SHARED_STRINGS_MAX", 2))
+        stack.enter_context(patch.multiple(branch, SCANNED_ROWS=200, STRING_ROWS_MIN=2, READY_ROWS=4))
+        if drops:
+            stack.enter_context(patch.object(branch.Branch, "step", dropping))
+        yield
+
+
+def pytest_addoption(parser):
+    parser.addoption("--drop-branches", action="store_true", help="lose branches at random")
+
+
+@pytest.fixture(autouse=True)
+def with_branches(request):
+    is_exempt = request.node.get_closest_marker("real_thresholds")
+    with nullcontext() if is_exempt else all_large(drops=request.config.getoption("--drop-branches")):
+        yield

@@ -1,0 +1,189 @@
+"""Large updates and deletes are prepared beside other clients, with the real thresholds."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import numpy as np
+import pytest
+from crescando.transactions.atomic.preparation import Preparation
+
+import crescando
+from crescando.engine.preparing import LARGE_ROWS
+from crescando.engine.scan.branches.branch import Branch
+from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
+from crescando.roles.limits import StorageLimits
+from crescando.roles.storage.bulk import preparations
+from crescando.spec import ClusterSpec
+
+pytestmark = pytest.mark.real_thresholds
+
+N_ROWS = 2 * LARGE_ROWS
+
+
+def filled(store):
+    store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n INTEGER, name TEXT)")
+    ids = np.arange(N_ROWS)
+    store.table("t").insert({"id": ids, "n": np.ones(N_ROWS, np.int32), "name": ids.astype(str)}).result()
+    store.sql("SELECT count(*) FROM t")
+    return store
+
+
+@pytest.fixture(params=[(1, 1), (3, 2)], ids=["one", "three"])
+def store(request):
+    storages, replication = request.param
+    with crescando.open(
+        spec=ClusterSpec(storages=storages, replication=replication), timeout_s=120
+    ) as opened:
+        yield filled(opened)
+
+
+def eventually(condition):
+    end_s = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < end_s
+        time.sleep(0.01)
+
+
+@contextmanager
+def held():
+    """Keep branches from reporting that they are ready, and yield the set of those that are."""
+    ready, step = set(), Branch.step
+
+    def holding(self):
+        if step(self):
+            ready.add(self)
+            time.sleep(0.001)
+        return False
+
+    with patch.object(Branch, "step", holding):
+        yield ready
+
+
+@pytest.fixture
+def commits():
+    with patch.object(Branch, "commit", autospec=True, side_effect=Branch.commit) as counted:
+        yield counted
+
+
+def total(store):
+    return store.sql("SELECT sum(n) FROM t").rows()[0][0]
+
+
+def test_other_threads_continue_and_the_commit_includes_their_writes(store, commits):
+    with ThreadPoolExecutor(1) as pool:
+        with held() as ready:
+            large = pool.submit(store.sql, "UPDATE t SET n = 10 * n, name = name || n WHERE n > 0")
+            eventually(lambda: ready)
+            other = store.session("other")
+            other.sql("UPDATE t SET n = 5 WHERE id = 1")
+            other.sql("UPDATE t SET n = -1 WHERE id = 2")
+            store.sql("DELETE FROM t WHERE id = 3")
+            store.sql("INSERT INTO t VALUES (-1, 7, 'new')")
+            assert total(store) == N_ROWS + 8
+        assert large.result().affected == N_ROWS - 1
+    rows = store.sql("SELECT * FROM t WHERE id < 4 ORDER BY id").rows()
+    assert rows == [(-1, 70, "new7"), (0, 10, "01"), (1, 50, "15"), (2, -1, "2")]
+    assert commits.called
+
+
+def test_handles_keep_the_order_of_their_session(store, commits):
+    async def main():
+        table = store.table("t")
+        handles = [
+            table.update("id < 10", "n = 2"),
+            table.update(None, "n = n * 3"),
+            table.update("id = 5", "n = 3"),
+            table.delete("n = 3"),
+        ]
+        read = store.sql_nowait("SELECT sum(n) FROM t")
+        return [(await each).affected for each in handles], (await read).rows()
+
+    assert asyncio.run(main()) == ([10, N_ROWS, 1, N_ROWS - 9], [(54,)])
+    assert commits.called
+
+
+def test_a_cancelled_write_changes_nothing_and_leaves_no_branch(store):
+    with held() as ready:
+        handle = store.sql_nowait("UPDATE t SET n = 2")
+        eventually(lambda: ready)
+        handle.cancel()
+        with pytest.raises(ReadCancelledError):
+            handle.result()
+        eventually(lambda: not any(each.is_open for each in ready.copy()))
+    assert total(store) == N_ROWS
+
+
+def test_the_branch_of_a_silent_client_expires(store, monkeypatch):
+    monkeypatch.setattr(preparations, "LEASE_S", 2.0)
+    monkeypatch.setattr(Preparation, "close", lambda _: None)
+    test_a_cancelled_write_changes_nothing_and_leaves_no_branch(store)
+
+
+@pytest.mark.parametrize(("n", "error"), [(0, RowsRejectedError), (-1, ConstraintError)])
+def test_a_row_that_starts_to_fail_meanwhile_aborts_the_statement(store, n, error):
+    store.sql("ALTER TABLE t ADD CHECK (n > -5)")
+    with held() as ready:
+        handle = store.sql_nowait("UPDATE t SET n = 10 / n")
+        eventually(lambda: ready)
+        store.session("other").sql("UPDATE t SET n = ? WHERE id = 7", [n])
+    with pytest.raises(error):
+        handle.result()
+    assert total(store) == N_ROWS - 1 + n
+
+
+def test_a_schema_change_only_costs_the_branch(store):
+    with held() as ready:
+        handle = store.sql_nowait("UPDATE t SET n = n + 1")
+        eventually(lambda: ready)
+        store.session("other").sql("ALTER TABLE t DROP COLUMN name")
+    assert handle.result().affected == N_ROWS
+    assert total(store) == 2 * N_ROWS
+
+
+def test_concurrent_large_writes_all_apply(store):
+    start = threading.Barrier(4)
+
+    def add(n):
+        start.wait()
+        return store.sql("UPDATE t SET n = n + ?", [n]).affected
+
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(add, [1, 1, 10, 100])) == [N_ROWS] * 4
+    assert total(store) == 113 * N_ROWS
+
+
+def test_selective_writes_send_no_further_request(store):
+    original = preparations.Preparations.on_message
+    with patch.object(preparations.Preparations, "on_message", autospec=True, side_effect=original) as asked:
+        store.sql("UPDATE t SET n = 2 WHERE id = 1")
+        store.sql("UPDATE t SET n = 2 WHERE name = '77' AND n > 0")
+        store.sql("DELETE FROM t WHERE id IN (3, 4) OR name = '9'")
+        assert not asked.called
+        store.sql("DELETE FROM t WHERE id < 0")
+        assert {type(each.args[2]).__name__ for each in asked.call_args_list} == {"Estimate"}
+
+
+def test_without_room_for_a_branch_the_write_runs_in_place(commits, monkeypatch):
+    with crescando.open(spec=ClusterSpec(storage=StorageLimits(memory_bytes=256 << 20))) as store:
+        filled(store)
+        monkeypatch.setattr("crescando.roles.storage.scheduler.backpressure.MemoryGauge.room", 0)
+        assert store.sql("DELETE FROM t WHERE id > 9").affected == N_ROWS - 10
+        assert not commits.called
+
+
+def test_checkpoints_and_pins_follow_installed_arrays(tmp_path, commits):
+    state = "SELECT count(*), sum(n), min(name) FROM t"
+    with crescando.open(tmp_path / "store") as store:
+        filled(store).cluster.checkpoint()
+    with crescando.open(tmp_path / "store") as store, store.pin("t") as pinned:
+        store.sql("UPDATE t SET n = 2, name = 'x' || name WHERE id >= 0")
+        store.sql("DELETE FROM t WHERE id % 8 = 0")
+        assert pinned.sql(state).rows() == [(N_ROWS, N_ROWS, "0")]
+        store.cluster.checkpoint()
+    assert commits.call_count == 2
+    with crescando.open(tmp_path / "store") as store:
+        assert store.sql(state).rows() == [(N_ROWS * 7 // 8, N_ROWS * 14 // 8, "x1")]
