@@ -311,6 +311,24 @@ def test_truncate_and_drop_respect_foreign_keys(store):
     assert (store.tables(), child.schema.constraints, child.count()) == (("c",), (), 1)
 
 
+def test_set_not_null_fetches_only_violating_rows(store, monkeypatch):
+    filled(store, "t", {"a": [1, 2, 3], "b": ["x", None, "z"]})
+    fetched, pages = [], SchemaChange.pages
+
+    def recorded(*arguments):
+        for page in pages(*arguments):
+            fetched.extend(page[0].to_list())
+            yield page
+
+    monkeypatch.setattr(SchemaChange, "pages", recorded)
+    with pytest.raises(ConstraintError) as caught:
+        store.sql("ALTER TABLE t ALTER a SET NOT NULL, ALTER b SET NOT NULL")
+    store.sql("ALTER TABLE t ALTER a SET NOT NULL")
+
+    assert (caught.value.constraint, fetched) == ("t_b_not_null", [2])
+    assert [each.nullable for each in catalog(store)["t"].columns] == [False, True]
+
+
 def test_ddl_waits_for_a_lock(store):
     table = filled(store, "t", {"id": [1]}, primary_key="id")
     other = store.session("other")

@@ -172,7 +172,7 @@ def _validate(
     with statement.pin(each.name for each in (stored, *others)) as pinned:
         own = Rows(statement, pinned, stored, table)
         rows = {table.name: own} | {each.name: Rows(statement, pinned, each, each) for each in others}
-        for page in own.pages([each.name for each in not_null]) if not_null else ():
+        for page in own.pages_with_nulls([each.name for each in not_null]) if not_null else ():
             verify_not_null(table, not_null, page)
         for owner, each in needed.constraints:
             verify(rows[owner.name], each, rows.get(each.table) if isinstance(each, ForeignKey) else None)

@@ -49,6 +49,12 @@ class Rows:
         outputs = self._columns(names) or [col(self.stored.columns[0].name)]
         return self.change.pages(self.pinned, self.stored.name, outputs)
 
+    def pages_with_nulls(self, names: Sequence[str]) -> Iterator[tuple[Column, ...]]:
+        """Like `pages`, for the rows that have NULL in one of these columns. Storage filters them."""
+        columns = self._columns(names)
+        has_null = connect("or", *(each.is_null() for each in columns))
+        return self.change.pages(self.pinned, self.stored.name, columns, has_null)
+
     def _columns(self, names: Sequence[str]) -> list[Expr]:
         by_id = {each.id: each.name for each in self.stored.columns}
         return [col(by_id[self.schema.column(name).id]) for name in names]
