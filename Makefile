@@ -35,6 +35,10 @@ PLACEMENT_TESTS := tests/transactions tests/query/writes tests/client/bulk tests
 	$(patsubst %,tests/cluster/test_%.py,feeds load_nulls loads) \
 	$(call SERVER_TESTS,constraints copy ddl_transactions locked_rows locks writes)
 
+BRANCH_TESTS := tests/query/writes tests/query/ddl tests/transactions/constraints \
+	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths statements) \
+	$(patsubst %,tests/cluster/test_%.py,alteration feeds) $(call SERVER_TESTS,ddl_rollback ddl_transactions writes)
+
 # A benchmark is a module or package of benchmarks/ that runs as a program.
 BENCHMARKS = $(sort $(patsubst benchmarks/%/__main__.py,%,$(wildcard benchmarks/*/__main__.py)) \
 	$(patsubst benchmarks/%.py,%,$(shell grep -l '^if __name__' benchmarks/*.py)))
@@ -78,15 +82,19 @@ test-rest: kernels ## Run the other tests; CI runs both targets
 	@# Many of these tests wait for other processes, so a third worker keeps both cores busy.
 	$(PYTEST) -n 3 $(addprefix --ignore ,$(FIRST_TIER))
 
-test-full: $(DBT) ## Run both with all seeds and cases, then the next five targets
+test-full: $(DBT) ## Run both with all seeds and cases, then the next six targets
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest
-	$(MAKE) test-thresholds test-pages test-placements test-sqlalchemy test-spark-versions
+	$(MAKE) test-thresholds test-pages test-branches test-placements test-sqlalchemy test-spark-versions
 
 test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones
 	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
 
 test-pages: kernels ## Run the SQL tests with pages so small that every result is streamed
 	$(PYTEST) -p tests.tiny_pages $(SQL_TESTS) tests/dbapi tests/transactions
+
+test-branches: kernels ## Run the tests of writes with every update prepared on a branch, and with branches lost at random
+	$(PYTEST) -p tests.branches $(BRANCH_TESTS)
+	$(PYTEST) -p tests.branches --drop-branches $(BRANCH_TESTS)
 
 test-placements: kernels ## Run the tests of writes with reference tables, and partitioned outside the primary key
 	$(PYTEST) -p tests.placements --placement=reference $(PLACEMENT_TESTS)

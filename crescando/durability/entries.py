@@ -31,6 +31,7 @@ from crescando.engine.statement.shape import (
     Assignment,
     Column,
     ColumnRef,
+    CopyShape,
     Kind,
     Operation,
     Parameter,
@@ -46,6 +47,8 @@ from crescando.types import ProcessId
 
 REPLAYER = ProcessId("client", "recovery")
 """The sender of replayed operations."""
+
+_COPY = "copy"
 
 _LAZY_COALESCE = "lazy_coalesce"
 """In the log, ``coalesce`` evaluates all arguments, so that replay rejects the rows that an old write did."""
@@ -101,11 +104,14 @@ def _column(values: stored.Values) -> Column:
 
 def statement_of(shape: Shape) -> stored.Statement:
     """Return a write statement in its logged form; RETURNING does not affect rows and is omitted."""
+    kind, columns = shape.kind.value, shape.columns
+    if isinstance(shape, CopyShape):
+        kind, columns = _COPY, (shape.source, *shape.required)
     return stored.Statement(
-        shape.kind.value,
+        kind,
         shape.table,
         shape.schema_version,
-        shape.columns,
+        columns,
         None if shape.where is None else _stored_expression(shape.where),
         tuple((each.column, _stored_expression(each.term)) for each in shape.assignments),
     )
@@ -132,14 +138,24 @@ def _has_computed_fallback(arguments: tuple[Term, ...]) -> bool:
 
 
 def _shape(statement: stored.Statement) -> Shape:
+    assignments = tuple(
+        Assignment(column, _engine_expression(each)) for column, each in statement.assignments
+    )
+    if statement.kind == _COPY:
+        return CopyShape(
+            Kind.UPDATE,
+            statement.table,
+            statement.version,
+            assignments=assignments,
+            required=statement.columns[1:],
+            source=statement.columns[0],
+        )
     return Shape(
         Kind(statement.kind),
         statement.table,
         statement.version,
         None if statement.where is None else _engine_expression(statement.where),
-        assignments=tuple(
-            Assignment(column, _engine_expression(each)) for column, each in statement.assignments
-        ),
+        assignments=assignments,
         columns=statement.columns,
     )
 

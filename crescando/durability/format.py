@@ -340,7 +340,10 @@ class Expression(Struct, frozen=True, array_like=True):
 
 
 class Statement(Struct, frozen=True, array_like=True):
-    """An insert, upsert, update or delete without its constants."""
+    """An insert, upsert, update or delete without its constants.
+
+    The kind ``copy`` is a `CopyShape`. Its `columns` are the id of the source, and then the required columns.
+    """
 
     kind: str
     table: int

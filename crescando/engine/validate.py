@@ -38,10 +38,12 @@ from crescando.engine.statement.shape import (
     Apply,
     Column,
     ColumnRef,
+    CopyShape,
     GroupFilter,
     JoinShape,
     Kind,
     Parameter,
+    Projection,
     Row,
     Shape,
     Term,
@@ -70,6 +72,11 @@ NAMES_MAX = 64 * 1024
 PARAMETERS_MAX = NODES_MAX
 """Maximum parameters per operation; an IN list counts as one."""
 
+NO_COPIES = (
+    "the log has a change of columns that only the scan engine can replay; open the store with that engine, "
+    "and take a checkpoint"
+)
+
 
 class StaleShape(Exception):  # noqa: N818  # Signals the client to prepare again.
     """The shape refers to a table or column that does not exist or has a different type."""
@@ -88,12 +95,28 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
     """
     if type(shape) is JoinShape:
         raise StatementError(NO_JOINS)
+    if type(shape) is CopyShape:
+        raise StatementError(NO_COPIES)
     if shape.table != schema.id:
         raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
     _ShapeValidator(schema).shape(shape)
     is_older = shape.names and shape.schema_version != schema.version
     if is_older and shape.names != _names_digest(shape, schema, by_position=shape.names < 0):
         raise StaleShape(f"the name or the columns of table {schema.name!r} have changed")
+
+
+def validated_copy(shape: CopyShape, source: TableSchema) -> Shape:
+    """Like `validate_shape`; return the read of the source that yields the computed columns."""
+    if shape.where is not None or shape.returning or not shape.assignments:
+        raise StatementError("a copy needs assignments, and can have no other clause")
+    if len({each.column for each in shape.assignments if each.column >= 0}) < len(shape.assignments):
+        raise StatementError("a copy must assign distinct columns")
+    validator = _ShapeValidator(source)
+    validator.is_write = True
+    for each in shape.assignments:
+        validator.term(each.term)
+    outputs = tuple(Projection(str(each.column), each.term) for each in shape.assignments)
+    return Shape(Kind.READ, source.id, source.version, projections=outputs)
 
 
 def group_schema(keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> TableSchema:

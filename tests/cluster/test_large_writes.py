@@ -9,9 +9,9 @@ from unittest.mock import patch
 
 import numpy as np
 import pytest
-from crescando.transactions.atomic.preparation import Preparation
 
 import crescando
+from crescando.client.execution.preparation import Preparation
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError

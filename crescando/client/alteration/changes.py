@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace as with_fields
 
 import numpy as np
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import ForeignKey
 from crescando.catalog.references import with_names
 from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.columns import fill_in_storage, prepared_columns
 from crescando.client.alteration.copies import create_copy, fill, on_copy, require_room, with_identities
 from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
@@ -23,6 +25,7 @@ from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.engine.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
+from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema, sources_of
 
 
@@ -111,12 +114,15 @@ def apply_alteration(
                     raise RefusedError(OUTDATED) from None
                 raise
             return
-        with statement.locking([old, *(catalog[each] for each in others if each in catalog)]) as held:
+        with (
+            prepared_columns(statement, old, alteration) if needed.is_rewritten else nullcontext() as columns,
+            statement.locking([old, *(catalog[each] for each in others if each in catalog)]) as held,
+        ):
             # A view may have been created before the lock, which does not change the table's version.
             current = alteration.remaining(statement.backend.catalog())
             require_readable_views(dispatcher, current, old, new)
             views = dispatcher.root.view_planner.following_views(current, old, new)
-            _alter_locked(statement, held, held[name], alteration, needed, views)
+            _alter_locked(statement, held, held[name], alteration, needed, views, columns)
 
     statement.run(attempt)
     for table, column, value in restarts:
@@ -130,6 +136,7 @@ def _alter_locked(
     alteration: Alteration,
     needed: Requirements,
     views: Sequence[TableSchema],
+    columns: Request | None,
 ) -> None:
     changed = {each.id: each for each in alteration.referrers}
     others = [
@@ -137,23 +144,33 @@ def _alter_locked(
         for x in held.values()
         if x.id != old.id
     ]
-    new = prepared_rows(statement, held, old, alteration, needed)
+    new = prepared_rows(statement, held, old, alteration, needed, columns)
     statement.commit([new, *others, *views], [*[old] * needed.is_rewritten, *alteration.views])
 
 
 def prepared_rows(
-    statement: SchemaChange, held: Locked, old: TableSchema, alteration: Alteration, needed: Requirements
+    statement: SchemaChange,
+    held: Locked,
+    old: TableSchema,
+    alteration: Alteration,
+    needed: Requirements,
+    columns: Request | None = None,
 ) -> TableSchema:
-    """Validate or copy the rows of a locked table, and return the definition to commit."""
+    """Validate or copy the rows of a locked table, and return the definition to commit.
+
+    `columns` is the result of `prepared_columns`.
+    """
     new = alteration.table
     if not needed.is_rewritten:
         _validate(statement, held, needed, old, needed.table)
         return replace(new, version=old.version)
     copy = create_copy(statement, old, new)
-    with statement.pin([old.name]) as pinned:
-        if new.is_reference or new.placement != old.placement:
-            require_room(statement, pinned, old, new)
-        has_rows = fill(statement, pinned, old, alteration, copy)
+    has_rows = True
+    if columns is None or not fill_in_storage(statement, columns, old, alteration, copy):
+        with statement.pin([old.name]) as pinned:
+            if new.is_reference or new.placement != old.placement:
+                require_room(statement, pinned, old, new)
+            has_rows = fill(statement, pinned, old, alteration, copy)
     extremes = _validate(statement, held, needed, copy, on_copy(needed.table, copy)) if has_rows else {}
     if extremes or alteration.restarts:
         copy = with_identities(statement, new, copy)

@@ -151,6 +151,13 @@ def fill(
     return True
 
 
+def check_rows(change: SchemaChange, old: TableSchema, alteration: Alteration) -> None:
+    """Raise the error that `fill` would for a value."""
+    with change.pin([old.name]) as pinned:
+        for _ in _converted(change, pinned, old, alteration):
+            pass
+
+
 def _converted(
     change: SchemaChange, pinned: Pinned, old: TableSchema, alteration: Alteration
 ) -> Iterator[list[Column]]:

@@ -170,7 +170,7 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     new = after[new.name]
     before = {x.name: previous for x in new.columns if (previous := old.column_by_id(x.id))}
     added = [each for each in new.columns if each.name not in before]
-    converted = {*computed, *(x.name for x in new.columns if _is_converted(before.get(x.name, x), x))}
+    converted = {*computed, *(x.name for x in new.columns if is_converted(before.get(x.name, x), x))}
     fillers = ((x, alteration.filler(x)) for x in added)
     filled = converted | {
         x.name for x, own in fillers if own.default or own.identity or own.generated or not x.nullable
@@ -218,7 +218,7 @@ def has_new_rules(old: ColumnDef | None, new: ColumnDef) -> bool:
     return before.form is not rules.form if rules.form else old.declared != new.declared
 
 
-def _is_converted(old: ColumnDef, new: ColumnDef) -> bool:
+def is_converted(old: ColumnDef, new: ColumnDef) -> bool:
     """Return whether a column's values may have to change. A shorter length can cut off spaces."""
     if (new.is_canonical and not old.is_canonical) or has_new_rules(old, new):
         return True

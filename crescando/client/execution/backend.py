@@ -350,6 +350,10 @@ class Backend(Protocol):
         """Release the result of one `take_snapshot`, without waiting; safe to call from a finalizer."""
         ...
 
+    def are_on_all_processes(self, tables: Sequence[int]) -> Future[bool]:
+        """Fetch whether every storage process stores its key ranges of some tables."""
+        ...
+
     def ring_members(self, scope: Scope = ...) -> Future[tuple[ProcessId, ...]]:
         """Fetch from the leader the storage processes that own key ranges within a scope, by default all."""
         ...

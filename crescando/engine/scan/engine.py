@@ -83,7 +83,7 @@ from crescando.engine.statement.operations import (
 from crescando.engine.statement.owned_ranges import WHOLE, check_owned, checked_ranges, coverage
 from crescando.engine.statement.relations import JoinRefusedError
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
-from crescando.engine.statement.shape import Column, JoinShape, Kind, Operation, Row, Shape
+from crescando.engine.statement.shape import Column, CopyShape, JoinShape, Kind, Operation, Row, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
 from crescando.engine.storage.table import ScanTable
@@ -352,8 +352,6 @@ class ScanEngine(OldEngineMethods):
 
     def _before_change(self, table: int | None = None) -> None:
         """Prepare deferred reads and pins for a change that is not an ordinary write."""
-        if table is not None and self.branches is not None:
-            self.branches.close_table(table)
         self._settle_reads(table)
         self._versions.before_change(None if table is None else (table,))
 
@@ -393,6 +391,8 @@ class ScanEngine(OldEngineMethods):
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
         self._before_change(table)
+        if self.branches is not None:
+            self.branches.close_table(table)
         self._joins.forget()
         self._tables.pop(table, None)
         self._shapes.evict_table(table)
@@ -401,6 +401,8 @@ class ScanEngine(OldEngineMethods):
     def alter_table(self, schema: TableSchema) -> None:
         """Apply a new schema to a table; see `Engine.alter_table`."""
         self._before_change(schema.id)
+        if self.branches is not None and schema.columns != self._tables[schema.id].schema.columns:
+            self.branches.close_table(schema.id)
         self._samples.pop(schema.id, None)
         self._tables[schema.id].alter(schema, self._main_table(schema.id))
 
@@ -670,6 +672,8 @@ class ScanEngine(OldEngineMethods):
         """Defer a slice's long reads, execute the rest, and log its writes in the open generations."""
         generations = self._generations
         long_shapes = self._long_shapes(entries) if defers else set()
+        if long_shapes and CopyShape in map(type, map(_SHAPE, entries)):
+            long_shapes = set()  # A generation cannot replay a copy.
         early = generations.prepare(entries, long_shapes)
         rest = [each for each in entries if id(each.shape) not in long_shapes]
         if not (rest or load_outcomes):
@@ -810,7 +814,12 @@ class ScanEngine(OldEngineMethods):
         by_table: dict[int, list[tuple[Shape, OperationArrays]]] = {}
         n_operations = 0
         for shape, members in by_shape(operations):
-            by_table.setdefault(shape.table, []).append((shape, members))
+            if type(shape) is CopyShape:
+                # It can run first, since its source is locked and its table is new.
+                self._before_change(shape.table)
+                self.use_branches().fill_copy(shape, members, self._main_table(shape.table), builder)
+            else:
+                by_table.setdefault(shape.table, []).append((shape, members))
             n_operations += len(members)
         work: list[tuple[ScanTable, list[ShapeGroup]]] = []
         for table_id, batches in by_table.items():

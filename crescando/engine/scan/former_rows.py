@@ -60,7 +60,7 @@ class ScanFormerRows:
         """Yield each former table with the engine's, if that stores and places the same keys."""
         for table_id, table in engine.tables_to_change().items():
             former = self._tables.get(table_id)
-            if former is None or _placement(former) != _placement(table):
+            if former is None or former.placement != table.placement:
                 continue
             if all(former.types.get(column_id, kind) is kind for column_id, kind in table.types.items()):
                 yield former, table
@@ -93,12 +93,6 @@ class ScanFormerRows:
                 if segment.is_sparse:
                     segment.compact(release=True)
                     yield
-
-
-def _placement(table: ScanTable) -> tuple[object, ...]:
-    schema = table.schema
-    column_id = schema.column(schema.partition_key).id if schema.partition_key else None
-    return table.key_ids, schema.partition, column_id
 
 
 def _move_rows(source: ScanTable, target: ScanTable) -> None:

@@ -317,6 +317,22 @@ class JoinShape(Shape, frozen=True, array_like=True):
         return *self.tables, *dict(self.assumed)
 
 
+class CopyShape(Shape, frozen=True, array_like=True):
+    """An update that fills an empty table with the rows of the table `source`, which has the same keys.
+
+    Each assignment computes a column from a row of the source. It names that column by its index, since the
+    statement is prepared before the table has ids. A row is rejected if a `required` one would be NULL.
+    """
+
+    required: tuple[int, ...] = ()
+    source: int = -1
+
+    @property
+    def computes_strings(self) -> bool:
+        """See `Shape.computes_strings`."""
+        return self.may_grow
+
+
 def with_options(shape: Shape, **options: Any) -> Shape:
     """Return a read with other values in some of the fields that only subclasses encode."""
     if type(shape) is Shape:
@@ -568,6 +584,7 @@ def _accept_array(_type: Any, value: Any) -> Any:
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array, order="deterministic")
 _SHAPE_DECODER = msgspec.msgpack.Decoder(Shape)
 _READ_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(ReadShape)
+_COPY_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(CopyShape)
 _JOIN_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(JoinShape)
 _FIELDS_DECODER = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _N_FIELDS = len(Shape.__struct_fields__)
@@ -582,6 +599,8 @@ def _decoder_of(data: bytes) -> msgspec.msgpack.Decoder[Shape]:
     """Recognize a subclass by its first own field, so that stored shapes keep their meaning."""
     if data[:1] not in _LONGER_ARRAYS or len(fields := _FIELDS_DECODER.decode(data)) <= _N_FIELDS:
         return _SHAPE_DECODER
+    if len(fields) == len(CopyShape.__struct_fields__) and bytes(fields[0]) == _ENCODER.encode(Kind.UPDATE):
+        return _COPY_DECODER
     return _READ_DECODER if bytes(fields[_N_FIELDS]) in _BOOLEANS else _JOIN_DECODER
 
 

@@ -6,7 +6,8 @@ Invariants:
 - A `SegmentSnapshot` shares the segment's arrays. The first update of an existing row copies the array
   concerned (copy-on-write). Appends need no copy, because they lie beyond the snapshot's rows.
 - Replacing an array or the locator clears the segment's `Descriptor`, wherever that happens.
-- The parts of a `split` segment share its arrays, and copy on write as if a snapshot held them.
+- The parts of a `split` segment share its arrays, and copy on write as if a snapshot held them. So do a
+  segment and its `fork`.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from crescando.engine.storage import zones
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.recycling import LOGGED_SHARE, RECYCLED_BYTES, ArrayHistory
 from crescando.engine.storage.segment_data import U64, SegmentData
+from crescando.engine.storage.sharing import Sharing
 from crescando.engine.storage.zones import Zones
 from crescando.schema import DataType
 
@@ -113,10 +115,12 @@ class Segment(SegmentData):
     """
 
     __slots__ = (
+        "__weakref__",
         "_high_water",
         "_histories",
         "_locator",
         "_origin",
+        "_sharing",
         "_sizes",
         "_snapshots",
         "_types",
@@ -130,6 +134,9 @@ class Segment(SegmentData):
         "versions",
         "watchers",
     )
+
+    is_open = True
+    """It holds its arrays for as long as it exists; see `sharing.Holder`."""
 
     def __init__(
         self,
@@ -167,6 +174,8 @@ class Segment(SegmentData):
         """Caches one. It is replaced after a change, so a racing reader fills the old list."""
         self._origin: SegmentSnapshot | None = None
         """Keeps a part of a split segment from writing to the arrays that it shares with the others."""
+        self._sharing: Sharing | None = None
+        """Set while it may share arrays with a segment of another table."""
         self.drain_rank: int | None = None
         """Set if `SegmentSet.drain` will move its rows elsewhere; lower ranks go first."""
 
@@ -192,7 +201,7 @@ class Segment(SegmentData):
         segment._types = {}
         segment._snapshots, segment._histories = (), {}
         segment._locator, segment._sizes = None, []
-        segment._origin = segment.drain_rank = None
+        segment._origin = segment._sharing = segment.drain_rank = None
         segment._zones, segment.versions = snapshot.zones, snapshot.versions
         return segment
 
@@ -209,7 +218,44 @@ class Segment(SegmentData):
         part.alive, part.n_dead = alive, self.n_rows - int(np.count_nonzero(alive))
         if self._locator is not None:
             part.locator(tuple(self._locator.key_ids)).adopt(self._locator)
+        if self._sharing is not None:
+            self._share_with(part)
         return part
+
+    def fork(self, types: dict[int, DataType], computed: Segment, ids: Sequence[int]) -> Segment:
+        """Return a full segment of another table, which shares these arrays until either writes them.
+
+        Its column ``ids[key]`` is instead the column `key` of `computed`, for each one that this has.
+        """
+        fork = Segment(self.range_index, self.n_rows, {}, self._position_rule)
+        origins = {key: (self, key) for key in types} | {ids[key]: (computed, key) for key in computed.data}
+        fork.data = {column: x.data[key] for column, (x, key) in origins.items()}
+        fork.valid = {column: x.valid[key] for column, (x, key) in origins.items() if key in x.valid}
+        fork._types, fork.string_columns = dict(types), {key for key, x in types.items() if x.is_textual}
+        fork._positions, fork.alive, fork.drain_rank = self._positions, self.alive, self.drain_rank
+        fork.n_rows, fork.n_dead = self.n_rows, self.n_dead
+        if self._origin is not None:
+            fork._origin = fork.snapshot()
+        if self._locator is not None and all(origins[key][0] is self for key in self._locator.key_ids):
+            fork.locator(tuple(self._locator.key_ids)).adopt(self._locator)
+        self._share_with(fork)
+        return fork
+
+    def _share_with(self, other: Segment) -> None:
+        self._histories = {}  # They would recycle an array that the other still uses.
+        if self._sharing is None:
+            self._sharing = Sharing()
+            self._sharing.add(self)
+            for each in self._snapshots:
+                if (snapshot := each()) is not None:
+                    self._sharing.add(snapshot)
+        other._sharing = Sharing(self._sharing)
+        other._sharing.add(other)
+        self.is_guarded = other.is_guarded = True
+
+    def shares(self, array: NDArray[Any]) -> bool:
+        """Return whether the segment references this array."""
+        return any(each is array for each, _ in self._arrays(0))
 
     def _new_column(self, kind: DataType) -> FrameOfReference | NDArray[Any]:
         """Allocate an empty column in the narrowest encoding of its type."""
@@ -223,11 +269,15 @@ class Segment(SegmentData):
         if not self.is_guarded:
             self.is_guarded = True
         self._snapshots = (*[each for each in self._snapshots if each() is not None], weakref.ref(snapshot))
+        if self._sharing is not None:
+            self._sharing.add(snapshot)
         return snapshot
 
     def check_guard(self) -> None:
         """Reset `is_guarded` if no snapshot is open and no history is kept."""
-        if self.is_guarded and not self._histories:
+        if self._sharing is not None and not self._sharing.others():
+            self._sharing = None
+        if self.is_guarded and not self._histories and self._sharing is None:
             self.is_guarded = any((snapshot := x()) is not None and snapshot.is_open for x in self._snapshots)
 
     def describe(self) -> None:
@@ -264,6 +314,8 @@ class Segment(SegmentData):
         return sizes[0]
 
     def _is_shared(self, array: NDArray[Any]) -> bool:
+        if self._sharing is not None and any(each.shares(array) for each in self._sharing.others()):
+            return True
         # A replaced array never returns, so the newest open snapshot shares all that the older ones do.
         for each in reversed(self._snapshots):
             if (snapshot := each()) is not None and snapshot.is_open:

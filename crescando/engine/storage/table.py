@@ -157,6 +157,13 @@ class ScanTable(SegmentSet):
         return self._ranges
 
     @property
+    def placement(self) -> tuple[object, ...]:
+        """A value that is equal for tables that store and place the same keys."""
+        schema = self.schema
+        column_id = schema.column(schema.partition_key).id if schema.partition_key else None
+        return self.key_ids, schema.partition, column_id
+
+    @property
     def stored_columns(self) -> list[tuple[int, DataType]]:
         """The (id, type) of the columns in schema order, followed by any hidden key."""
         stored_columns = [(column.id, column.type) for column in self.schema.columns]

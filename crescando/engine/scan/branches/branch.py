@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
+from typing import ClassVar
 
 import numpy as np
 
@@ -27,6 +28,7 @@ from crescando.engine.scan.branches.matching import BoundStatement
 from crescando.engine.scan.write.blocks import WriteReport
 from crescando.engine.scan.write.writer import assigned_values
 from crescando.engine.statement.owned_ranges import in_scope
+from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope
@@ -43,15 +45,28 @@ READY_ROWS = 1 << 13
 
 
 class Branch:
-    """Implements `engine.preparing.Branch`. `check` counts the rows that would abort the write's commit."""
+    """Implements `engine.preparing.Branch`.
 
-    def __init__(self, table: ScanTable, write: BoundStatement, check: BoundStatement | None) -> None:
-        self.table, self.write, self.check = table, write, check
+    `write` selects the rows of `table`, and `check` counts those that would abort the commit. The
+    assignments of `shape` compute columns of `target`, which is `table` unless the write fills a copy.
+    """
+
+    draft_type: ClassVar[type[SegmentDraft]] = SegmentDraft
+
+    def __init__(
+        self,
+        table: ScanTable,
+        write: BoundStatement,
+        check: BoundStatement | None,
+        shape: Shape,
+        target: ScanTable,
+    ) -> None:
+        self.table, self.write, self.check, self.shape, self._target = table, write, check, shape, target
         self._used = write.plan.used | (check.plan.used if check else frozenset())
-        self._assigned = {each: table.types[each] for each in sorted(write.plan.assigned)}
-        self._dictionaries = {x: table.dictionaries[x] for x in self._assigned if x in table.dictionaries}
+        self._assigned = {each.column: target.types[each.column] for each in shape.assignments}
+        self._dictionaries = {x: target.dictionaries[x] for x in self._assigned if x in target.dictionaries}
         self._drafts: dict[Segment, SegmentDraft] = {}
-        self._has_strings = any(table.types[each].is_textual for each in self._used)
+        self._has_strings = shape.may_grow or any(table.types[each].is_textual for each in self._used)
         self._step_rows = STRING_ROWS_MIN if self._has_strings else SCANNED_ROWS
         # After a restart or a cleanup, the first lookup of a string would hash all of them.
         unhashed = [each for each in self._dictionaries.values() if each.n_unhashed > STRING_ROWS_MAX]
@@ -65,7 +80,7 @@ class Branch:
     def close(self) -> None:
         """Free the drafts, and have the table look for the strings that no row has received."""
         if self.is_open and self.string_bytes:
-            self.table.schedule_gc()
+            self._target.schedule_gc()
         self._release()
 
     def _release(self) -> None:
@@ -85,7 +100,7 @@ class Branch:
         self.keeps_rows, self.check = False, None
         for segment, draft in self._drafts.items():
             draft.close()
-            self._drafts[segment] = SegmentDraft(segment, self._used, self._assigned)
+            self._drafts[segment] = self.draft_type(segment, self._used, self._assigned)
             self._drafts[segment].n_seen = 0 if draft.has_moved else draft.n_seen
 
     @property
@@ -99,7 +114,7 @@ class Branch:
             if segment in earlier and not earlier[segment].has_moved:
                 current[segment] = earlier.pop(segment)
             else:
-                current[segment] = SegmentDraft(segment, self._used, self._assigned)
+                current[segment] = self.draft_type(segment, self._used, self._assigned)
         for draft in earlier.values():
             draft.close()
         self._drafts = current
@@ -179,7 +194,7 @@ class Branch:
         rows, errors = self.write.matches(block, candidates)
         _reject(draft, candidates, errors)
         if self._assigned and len(rows):
-            values, errors = assigned_values(self.table, self.write.plan.shape, self.write.frame(block, rows))
+            values, errors = assigned_values(self._target, self.shape, self.write.frame(block, rows))
             if (kept := _reject(draft, rows, errors)) is not None:
                 rows, values = rows[kept], {column: value.take(kept) for column, value in values.items()}
             if self.keeps_rows and len(rows):

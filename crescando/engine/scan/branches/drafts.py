@@ -86,17 +86,19 @@ class SegmentDraft:
 
     def store(self, rows: I64, values: dict[int, Value]) -> None:
         """Record the new values of some ascending rows."""
-        if self._columns is None:
-            self._columns = self.segment.emptied(self._assigned)
-        self._extend(self._columns, rows.item(-1) + 1)
+        columns = self.columns_upto(rows.item(-1) + 1)
         for column_id, value in values.items():
             data = np.ascontiguousarray(value.data, PHYSICAL[self._assigned[column_id]])
-            self._columns.store(column_id, rows, data, value.valid)
+            columns.store(column_id, rows, data, value.valid)
 
-    def _extend(self, columns: Segment, n_rows: int) -> None:
-        if n_rows > columns.n_rows:
-            self._copy(columns, slice(columns.n_rows, n_rows))
-            columns.n_rows = n_rows
+    def columns_upto(self, n_rows: int) -> Segment:
+        """Return the assigned columns, with at least so many rows."""
+        if self._columns is None:
+            self._columns = self.segment.emptied(self._assigned)
+        if n_rows > self._columns.n_rows:
+            self._copy(self._columns, slice(self._columns.n_rows, n_rows))
+            self._columns.n_rows = n_rows
+        return self._columns
 
     def _copy(self, columns: Segment, rows: I64 | slice) -> None:
         for column_id in self._assigned:
@@ -107,7 +109,6 @@ class SegmentDraft:
         """Change the segment. Every row must have been seen, and none may be stale."""
         is_applied = self.is_applied[: self.n_seen]
         if self._columns is not None:
-            self._extend(self._columns, self.n_seen)
-            self.segment.replace_columns(self._columns, is_applied)
+            self.segment.replace_columns(self.columns_upto(self.n_seen), is_applied)
         elif not self._assigned:
             self.segment.delete_where(is_applied)

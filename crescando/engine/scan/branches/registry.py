@@ -7,15 +7,20 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import ShapePlan
 from crescando.engine.preparing import Statement
 from crescando.engine.scan.branches.branch import Branch
+from crescando.engine.scan.branches.copies import CopyBranch, anonymous, for_shadow, require_same_layout
 from crescando.engine.scan.branches.matching import BoundStatement
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
-from crescando.engine.statement.shape import Kind, Parameter, Shape, encode_parameters
+from crescando.engine.scan.write.writer import WriteTally
+from crescando.engine.statement.operations import OperationArrays
+from crescando.engine.statement.shape import CopyShape, Kind, Parameter, Shape, encode_parameters
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.errors import StatementError
@@ -65,17 +70,54 @@ class ScanBranches:
 
     def open(self, write: Statement, check: Statement | None) -> Branch | None:
         """See `Branches.open`."""
-        if (bound := self._bound(write, Kind.UPDATE, Kind.DELETE)) is None:
-            return None
-        counted = self._bound(check, Kind.READ) if check and check.shape.table == write.shape.table else None
-        if counted is not None and not _is_count(counted):
-            counted = None
-        branch = Branch(self._tables[write.shape.table], bound, counted)
-        self._branches = [*(each for each in self._branches if each.is_open), branch]
+        if (branch := self._new_branch(write, check)) is not None:
+            self._branches = [*(each for each in self._branches if each.is_open), branch]
         return branch
 
+    def _new_branch(self, write: Statement, check: Statement | None) -> Branch | None:
+        shape, parameters = write
+        if isinstance(shape, CopyShape) and shape.source in self._tables:
+            try:
+                return CopyBranch(self._tables[shape.source], shape, parameters, self._evaluator, {})
+            except (StaleShape, StatementError):
+                return None
+        if (bound := self._bound(write, Kind.UPDATE, Kind.DELETE)) is None:
+            return None
+        counted = self._bound(check, Kind.READ) if check and check.shape.table == shape.table else None
+        if counted is not None and not _is_count(counted):
+            counted = None
+        return Branch(self._tables[shape.table], bound, counted, shape, self._tables[shape.table])
+
+    def fill_copy(
+        self, shape: CopyShape, members: OperationArrays, main: ScanTable | None, builder: ResultBuilder
+    ) -> None:
+        """Execute a copy, from its branch if it has one. A shadow engine passes its main engine's copy."""
+        try:
+            if len(members) > 1 or not {shape.source, shape.table} <= self._tables.keys():
+                raise StatementError("a copy needs two tables, and can run only once")
+            branch = self._copy_branch(shape, members.rows()[0], main)
+        except (StaleShape, StatementError) as error:
+            builder.fail_all(members, "invalid", str(error))
+            return
+        copy, order = self._tables[shape.table], members.order.item(0)
+        tally = WriteTally(order + 1, copy.ranges)
+        branch.fill(copy, tally, order)
+        builder.add_writes(ShapeGroup(branch.write.plan, members, Constants(members.parameters)), tally)
+
+    def _copy_branch(
+        self, shape: CopyShape, parameters: tuple[Any, ...], main: ScanTable | None
+    ) -> CopyBranch:
+        source, copy = self._tables[shape.source], self._tables[shape.table]
+        require_same_layout(shape, source, copy)
+        for each in self._usable():
+            is_equal = each.shape == anonymous(shape) and _has_parameters(each.write, parameters)
+            if is_equal and isinstance(each, CopyBranch):
+                return each
+        shape, dictionaries = (shape, {}) if main is None else for_shadow(shape, source, copy, main)
+        return CopyBranch(source, shape, parameters, self._evaluator, dictionaries)
+
     def close_table(self, table: int) -> None:
-        """Close the branches of a table that is altered or dropped."""
+        """Close the branches of a table that is dropped, or whose columns change."""
         for each in self._branches:
             if each.table.schema.id == table:
                 each.close()
@@ -87,7 +129,11 @@ class ScanBranches:
     def digest(self, check: Statement, scope: Scope) -> int | None:
         """See `Branches.digest`."""
         for each in self._usable():
-            if each.check is not None and _is_same(each.check, *check):
+            if (
+                each.check
+                and each.check.plan.shape == check.shape
+                and _has_parameters(each.check, check.parameters)
+            ):
                 return each.count_checked(scope)
         return None
 
@@ -95,10 +141,10 @@ class ScanBranches:
         """Return the branches of a batch's writes, by batch index."""
         found: dict[int, Branch] = {}
         for branch in self._usable():
-            for group in (each for each in groups if each.plan.shape == branch.write.plan.shape):
+            for group in (each for each in groups if each.plan.shape == branch.shape):
                 for index, parameters in zip(group.order.tolist(), group.members.rows(), strict=True):
                     is_free = index not in found and branch not in found.values()
-                    if is_free and _is_same(branch.write, group.plan.shape, parameters):
+                    if is_free and _has_parameters(branch.write, parameters):
                         found[index] = branch
         return found
 
@@ -112,8 +158,7 @@ def _is_count(read: BoundStatement) -> bool:
     return isinstance(term, Parameter) and term.type is DataType.INT64 and read.parameters[term.index] == 1
 
 
-def _is_same(bound: BoundStatement, shape: Shape, parameters: tuple[Any, ...]) -> bool:
-    if bound.plan.shape != shape:
-        return False
+def _has_parameters(bound: BoundStatement, parameters: tuple[Any, ...]) -> bool:
+    shape = bound.plan.shape
     # Unlike ``==``, the encoding distinguishes the two zeros, and equates NaN with itself.
     return encode_parameters(shape, bound.parameters) == encode_parameters(shape, tuple(parameters))

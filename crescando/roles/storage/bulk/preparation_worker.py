@@ -9,6 +9,7 @@ from crescando.engine import guard, preparing
 from crescando.engine.base import Engine
 from crescando.engine.memory import Reservation
 from crescando.engine.preparing import Branch, PreparingEngine, Statement, can_prepare
+from crescando.engine.statement.shape import CopyShape
 from crescando.errors import QueryMemoryError
 from crescando.protocol.branches import State
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
@@ -47,8 +48,8 @@ class _MemoryGuard:
 class PreparationJob:
     """Prepares one write, or measures the strings of several. Only the scan thread changes it.
 
-    Only new strings are a reason to refuse a write. If just the branch's arrays do not fit, the write runs in
-    place without them, so that a full process can still delete rows and update numbers.
+    Only new strings or columns are a reason to refuse a write. If just the branch's arrays do not fit, it
+    runs in place without them, so that a full process can still delete rows and update numbers.
     """
 
     def __init__(self, writes: Sequence[Statement], check: Statement | None) -> None:
@@ -57,7 +58,8 @@ class PreparationJob:
         self.spent_s = 0.0
         self._waiting, self._check = list(reversed(writes)), check
         self._keeps_rows = len(writes) == 1
-        self._computes_strings = any(each.shape.computes_strings for each in writes)
+        self._is_copy = type(writes[0].shape) is CopyShape
+        self._grows_table = self._is_copy or any(each.shape.computes_strings for each in writes)
         self._branch: Branch | None = None
         self._earlier_bytes = 0
         self._first_room: int | None = None
@@ -88,7 +90,7 @@ class PreparationJob:
                 is_first = False
         except (QueryMemoryError, MemoryError) as error:
             self.close()
-            self.state, self.reason = "exhausted" if self._computes_strings else "ready", str(error)
+            self.state, self.reason = "exhausted" if self._grows_table else "ready", str(error)
         finally:
             reservation.release()
         self.spent_s += budget.spent_s - begin_s
@@ -100,16 +102,18 @@ class PreparationJob:
         is_ready = branch.step()
         string_bytes = self._earlier_bytes + branch.string_bytes
         expected = string_bytes + (0 if is_ready else branch.step_bytes)
+        if self._is_copy:
+            expected += branch.n_bytes
         if room is not None and expected > max(room, UNCHECKED_BYTES):
             total = max(expected, int(branch.string_bytes / max(branch.share_done, 1e-9)))
             self.state = "full"
             self.reason = f"would add {total >> 20:,} MiB to a process that has room for {room >> 20:,} MiB"
             self.close()
             guard.unguarded(engine.reclaim)  # Its strings would leave no room for other writes.
-        elif self._keeps_rows and room is not None and expected + branch.n_bytes > room:
+        elif self._keeps_rows and not self._is_copy and room is not None and expected + branch.n_bytes > room:
             self._keeps_rows = False
             branch.measure_only()
-        elif not self._keeps_rows and (is_ready or not self._computes_strings):
+        elif not self._keeps_rows and (is_ready or not self._grows_table):
             self._earlier_bytes = string_bytes
             branch.close()
         elif is_ready:

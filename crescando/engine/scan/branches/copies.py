@@ -1,0 +1,129 @@
+"""Execute a `CopyShape`: fill an empty table with the rows of another, and compute only some columns.
+
+The copy shares the arrays, dictionaries and key indexes of all other columns with its source.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value
+from crescando.engine.plan import make_plan
+from crescando.engine.scan.branches.branch import Branch
+from crescando.engine.scan.branches.drafts import SegmentDraft
+from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.write.writer import WriteTally
+from crescando.engine.statement.shape import Assignment, ColumnRef, CopyShape
+from crescando.engine.storage.segment import Segment
+from crescando.engine.storage.table import ScanTable
+from crescando.engine.validate import validate_parameters, validated_copy
+from crescando.errors import StatementError
+from crescando.schema import ColumnDef, TableSchema
+
+
+class _CopyDraft(SegmentDraft):
+    """The computed columns of a segment. They are NULL in deleted and rejected rows."""
+
+    def store(self, rows: I64, values: dict[int, Value]) -> None:
+        columns = self.columns_upto(rows.item(0))
+        span = slice(columns.n_rows, columns.n_rows + len(rows))
+        if (rows.item(0), rows.item(-1) + 1) != (span.start, span.stop):
+            super().store(rows, values)
+            return
+        for key, value in values.items():
+            columns.store(key, span, np.ascontiguousarray(value.data, PHYSICAL[value.type]), value.valid)
+        columns.n_rows = span.stop
+
+    def _copy(self, columns: Segment, rows: I64 | slice) -> None:
+        n_rows = rows.stop - rows.start if isinstance(rows, slice) else len(rows)
+        for key, kind in self._assigned.items():
+            columns.store(key, rows, np.zeros(n_rows, PHYSICAL[kind]), np.zeros(n_rows, np.bool_))
+
+
+class CopyBranch(Branch):
+    """The computed columns of a copy, which need not exist yet. `dictionaries` are by column index.
+
+    Raises `StaleShape` or `StatementError` if the statement does not suit the source.
+    """
+
+    draft_type = _CopyDraft
+
+    def __init__(
+        self,
+        source: ScanTable,
+        shape: CopyShape,
+        parameters: tuple[Any, ...],
+        evaluator: Evaluator,
+        dictionaries: Mapping[int, Dictionary],
+    ) -> None:
+        read = validated_copy(shape, source.schema)
+        validate_parameters(read, source.schema, parameters)
+        columns = tuple(
+            ColumnDef(str(x.column), x.term.type, x.column not in shape.required, x.column)
+            for x in shape.assignments
+        )
+        target = ScanTable(TableSchema("", columns, ""), ())
+        target.dictionaries.update(dictionaries)
+        inputs = BoundStatement(make_plan(read, source.schema), parameters, evaluator)
+        super().__init__(source, inputs, None, anonymous(shape), target)
+
+    def fill(self, copy: ScanTable, tally: WriteTally, order: int) -> None:
+        """Give the copy its rows and close the branch. `order` is the statement's index in the tally."""
+        drafts, ids = self._catch_up(), [each.id for each in copy.schema.columns]
+        self._release()
+        for column_id in copy.dictionaries:
+            if (index := ids.index(column_id)) in self._dictionaries:
+                copy.dictionaries[column_id] = self._dictionaries[index]
+                copy.cleanup_sizes[column_id] = 2 * len(self._dictionaries[index])
+            else:
+                copy.dictionaries[column_id] = self.table.dictionaries[column_id]
+                copy.cleanup_sizes[column_id] = self.table.cleanup_sizes.get(column_id, 0)
+        copy.n_changed = self.table.n_changed
+        for draft in (each for each in drafts if each.n_seen):
+            source, computed = draft.segment, draft.columns_upto(draft.n_seen)
+            copy.segments[source.range_index].append(source.fork(copy.types, computed, ids))
+            tally.affected_in(order, source.range_index, source.count(None))
+            if np.count_nonzero(causes := draft.causes[: draft.n_seen]):
+                rows, block = causes.nonzero()[0], self._block(source, 0, draft.n_seen)
+                keys = [block.take(key, rows) for key in self.table.declared_ids]
+                range_indexes = np.full(len(rows), source.range_index)
+                tally.rejected(np.full(len(rows), order), range_indexes, keys, causes[rows])
+
+
+def anonymous(shape: CopyShape) -> CopyShape:
+    """Return a statement without the table that it fills, which is created after its preparation."""
+    return replace(shape, table=shape.source, schema_version=0)
+
+
+def require_same_layout(shape: CopyShape, source: ScanTable, copy: ScanTable) -> None:
+    """Raise `StatementError` unless an empty table stores and places the keys as its source does."""
+    columns = copy.schema.columns
+    computed = {columns[x.column].id: x.term.type for x in shape.assignments if 0 <= x.column < len(columns)}
+    keys = {copy.schema.column(name).id for name in copy.schema.key_columns}
+    has_types = copy.types.items() <= (source.types | computed).items()
+    has_keys = source.placement == copy.placement and keys.isdisjoint(computed)
+    if not (has_types and has_keys) or len(computed) < len(shape.assignments) or copy.n_stored or copy.staged:
+        raise StatementError(
+            f"table {copy.schema.name!r} is not an empty table with the layout of its source"
+        )
+
+
+def for_shadow(
+    shape: CopyShape, source: ScanTable, copy: ScanTable, main: ScanTable
+) -> tuple[CopyShape, dict[int, Dictionary]]:
+    """Return the statement and the dictionaries that give a shadow table the codes of its main table."""
+    assignments, dictionaries = {each.column: each for each in shape.assignments}, {}
+    for index, column in enumerate(copy.schema.columns):
+        if (dictionary := main.dictionaries.get(column.id)) is not None:
+            dictionaries[index] = dictionary
+            if index not in assignments and dictionary is not source.dictionaries[column.id]:
+                assignments[index] = Assignment(index, ColumnRef(column.id, column.type))
+    return replace(shape, assignments=tuple(assignments.values())), dictionaries
