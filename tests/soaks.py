@@ -21,6 +21,11 @@ SOAKS = {
     "constraints": Soak("Simulate racing writes on constrained tables", f"{SIMULATE} constraints", 1_000),
     "locks": Soak("Simulate the row locks of two clients under faults", f"{SIMULATE} locks", 1_000),
     "migrations": Soak("Simulate transactions with DDL under faults", f"{SIMULATE} migrations", 200),
+    "branches": Soak(
+        "Simulate prepared writes and column changes under faults",
+        "CRESCANDO_BRANCH_SEEDS={seeds} " + PYTEST + " tests/testing/simulation/test_branches.py",
+        2_000,
+    ),
     "interrupts": Soak(
         "Interrupt each kind of write at every point, and then with real signals",
         PYTEST + " tests/interrupts && {python} -m tests.interrupts.signals --count {seeds}",

@@ -132,7 +132,7 @@ class _PluginProxy:
 class _EngineAdapter(_PluginProxy):
     """Supplies defaults for optional methods and refuses work that needs a missing capability."""
 
-    stores_segments = False
+    stores_segments = has_branches = False
     """Even a plug-in that derives from the scan engine gets its rows through the documented methods."""
 
     def __init__(self, inner: Any, plugin: Plugin) -> None:

@@ -104,5 +104,4 @@ class PreparingEngine(Protocol):
 
 def can_prepare(engine: object) -> TypeGuard[PreparingEngine]:
     """Return whether an engine has branches."""
-    # Looked up on the class, since the adapter of a plug-in forwards any attribute.
-    return hasattr(type(engine), "use_branches")
+    return getattr(engine, "has_branches", False) is True

@@ -204,6 +204,7 @@ def total(store):
     ],
 )
 @pytest.mark.own_placement("counts commits", under="tenant")
+@pytest.mark.real_thresholds
 def test_only_statements_that_can_fail_half_way_send_a_commit(store, commits, sql, params, n_commits):
     store.sql_nowait(sql, params).result()
     assert len(commits) == n_commits
@@ -237,6 +238,7 @@ def test_a_table_without_a_key(store, commits):
     assert store.sql("SELECT sum(n) FROM bag").rows() == [(3,)]
 
 
+@pytest.mark.real_thresholds
 def test_a_split_insert_and_an_update_beside_a_writer(store, commits):
     store.sql("CREATE TABLE source (id INTEGER)")
     store.table("source").insert({"id": np.arange(19, 20_000)}).result()

@@ -107,6 +107,7 @@ def test_cached_plans_check_each_value(store):
 
 
 @pytest.mark.own_placement("asserts that writes need no guards", under="tenant")
+@pytest.mark.real_thresholds
 def test_length_alone_needs_no_guards(store, monkeypatch):
     assert not store.table("t").schema.has_rules
     monkeypatch.setattr(AtomicWrite, "__init__", None)

@@ -160,6 +160,9 @@ class ScanEngine(OldEngineMethods):
     stores_segments = True
     """Whether it is a `SegmentEngine`."""
 
+    has_branches = True
+    """Whether it is a `PreparingEngine`."""
+
     supports_global_keys = True
     """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
 

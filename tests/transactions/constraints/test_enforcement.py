@@ -224,6 +224,7 @@ def test_a_session_with_an_outdated_catalog_observes_a_new_foreign_key(store):
     store.sql("DROP TABLE streets, towns")
 
 
+@pytest.mark.real_thresholds
 def test_storage_refuses_a_write_that_skips_the_checks(store, monkeypatch):
     monkeypatch.setattr(order, "is_plain", lambda *_: True)
     before = contents(store)

@@ -1,0 +1,125 @@
+"""Prepared writes and column changes beside small writes to the same rows, under seeded faults and moves.
+
+Each write appends its number to the ``trail`` of its rows, and mixes it into ``n``. Every replica must have
+the rows that running their trails serially gives, with each acknowledged write exactly once.
+"""
+
+import os
+import time
+from collections import Counter
+from functools import partial, reduce
+from importlib import import_module
+from itertools import count
+
+import pytest
+
+from crescando.engine.scan.branches.branch import Branch
+from crescando.engine.scan.branches.drafts import SegmentDraft
+from crescando.errors import OperationError, SpecError, StatementError
+from crescando.testing.harness import blocking
+from crescando.testing.simulation.applications import PAUSE_S, TIMEOUT_S
+from crescando.testing.simulation.session_runs import APPLICATIONS, SessionRun
+from crescando.testing.simulation.sessions import SimulatedBackend
+from tests.branches import all_large
+from tests.scale import scaled
+
+pytestmark = pytest.mark.simulation
+
+N_ROWS, MODULUS = 12, 1_000_003
+UPDATE = f"UPDATE t SET n = (3 * n + ?) % {MODULUS}, trail = trail || ?"
+
+
+class BranchRun(SessionRun):
+    def __init__(self, seed):
+        super().__init__(3 * seed)  # These seeds have the scan engine.
+        self._numbers, self._is_filled, self._is_ending = count(1), False, False
+        self._keys, self._acknowledged = {}, set()
+        for name in "query.executor", "query.ddl.statements", "client.alteration.changes":
+            import_module(f"crescando.{name}")  # The simulated clock covers only imported modules.
+
+    def _launch(self, name):
+        connection = self._running[name] = SimulatedBackend(self.world, name)
+
+        async def run():
+            await connection.loop.run_blocking(partial(self._write, connection))
+
+        connection.loop.spawn(run())
+
+    def _write(self, connection):
+        session, random = connection.session(lambda _: None, TIMEOUT_S), connection.rng
+        while not self._is_ending:
+            try:
+                if not self._is_filled:
+                    session.sql("CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, n INTEGER, trail TEXT)")
+                    rows = ", ".join(f"({key}, 0, '')" for key in range(N_ROWS))
+                    session.sql(f"INSERT INTO t VALUES {rows} ON CONFLICT DO NOTHING")
+                    self._is_filled = True
+                elif random.random() < 0.1:
+                    session.sql(f"ALTER TABLE t ALTER n TYPE {random.choice(['BIGINT', 'INTEGER'])}")
+                else:
+                    self._update(session, random.choice([None, random.randrange(N_ROWS)]))
+            except (OperationError, SpecError, StatementError):
+                pass
+            blocking.sleep(time.sleep, PAUSE_S * random.random())
+
+    def _update(self, session, key):
+        number = next(self._numbers)
+        self._keys[number] = key
+        result = session.sql(UPDATE if key is None else f"{UPDATE} WHERE id = {key}", [number, f" {number}"])
+        assert result.affected == (N_ROWS if key is None else 1)
+        self._acknowledged.add(number)
+
+    def _stored_rows(self):
+        """Return the distinct rows of all replicas."""
+        config, rows = self.world.newest(), set()
+        for process in config.storages:
+            for key_range in config.owned_arcs(process):
+                columns = self.world.nodes[process].engine.export(config.catalog.table("t").id, key_range)
+                rows.update(zip(*(each.to_list() for each in columns), strict=True))
+        return sorted(rows)
+
+    def _wrong_rows(self):
+        rows, orders = self._stored_rows(), set()
+        if [key for key, _, _ in rows] != list(range(N_ROWS)):
+            yield f"rows: replicas differ or lack keys: {rows}"
+        for key, n, trail in rows:
+            numbers = list(map(int, trail.split()))
+            possible = {number for number, own in self._keys.items() if own in (None, key)}
+            if not Counter(possible & self._acknowledged) <= Counter(numbers) <= Counter(possible):
+                yield f"rows: {key} has lost or repeated a write: {trail}"
+            if n != reduce(lambda total, number: (3 * total + number) % MODULUS, numbers, 0):
+                yield f"rows: {key} has the wrong value for {trail}"
+            orders.add(tuple(number for number in numbers if self._keys[number] is None))
+        if len(orders) > 1:
+            yield f"rows: they disagree on the large writes: {orders}"
+
+    def _is_at_rest(self):
+        storages = self.world.storages().values()
+        return self._is_finished() and all(x.is_idle and not x.preparations.is_active for x in storages)
+
+    def execute(self, faults):
+        for name in APPLICATIONS:
+            self._launch(name)
+        violations = self._wait(lambda: bool(self._acknowledged), "nothing was written")
+        self._endure(faults)
+        self._is_ending = True
+        violations += self._wait(self._is_at_rest, "a statement, a branch or a ring change remains")
+        self._end()
+        return [*self.world.failures, *violations] or list(self._wrong_rows())
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("CRESCANDO_BRANCH_SEEDS", scaled(3, 100)))))
+def test_every_replica_has_the_serial_rows(seed, monkeypatch):
+    commits, commit = [], Branch.commit
+    monkeypatch.setattr(Branch, "commit", lambda *arguments: commits.append(1) or commit(*arguments))
+    with all_large(drops=seed % 2 == 1):
+        verdict = BranchRun(seed).verdict(None)
+    assert verdict.is_correct, verdict.violations[:3]
+    assert commits
+
+
+def test_a_fault_in_the_catch_up_is_found(monkeypatch):
+    monkeypatch.setattr(SegmentDraft, "_on_update", lambda *_: None)
+    with all_large():
+        verdicts = (BranchRun(seed).verdict(None) for seed in range(10))
+        assert any(each.startswith("rows:") for verdict in verdicts for each in verdict.violations)
