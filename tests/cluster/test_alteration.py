@@ -311,7 +311,7 @@ def test_truncate_and_drop_respect_foreign_keys(store):
     assert (store.tables(), child.schema.constraints, child.count()) == (("c",), (), 1)
 
 
-def test_set_not_null_fetches_only_violating_rows(store, monkeypatch):
+def test_set_not_null_fetches_no_rows(store, monkeypatch):
     filled(store, "t", {"a": [1, 2, 3], "b": ["x", None, "z"]})
     fetched, pages = [], SchemaChange.pages
 
@@ -325,7 +325,7 @@ def test_set_not_null_fetches_only_violating_rows(store, monkeypatch):
         store.sql("ALTER TABLE t ALTER a SET NOT NULL, ALTER b SET NOT NULL")
     store.sql("ALTER TABLE t ALTER a SET NOT NULL")
 
-    assert (caught.value.constraint, fetched) == ("t_b_not_null", [2])
+    assert (caught.value.constraint, fetched) == ("t_b_not_null", [])
     assert [each.nullable for each in catalog(store)["t"].columns] == [False, True]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -24,9 +24,10 @@ from crescando.client.execution.locks import (
     result_steps,
     try_lock_steps,
 )
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, timeout_error, wait
-from crescando.engine.statement.shape import Column
+from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import (
     LOCKED,
     OUTDATED,
@@ -40,6 +41,7 @@ from crescando.errors import (
     is_contention,
 )
 from crescando.expressions.expression import Expr
+from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
 T = TypeVar("T")
@@ -132,6 +134,19 @@ class SchemaChange:
     def result(self, future: Future[T]) -> T:
         """Return the result of a request."""
         return self.wait(result_steps(future))
+
+    def send(self, request: Request) -> Any:
+        """Return the outcome of a read or write."""
+        sent = Pending(sessions=self.dispatcher.sessions)
+
+        def steps() -> Steps[None]:
+            yield sent
+
+        self.backend.submit_batch([request], [sent])
+        self.wait(steps())
+        if isinstance(sent.exception(), SchemaChanged) and request.shape.kind is Kind.READ:
+            raise RefusedError(OUTDATED)
+        return sent.result()
 
     def commit(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Catalog:
         """Submit the `Redefine` with which the change takes effect."""

@@ -16,7 +16,7 @@ from crescando.client.alteration.columns import fill_in_storage, prepared_column
 from crescando.client.alteration.copies import create_copy, fill, on_copy, require_room, with_identities
 from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
-from crescando.client.alteration.validation import Rows, extreme, verify, verify_not_null
+from crescando.client.alteration.validation import Rows, extreme, null_violation, verify
 from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
@@ -189,8 +189,8 @@ def _validate(
     with statement.pin(each.name for each in (stored, *others)) as pinned:
         own = Rows(statement, pinned, stored, table)
         rows = {table.name: own} | {each.name: Rows(statement, pinned, each, each) for each in others}
-        for page in own.pages_with_nulls([each.name for each in not_null]) if not_null else ():
-            verify_not_null(table, not_null, page)
+        if not_null and (column := own.first_with_null([each.name for each in not_null])):
+            raise null_violation(table, column)
         for owner, each in needed.constraints:
             verify(rows[owner.name], each, rows.get(each.table) if isinstance(each, ForeignKey) else None)
         return {x.name: value for x in needed.identities if (value := extreme(own, x)) is not None}

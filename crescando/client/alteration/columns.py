@@ -17,8 +17,6 @@ from crescando.client.alteration.copies import check_rows
 from crescando.client.alteration.definitions import Alteration, is_converted
 from crescando.client.execution.locks import current_waits
 from crescando.client.execution.preparation import Preparation
-from crescando.client.futures.pending import Pending
-from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Apply, Assignment, CopyShape, Kind
 from crescando.engine.validate import validated_copy
@@ -54,21 +52,15 @@ def fill_in_storage(
     if not change.result(change.backend.are_on_all_processes((old.id, copy.id))):
         return False
     shape = replace(prepared.shape, table=copy.id, schema_version=copy.version)
-    if (outcome := change.wait(_sent(change, replace(prepared, shape=shape, schema=copy)))) is None:
-        return False
+    try:
+        outcome: WriteOutcome = change.send(replace(prepared, shape=shape, schema=copy))
+    except (StatementError, SchemaChanged):
+        return False  # A transaction's tables can have another layout in storage than in its own catalog.
     for count in outcome.counts:
         if count.rejection is not None:
             check_rows(change, old, alteration)  # Its errors name the column and the value.
             raise read_failed(count.rejection.cause, f" in a new value of table {old.name!r}")
     return True
-
-
-def _sent(change: SchemaChange, request: Request) -> Steps[WriteOutcome | None]:
-    sent = Pending(sessions=change.dispatcher.sessions)
-    change.backend.submit_batch([request], [sent])
-    yield sent
-    # A transaction's tables can have another layout in storage than in its own catalog.
-    return None if isinstance(sent.exception(), StatementError | SchemaChanged) else sent.result()
 
 
 def _request(old: TableSchema, alteration: Alteration) -> Request | None:

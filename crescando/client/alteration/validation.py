@@ -12,17 +12,19 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.bulk.pin import Pinned
+from crescando.client.bulk.pin import Pinned, bind_read
+from crescando.client.execution.merge import merged_groups
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import Value, from_column
-from crescando.engine.statement.shape import Column
+from crescando.engine.statement.shape import Aggregate, Column
 from crescando.errors import ConstraintError
 from crescando.expressions.expression import Expr, call, col, connect
 from crescando.schema import ColumnDef, DataType, TableSchema
@@ -49,11 +51,20 @@ class Rows:
         outputs = self._columns(names) or [col(self.stored.columns[0].name)]
         return self.change.pages(self.pinned, self.stored.name, outputs)
 
-    def pages_with_nulls(self, names: Sequence[str]) -> Iterator[tuple[Column, ...]]:
-        """Like `pages`, for the rows that have NULL in one of these columns. Storage filters them."""
-        columns = self._columns(names)
-        has_null = connect("or", *(each.is_null() for each in columns))
-        return self.change.pages(self.pinned, self.stored.name, columns, has_null)
+    def first_with_null(self, names: Sequence[str]) -> str | None:
+        """Return the first of some columns that has a NULL. Storage counts them in the locked table."""
+        change, flags = self.change, [each.is_null() for each in self._columns(names)]
+        if change.dispatcher.draft is not None:
+            change.dispatcher.draft.require_stored(self.stored.name)
+        outputs = [each.alias(f"c{index}") for index, each in enumerate(self._columns(names))]
+        read = bind_read(change.dispatcher, self.stored, outputs, connect("or", *flags), ())
+        counts = (
+            Aggregate("count", None, "n"),
+            *(Aggregate("count", x.term, x.name) for x in read.shape.projections),
+        )
+        shape = replace(read.shape, projections=(), aggregates=counts, names=0)
+        n_rows, *n_values = (x.to_list() for x in merged_groups(change.send(replace(read, shape=shape))))
+        return next((name for name, n in zip(names, n_values, strict=True) if n != n_rows), None)
 
     def _columns(self, names: Sequence[str]) -> list[Expr]:
         by_id = {each.id: each.name for each in self.stored.columns}
@@ -115,14 +126,13 @@ def verify_not_null(table: TableSchema, columns: Sequence[ColumnDef], page: Sequ
     """Raise `ConstraintError` if a page has NULL in one of `columns` that is NOT NULL."""
     for column, values in zip(columns, page, strict=True):
         if not (column.nullable or values.valid is None or values.valid.all()):
-            name = (
-                table.key_name
-                if column.name in table.declared_key
-                else f"{table.name}_{column.name}_not_null"
-            )
-            raise ConstraintError(
-                "not null", table.name, name, (column.name,), (None,), "occurs in an existing row"
-            )
+            raise null_violation(table, column.name)
+
+
+def null_violation(table: TableSchema, column: str) -> ConstraintError:
+    """Return the error for an existing NULL."""
+    name = table.key_name if column in table.declared_key else f"{table.name}_{column}_not_null"
+    return ConstraintError("not null", table.name, name, (column,), (None,), "occurs in an existing row")
 
 
 def verify(rows: Rows, constraint: Constraint, referenced: Rows | None) -> None:
