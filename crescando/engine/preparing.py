@@ -11,7 +11,7 @@ from crescando.engine.statement.shape import Shape
 from crescando.types import Scope
 
 LARGE_ROWS = 1 << 16
-"""A write is prepared if it is expected to compute this many rows in one storage process."""
+"""A write is prepared if it is expected to match this many rows in one storage process."""
 
 
 class Statement(NamedTuple):
@@ -69,7 +69,7 @@ class Branches(Protocol):
     """The branches of one engine. Use them only between its batches."""
 
     def estimate(self, write: Statement) -> int:
-        """Estimate the rows that a write changes, or tests by more than a simple comparison."""
+        """Estimate the rows that a write matches."""
         ...
 
     def open(self, write: Statement, check: Statement | None) -> Branch | None:

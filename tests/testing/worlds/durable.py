@@ -79,6 +79,9 @@ class _ObservedJournal:
     def advance(self, budget: Any) -> None:
         self._inner.advance(budget)
 
+    def note_prepared(self, took_s: float) -> None:
+        self._inner.note_prepared(took_s)
+
     def commit(self, took_s: float) -> JournalStatus:
         status = self._inner.commit(took_s)
         self.committed += self.pending

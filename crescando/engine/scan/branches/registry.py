@@ -14,8 +14,8 @@ from crescando.engine.preparing import Statement
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.copies import CopyBranch, anonymous, for_shadow, require_same_layout
 from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.branches.sample import ScatteredSample
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.writer import WriteTally
@@ -63,10 +63,11 @@ class ScanBranches:
         if (bound := self._bound(write, Kind.UPDATE, Kind.DELETE)) is None:
             return 0
         table = self._tables[write.shape.table]
-        if not (sample := TableSample(table)).n_rows:
+        if not (sample := ScatteredSample(table)).n_rows:
             return 0
         with np.errstate(all="ignore"):
-            return len(bound.candidates(sample)) * table.n_stored // sample.n_rows
+            rows, _ = bound.matches(sample, bound.candidates(sample))
+        return len(rows) * table.n_rows // sample.n_rows
 
     def open(self, write: Statement, check: Statement | None) -> Branch | None:
         """See `Branches.open`."""

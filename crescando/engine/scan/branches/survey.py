@@ -8,7 +8,7 @@ import numpy as np
 
 from crescando.engine import preparing
 from crescando.engine.preparing import LongTable
-from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.branches.sample import ScatteredSample
 from crescando.engine.storage.table import ScanTable
 
 RESIZED_SHARE = 1 / 4
@@ -38,7 +38,7 @@ class Survey:
 
 
 def _described(table: ScanTable) -> LongTable:
-    sample, peaks = TableSample(table), {}
+    sample, peaks = ScatteredSample(table), {}
     for column in table.schema.columns if sample.n_rows else ():
         value = sample.column(column.id)
         _, counts = np.unique(value.data[value.known()], return_counts=True)
