@@ -187,6 +187,7 @@ class Processes:
                     "feeds": core.feeds.n_readers,
                     "feed_lag": core.feeds.lag,
                     "cycle_us": int(hosted.cycle_s * 1e6),
+                    "longest_cycle_us": int(core.longest_cycle_s * 1e6),
                     "memory_bytes": core.memory.n_bytes,
                     "memory_limit": core.memory.limit_bytes,
                     "is_full": int(core.memory.is_full),
@@ -381,6 +382,9 @@ class Processes:
             BUDGET.update(hosted.core.memory)
         hosted.cycle_s += result.took_s
         pump.executed(result)
+        if type(core := hosted.core) is Storage and core.slow_cycle:
+            logger.info("%s: %s", core.me, core.slow_cycle)
+            core.slow_cycle = ""
 
     def _fail(self, pump: Pump, error: Exception) -> None:
         """Stop a process instead of reporting a result, since replicas may not fail in the same way."""

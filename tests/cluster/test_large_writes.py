@@ -181,9 +181,17 @@ def test_checkpoints_and_pins_follow_installed_arrays(tmp_path, commits):
         filled(store).cluster.checkpoint()
     with crescando.open(tmp_path / "store") as store, store.pin("t") as pinned:
         store.sql("UPDATE t SET n = 2, name = 'x' || name WHERE id >= 0")
-        store.sql("DELETE FROM t WHERE id % 8 = 0")
+        store.sql("DELETE FROM t WHERE id % 4 > 0")
         assert pinned.sql(state).rows() == [(N_ROWS, N_ROWS, "0")]
         store.cluster.checkpoint()
     assert commits.call_count == 2
     with crescando.open(tmp_path / "store") as store:
-        assert store.sql(state).rows() == [(N_ROWS * 7 // 8, N_ROWS * 14 // 8, "x1")]
+        assert store.sql(state).rows() == [(N_ROWS // 4, N_ROWS // 2, "x0")]
+
+
+def test_a_slow_cycle_is_logged_and_exported(caplog, monkeypatch):
+    monkeypatch.setattr("crescando.roles.storage.core.SLOW_CYCLE_S", -1.0)
+    with caplog.at_level("INFO", "crescando"), crescando.open() as store:
+        filled(store).sql("DELETE FROM t WHERE id % 4 > 0")
+        eventually(lambda: "delete on 't'" in caplog.text and "a large write's branch" in caplog.text)
+        assert max(each.get("longest_cycle_us", 0) for each in store.cluster.statistics().values()) > 0

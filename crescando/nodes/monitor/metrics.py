@@ -30,6 +30,7 @@ _PER_PROCESS = {
     "queued": ("queued_operations", "Operations waiting for a scan cycle."),
     "cycles": ("scan_cycles_total", "Scan cycles executed."),
     "cycle_s": ("scan_seconds_total", "Elapsed time spent in scan cycles."),
+    "longest_cycle_s": ("longest_cycle_seconds", "The longest cycle of operations or maintenance."),
     "lookups": ("direct_lookups_total", "Queries answered by key, without the log."),
     "lookup_s": ("direct_lookup_seconds_total", "Elapsed time of the direct lookups."),
     "direct_queries": ("direct_queries_total", "Queries answered by programs, without the log."),
@@ -166,7 +167,7 @@ def _values(host: ProcessState) -> dict[str, float]:
         "has_leader": host.lead is not None,
         "position": host.position,
     }
-    for name in ("cycle", "lookup", "direct"):
+    for name in ("cycle", "longest_cycle", "lookup", "direct"):
         if f"{name}_us" in values:
             values[f"{name}_s"] = values[f"{name}_us"] / 1e6
     # A negative position means that there is none yet.

@@ -81,6 +81,7 @@ from crescando.roles.storage.scheduler.admission import Admitted
 from crescando.roles.storage.scheduler.backpressure import Backpressure, MemoryGauge
 from crescando.roles.storage.scheduler.budget import CycleBudget, CycleStats
 from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResult
+from crescando.roles.storage.slow_cycles import SLOW_CYCLE_S, described
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.catalog import difference
@@ -207,6 +208,10 @@ class Storage:
         self._is_busy = False
         self._now_s = 0.0
         self._busy_since_s = 0.0
+        self._cycle: CycleWork | None = None
+        self.longest_cycle_s = 0.0
+        self.slow_cycle = ""
+        """Describes a cycle that has exceeded `SLOW_CYCLE_S`, until the driver has logged it."""
         self._is_overdue = False
         self._replica_reads: list[tuple[ProcessId, ReadReplica]] = []
         self._explains: list[ExplainJob] = []
@@ -436,6 +441,11 @@ class Storage:
             self.reporter.report(result.results)
             return
         self._is_busy = False
+        cycle, self._cycle, elapsed_s = self._cycle, None, now_s - self._busy_since_s
+        if elapsed_s > self.longest_cycle_s:
+            self.longest_cycle_s = elapsed_s
+        if elapsed_s > SLOW_CYCLE_S and cycle is not None:
+            self.slow_cycle = described(cycle, result, elapsed_s, self.tables)
         budget, reporter = self._cycle_budget, self.reporter
         if result.deferred or result.pinned_bytes is not None:
             self._wake(now_s)
@@ -694,7 +704,7 @@ class Storage:
         cycle = self._choose_cycle(now_s) if self._has_side_work else self._next_cycle()
         if cycle is None:
             return None
-        self._is_busy, self._busy_since_s = True, now_s
+        self._is_busy, self._busy_since_s, self._cycle = True, now_s, cycle
         if self.persistence is not None:
             has_more = self.waiting.n or self.certifier.held
             steps = () if cycle.is_bare else cycle.steps
