@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.client.execution.preparation import Preparation
+from crescando.client.execution.preparation import Preparation, SizeEstimate
+from crescando.client.execution.write_sizes import PIPELINED_MAX
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
@@ -165,6 +166,30 @@ def test_selective_writes_send_no_further_request(store):
         assert not asked.called
         store.sql("DELETE FROM t WHERE id < 0")
         assert {type(each.args[2]).__name__ for each in asked.call_args_list} == {"Estimate"}
+
+
+def test_pipelined_writes_are_not_estimated_one_by_one(store):
+    update = store.table("t").prepare_update("id >= ? AND id < ?", "n = 2")
+    with patch("crescando.transactions.atomic.write.SizeEstimate", side_effect=SizeEstimate) as estimated:
+        assert sum(each.result().affected for each in update.many([(n, n + 1) for n in range(100)])) == 100
+        assert not estimated.called
+        with held():
+            handles = [store.sql_nowait("UPDATE t SET n = 3 WHERE id < ?", [n]) for n in (N_ROWS, *range(99))]
+        assert [each.result().affected for each in handles] == [N_ROWS, *range(99)]
+        assert estimated.call_count == PIPELINED_MAX
+
+
+def test_a_branch_that_other_writes_outpace_still_commits(store):
+    step = Branch.step
+
+    def outpaced(self):
+        for segment in self.table.all_segments():
+            segment.note_update(list(segment.data), np.arange(segment.n_rows))
+        return step(self)
+
+    with patch.object(Branch, "step", outpaced):
+        assert store.sql("UPDATE t SET n = n + 1, name = name || 'x'").affected == N_ROWS
+    assert total(store) == 2 * N_ROWS
 
 
 def test_without_room_for_a_branch_the_write_runs_in_place(commits, monkeypatch):

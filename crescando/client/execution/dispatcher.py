@@ -42,7 +42,7 @@ from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
 from crescando.client.execution.unread import UnreadWrites
-from crescando.client.execution.write_sizes import may_be_large
+from crescando.client.execution.write_sizes import PIPELINED_MAX, may_be_large
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
@@ -418,7 +418,7 @@ class Dispatcher:
         self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
     ) -> Sequence[OperationFuture]:
         distinct = [requests[0]] if isinstance(requests, RequestBatch) else requests
-        if any(map(_has_rules, distinct, repeat(self))):
+        if any(map(_has_rules, distinct, repeat(self), repeat(len(requests) > PIPELINED_MAX))):
             return self._send_with_rules(requests, sources, inputs)
         if not self.reuse.is_on:
             requests = without_reuse(requests)
@@ -600,7 +600,7 @@ def _resume_soon(loop: AbstractEventLoop, steps: Steps[None], _: object = None) 
 _READ = Kind.READ
 
 
-def _has_rules(request: Request, dispatcher: Dispatcher) -> bool:
+def _has_rules(request: Request, dispatcher: Dispatcher, is_pipelined: bool = False) -> bool:
     """Return whether a request is a write that may need more than to be sent."""
     if request.shape.kind is _READ or (schema := request.schema) is None:
         return False
@@ -609,7 +609,12 @@ def _has_rules(request: Request, dispatcher: Dispatcher) -> bool:
         or request.is_atomic
         or (request.shape.assignments and _has_checked_strings(request.shape))
         or (request.shape.returning and dispatcher.order.may_return_much(request))
-        or ((long_tables := dispatcher.backend.long_tables) and may_be_large(long_tables, request))
+    ):
+        return True
+    if (
+        (long_tables := dispatcher.backend.long_tables)
+        and not is_pipelined
+        and may_be_large(long_tables, request)
     ):
         return True
     steps = request.steps

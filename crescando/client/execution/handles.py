@@ -410,7 +410,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
 
     @property
     def number(self) -> int:
-        """The sequence number, in its session, of the write's last operation."""
+        """The sequence number, in its session, of the write's last operation; 0 while that is held."""
         return self._operations[-1].number
 
     @property

@@ -90,6 +90,7 @@ class Preparation:
         request = partial(
             poll, writes=tuple(map(_encoded, writes)), check=next(iter(checks), None), turn=turn
         )
+        ready: set[ProcessId] = set()
         while True:
             asked = _Round(backend, processes, request)
             yield asked.done
@@ -97,7 +98,8 @@ class Preparation:
             replies = asked.replies
             for process, reply in replies.items():
                 _raise_refusal(writes[0], process, reply)
-            if all(each.state == "ready" for each in replies.values()):
+            ready.update(process for process, each in replies.items() if each.state == "ready")
+            if ready.issuperset(replies):
                 return
             # Those that are ready are asked too, so that they keep up with other writes.
             processes, request = list(replies), poll

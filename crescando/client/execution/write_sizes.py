@@ -10,6 +10,11 @@ from crescando.engine.preparing import LongTable
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.protocol.requests import Request
 
+PIPELINED_MAX = 32
+"""A session with this many undecided writes that `may_be_large` takes further ones for small, since their
+estimates would cost far more than their shared scan.
+"""
+
 
 def may_be_large(long_tables: Mapping[int, LongTable], write: Request) -> bool:
     """Return whether a write is a single update or delete that can match many rows of a long table."""

@@ -29,7 +29,7 @@ from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
-from crescando.client.execution.write_sizes import may_be_large
+from crescando.client.execution.write_sizes import PIPELINED_MAX, may_be_large
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps, block_all
@@ -100,6 +100,7 @@ class SessionOrder:
         self._running: AtomicWrite | None = None
         self._apart: list[AtomicWrite] = []
         """The large writes that have left the queue."""
+        self._unselective: set[int] = set()
         self._estimating: Promise[None] | None = None
         self._n_alone = 0
         """The writes that must run by themselves before `_measure_ahead` is tried again."""
@@ -134,16 +135,24 @@ class SessionOrder:
                 generation.is_needed or Claims(self._backend, supplied_keys(writes_of(request))).keys
             )
             is_measured = any(may_lengthen(self._session, each) for each in writes_of(request))
-            if long_tables := self._backend.long_tables:
-                is_measured = is_measured or may_be_large(long_tables, request)
+            is_estimated = False
+            if (long_tables := self._backend.long_tables) and may_be_large(long_tables, request):
+                is_estimated = self._count_unselective(pending) <= PIPELINED_MAX
             if request.steps or (request.shape.returning and self.may_return_much(request)):
                 is_measured = is_measured or needs_measuring(self._session, writes_of(request))
-            if not (is_claiming or is_measured) and is_plain(self._session, request):
+            if not (is_claiming or is_measured or is_estimated) and is_plain(self._session, request):
                 return request
-            return AtomicWrite(self._unordered, request, pending, generation)
+            return AtomicWrite(self._unordered, request, pending, generation, is_estimated=is_estimated)
         except Exception:
             generation.settle()
             raise
+
+    def _count_unselective(self, pending: Pending) -> int:
+        """Return the number of undecided writes that may be large, including a new one."""
+        undecided, key = self._unselective, id(pending)
+        undecided.add(key)
+        pending.add_done_callback(lambda _: undecided.discard(key))
+        return len(undecided)
 
     def may_return_much(self, request: Request) -> bool:
         """Return whether a write with RETURNING may return several stored rows, over a network."""

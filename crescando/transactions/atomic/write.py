@@ -32,7 +32,6 @@ from crescando.client.execution.claims import Claims, may_have_applied, stored_k
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.preparation import Preparation, SizeEstimate
-from crescando.client.execution.write_sizes import may_be_large
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -141,7 +140,8 @@ def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
 class AtomicWrite:
     """A write and the promise of its outcome. `dispatcher` must bypass the session's order.
 
-    `generation` has supplied the write's identity values, and is settled when the write ends.
+    `generation` has supplied the write's identity values, and is settled when the write ends. If the write
+    `is_estimated`, storage is asked whether it is large.
 
     Attributes
     ----------
@@ -152,8 +152,15 @@ class AtomicWrite:
     """
 
     def __init__(
-        self, dispatcher: Dispatcher, request: Request, pending: Pending, generation: Generation
+        self,
+        dispatcher: Dispatcher,
+        request: Request,
+        pending: Pending,
+        generation: Generation,
+        *,
+        is_estimated: bool = False,
     ) -> None:
+        self._is_estimated = is_estimated
         self.pending = pending
         self.sent: Pending | None = None
         self._woken: Promise[None] | None = None
@@ -198,7 +205,7 @@ class AtomicWrite:
         self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
         self._estimate: SizeEstimate | None = None
-        if may_be_large(dispatcher.backend.long_tables, request):
+        if self._is_estimated:
             self._estimate = SizeEstimate(dispatcher.backend, request)
         self._may_return_much = bool(request.steps or request.shape.returning) and (
             returned_size.needs_measuring(dispatcher, writes)

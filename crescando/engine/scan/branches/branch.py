@@ -43,6 +43,9 @@ STRING_BYTES = 1 << 20
 READY_ROWS = 1 << 13
 """A branch is ready once its commit would have to compute at most this many rows."""
 
+PASSES_MAX = 2
+"""It is also ready after this many times the table's rows, since other writes may outpace it."""
+
 
 class Branch:
     """Implements `engine.preparing.Branch`.
@@ -73,6 +76,7 @@ class Branch:
         self._growth: Iterator[None] | None = None
         if unhashed:
             self._growth = chain.from_iterable(each.make_room(STRING_ROWS_MAX, 0) for each in unhashed)
+        self._n_allowed = PASSES_MAX * table.n_stored + READY_ROWS
         self.keeps_rows = self.is_open = True
         self.string_bytes = self.step_bytes = 0
         table.n_branches += 1
@@ -126,6 +130,8 @@ class Branch:
             if next(self._growth, True):
                 self._growth = None
             return False
+        if self._n_allowed <= 0:
+            return True
         drafts = self._current_drafts()
         # Rows that keep arriving must not keep it from the others.
         unseen = max(drafts, key=lambda each: each.segment.n_rows - each.n_seen, default=None)
@@ -168,11 +174,13 @@ class Branch:
             self._check(self.check, draft, self.check.candidates(block) + start)
         self._write(draft, rows + start)
         draft.n_seen = block.stop
+        self._n_allowed -= block.n_rows
 
     def _redo(self, draft: SegmentDraft) -> None:
         """Compute some stale rows again."""
         if not len(rows := draft.take_stale(self._step_rows)):
             return
+        self._n_allowed -= len(rows)
         source = Selection(self._block(draft.segment, 0, draft.segment.n_rows), rows)
         if self.check is not None:
             self._check(self.check, draft, rows[self.check.candidates(source)])
