@@ -214,7 +214,7 @@ class ScanEngine(OldEngineMethods):
 
     def tidy(self, keyed: Collection[int] = ()) -> Iterator[None]:
         """Drain segments and build key indexes in steps; see `TidyingEngine`."""
-        for table_id in list(self._tables):
+        for table_id in self._table_ids():
             while (table := self._tables.get(table_id)) is not None and table.defer_merges():
                 self._versions.before_change((table_id,))
                 self._programs.states.retire(table_id)
@@ -226,6 +226,17 @@ class ScanEngine(OldEngineMethods):
                 for segment in list(table.all_segments()):
                     segment.index(table.key_ids)
                     yield
+
+    def _table_ids(self) -> Iterator[int]:
+        """Yield the id of each table, then of any copy that has meanwhile received undrained segments."""
+        pending = list(self._tables)
+        while pending:
+            yield from pending
+            pending = [
+                table_id
+                for table_id, table in self._tables.items()
+                if any(each.drain_rank is not None for each in table.all_segments())
+            ]
 
     def _set_ranges(self, ranges: Sequence[KeyRange], *, lazily: bool) -> None:
         self._before_change()

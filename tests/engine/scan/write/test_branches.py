@@ -3,15 +3,17 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from crescando.engine.preparing import Statement
 from crescando.engine.scan.branches import branch, drafts, matching
 from crescando.engine.scan.match import sampling
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import Assignment, CopyShape, Kind
 from crescando.engine.storage import segment_set, zones
+from crescando.types import FULL_RING, KeyRange
 from tests.engine.differential import Play, Shares, split
 from tests.engine.kv.test_kv import on_dictionaries
-from tests.engine.scan.write.test_blocks import changes_of
+from tests.engine.scan.write.test_blocks import changes_of, filled
 from tests.scale import scaled
 
 
@@ -67,3 +69,20 @@ def test_a_branch_that_misses_changed_rows_is_detected(monkeypatch):
     monkeypatch.setattr(drafts.SegmentDraft, "_on_update", lambda *_: None)
     with pytest.raises(AssertionError):
         sum(play(800_000 + n) for n in range(8))
+
+
+def test_a_copy_of_split_segments_is_drained_too():
+    bench = filled(2_000)
+    engine, source = bench.engine, bench.schema
+    expected = engine.digest(source.id, FULL_RING)
+    engine.set_ranges_lazily([KeyRange(0, 1 << 63), KeyRange((1 << 63) + 1, FULL_RING.high)])
+    tidying = engine.tidy()
+    next(tidying)
+    engine.create_table(copy := replace(source, id=source.id + 1))
+    same = Assignment(source.column_names.index("n"), bench.col("n"))
+    bench.write(bench.operation(CopyShape(Kind.UPDATE, copy.id, 0, assignments=(same,), source=source.id)))
+    table = engine.tables_to_change()[copy.id]
+    assert table.defer_merges()
+    list(tidying)
+    assert not table.defer_merges()
+    assert engine.digest(copy.id, FULL_RING) == engine.digest(source.id, FULL_RING) == expected
