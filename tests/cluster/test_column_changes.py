@@ -74,12 +74,14 @@ def test_storage_and_the_client_compute_the_same_columns(key, storages, drops, c
     assert client_copies.call_count == len(CHANGES)
 
 
-def test_writers_continue_and_the_log_replays_the_change(tmp_path, client_copies):
+def test_writers_continue_and_the_log_replays_the_change(tmp_path, client_copies, monkeypatch):
+    # No checkpoint may replace the log, or change the files while they are copied.
+    monkeypatch.setattr("crescando.durability.journal.CHEAP_SHARE", 1.0)
     first_rows = "SELECT * FROM t WHERE id < 3 ORDER BY id"
     expected = [(-1, "7", "new"), (0, "1", "later"), (1, "5", "changed")]
     with crescando.open(tmp_path / "store") as store, ThreadPoolExecutor(1) as pool:
         filled(store).cluster.checkpoint()
-        with held() as ready, patch("crescando.durability.journal.DiskJournal.note_prepared"):
+        with held() as ready:
             altered = pool.submit(store.sql, "ALTER TABLE t ALTER n TYPE TEXT USING CAST(n AS TEXT)")
             eventually(lambda: ready)
             store.sql("UPDATE t SET n = 5, name = 'changed' WHERE id = 1")
