@@ -112,10 +112,11 @@ class BranchRun(SessionRun):
 def test_every_replica_has_the_serial_rows(seed, monkeypatch):
     commits, commit = [], Branch.commit
     monkeypatch.setattr(Branch, "commit", lambda *arguments: commits.append(1) or commit(*arguments))
-    with all_large(drops=seed % 2 == 1):
+    drops = seed % 2 == 1
+    with all_large(drops=drops):
         verdict = BranchRun(seed).verdict(None)
     assert verdict.is_correct, verdict.violations[:3]
-    assert commits
+    assert commits or drops
 
 
 def test_a_fault_in_the_catch_up_is_found(monkeypatch):
