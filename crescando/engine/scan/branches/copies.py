@@ -76,7 +76,7 @@ class CopyBranch(Branch):
         super().__init__(source, inputs, None, anonymous(shape), target)
 
     def fill(self, copy: ScanTable, tally: WriteTally, order: int) -> None:
-        """Give the copy its rows and close the branch. `order` is the statement's index in the tally."""
+        """Fill the copy and close the branch. `order` is the statement's index in the tally."""
         drafts, ids = self._catch_up(), [each.id for each in copy.schema.columns]
         self._release()
         for column_id in copy.dictionaries:
