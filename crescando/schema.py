@@ -309,7 +309,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     referenced_by : tuple of Reference
         Assigned by the catalog: the enforced foreign keys that reference this table.
     locked_by : ProcessId or None
-        Assigned by the catalog: the client that is validating or rewriting the table. Writes wait for it.
+        Assigned by the catalog: the client that is validating or rewriting the table. Writes wait for it,
+        unless there is `pending`.
     has_rules : bool
         Assigned by the catalog: whether a write must observe more than the column types and the primary key.
     has_generated : bool
@@ -335,6 +336,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     global_key : tuple of str
         Replaces a `primary_key` that would lack the partition key. It has the same meaning, but equal keys
         do not meet in one partition, so clients enforce it. See `declared_key`.
+    pending : tuple of Unique, Check or ForeignKey, or None
+        If not None, the lock admits the writes that satisfy these constraints, which its holder validates.
     """
 
     name: str
@@ -362,6 +365,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     owner: int = 0
     acls: tuple[tuple[str, str, tuple[tuple[int, str], ...]], ...] = ()
     global_key: tuple[str, ...] = ()
+    pending: tuple[Constraint, ...] | None = None
 
     @property
     def stable_id(self) -> int:
@@ -482,17 +486,31 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.global_key) and not (self.followed or self.is_hidden)
 
     @property
+    def established(self) -> tuple[Constraint, ...]:
+        """The enforced `constraints`. Stored rows may violate the `pending` ones, so these are omitted."""
+        return tuple(each for each in self.constraints if each.is_enforced)
+
+    @property
     def enforced_beyond_key(self) -> tuple[Constraint, ...]:
         """The enforced constraints other than the primary key. They do not depend on the placement."""
-        return tuple(each for each in self.constraints if each.is_enforced)
+        return tuple(each for each in self.constraints if each.is_enforced) + (self.pending or ())
 
     @property
     def enforced(self) -> tuple[Constraint, ...]:
         """The constraints that clients enforce, which include a `global_key`."""
-        found = tuple(each for each in self.constraints if each.is_enforced)
+        found = self.enforced_beyond_key
         if self.global_key and self.enforces_global_key:
             return Unique(self.global_key, self.key_name), *found
         return found
+
+    @property
+    def blocks_writes(self) -> bool:
+        """Whether it has a lock for which all writes wait."""
+        return self.locked_by is not None and self.pending is None
+
+    def unlocked(self) -> TableSchema:
+        """Return the schema without its lock and its pending constraints."""
+        return msgspec.structs.replace(self, locked_by=None, pending=None)
 
     @property
     def is_hidden(self) -> bool:

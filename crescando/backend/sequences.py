@@ -292,7 +292,7 @@ class SequenceRequests(CatalogRequests):
             with self.reserves.lock:
                 for table, column, last, stamp, is_called, _ in state[1].catalog.counters:
                     own = self.reserves.by_key.get((table, column))
-                    if own and (host := state[1].catalog.by_id(table)) and host.locked_by:
+                    if own and (host := state[1].catalog.by_id(table)) and host.blocks_writes:
                         # A copy may continue from the result, so the spare values must not be issued.
                         own.terms, own.is_overtaken = None, True
                     is_own = is_called and own is not None and own.expected == (last, stamp)

@@ -52,18 +52,14 @@ def load_rules(table: TableSchema, write: str, rule: str, columns: Collection[st
     """Return the rules of a load that stages these columns."""
     key = tuple(table.column(name).id for name in table.global_key) if table.enforces_global_key else ()
     if write == "overwrite":
-        return LoadRules(table.enforced_beyond_key, table.referenced_by, key)
+        return LoadRules(table.established, table.referenced_by, key)
     if write == "delete":
         return LoadRules((), table.referenced_by, key)
     # The columns that can change in an existing row.
     changed = set(columns if write != "insert" else table.column_names if rule == "replace" else ())
     changed -= set(table.declared_key)
     return LoadRules(
-        tuple(
-            each
-            for each in table.enforced_beyond_key
-            if write != "update" or changed.intersection(each.columns)
-        ),
+        tuple(each for each in table.established if write != "update" or changed.intersection(each.columns)),
         tuple(each for each in table.referenced_by if changed.intersection(each.key.references)),
         key,
     )

@@ -84,6 +84,9 @@ def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list
                     references[key.table] = (*references.get(key.table, ()), Reference(table.name, key))
             elif key.is_enforced and key.table in old:
                 raise RefusedError(Refused.TABLE_REFERENCED(target=key.table, key=key.name, table=table.name))
+        for key in table.pending or ():
+            if type(key) is ForeignKey:
+                references[key.table] = (*references.get(key.table, ()), Reference(table.name, key))
         resolved.append(
             table if constraints is table.constraints else replace(table, constraints=constraints)
         )
@@ -100,7 +103,7 @@ def is_unique_key(table: TableSchema, columns: Sequence[str]) -> bool:
         table.declared_key,
         *(
             each.columns
-            for each in table.enforced
+            for each in table.established
             if isinstance(each, Unique) and each.is_on_columns and not each.is_deferred
         ),
     ]

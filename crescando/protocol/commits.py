@@ -113,7 +113,7 @@ def unwritable(schema: TableSchema) -> str:
         return f"{schema.name!r} is a view and cannot be written; write to its tables"
     if schema.followed:
         return Refused.FOLLOWED(table=schema.name)
-    if schema.locked_by:
+    if schema.blocks_writes:
         return f"{LOCKED}: {schema.name!r}; retry when that has ended"
     return ""
 

@@ -223,7 +223,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def _created(self, schema: TableSchema, sender: ProcessId | None) -> TableSchema:
-        schema = canonical(replace(schema, locked_by=None, temporary_of=None))
+        schema = canonical(replace(schema.unlocked(), temporary_of=None))
         if not schema.is_hidden:
             return (replace(schema, options=()) if schema.followed else schema).with_ids(self.next_table)
         original = self.original(schema)
@@ -295,13 +295,9 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 raise Refusal(f"the copy of table {original.name!r} can only replace that table")
             new = canonical(checked(self._numbered(new, old)))
             check_layout(old, new)
+            new = replace(new, locked_by=sender) if new.locked_by else new.unlocked()
             changes.append(
-                (
-                    old if new.is_hidden else original,
-                    replace(
-                        new, locked_by=sender if new.locked_by else None, temporary_of=original.temporary_of
-                    ),
-                )
+                (old if new.is_hidden else original, replace(new, temporary_of=original.temporary_of))
             )
         replaced = self._replacing(*(new for _, new in changes))
         tables = [each for each in replaced if (each.id, each.version) not in message.dropped]

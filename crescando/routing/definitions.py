@@ -15,11 +15,10 @@ from crescando.types import HIDDEN
 def declared(table: TableSchema) -> TableSchema:
     """Return a schema without what locks, drafts and the DDL of other tables change."""
     return replace(
-        without_hidden_columns(table),
+        without_hidden_columns(table).unlocked(),
         version=0,
         first_id=-1,
         referenced_by=(),
-        locked_by=None,
         has_rules=False,
         has_generated=False,
     )

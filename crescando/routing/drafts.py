@@ -44,7 +44,7 @@ class Draft(NamedTuple):
 def released(tables: Iterable[TableSchema], ids: Collection[int]) -> list[TableSchema]:
     """Unlock some of these entries, and remove what is hidden among them."""
     return [
-        replace(without_hidden_columns(each), locked_by=None) if each.id in ids else each
+        without_hidden_columns(each).unlocked() if each.id in ids else each
         for each in tables
         if not (each.id in ids and each.is_hidden)
     ]
@@ -113,7 +113,7 @@ def published(
     for key, new in final.items():
         if new.is_hidden:
             raise reserved(new)
-        by_id[key] = _replacing(by_id[key], replace(new, locked_by=None), next_columns)
+        by_id[key] = _replacing(by_id[key], new.unlocked(), next_columns)
     if any(key not in by_id or by_id[key].view for key in message.written):
         raise Refusal("a commit cannot write to a view, or to a table that it drops")
     for key in () if message.is_mirror else message.written:
@@ -134,7 +134,7 @@ def _storage(table: TableSchema) -> TableSchema:
         raise Refusal(
             f"table {table.name!r} is not hidden, so a transaction cannot create it before its commit"
         )
-    return canonical(replace(table, constraints=(), view_sources=(), locked_by=None, temporary_of=None))
+    return canonical(replace(table.unlocked(), constraints=(), view_sources=(), temporary_of=None))
 
 
 def _replacing(old: TableSchema, new: TableSchema, next_columns: Mapping[int, int]) -> TableSchema:

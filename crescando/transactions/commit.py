@@ -124,7 +124,7 @@ def _resend(sender: Sender, request: Request, pending: Pending) -> Steps[Pending
         sender.check_running()
         yield sender.home.backend.refresh_catalog()
         tables = current_tables(sender, request.steps)
-        if any(each.locked_by for each in tables):
+        if any(each.blocks_writes for each in tables):
             yield next(waits)
         else:
             pending = sender.send_commit(for_versions(request, tables))

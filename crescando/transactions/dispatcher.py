@@ -21,7 +21,7 @@ from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
-from crescando.client.execution.locks import ddl_waits
+from crescando.client.execution.locks import DdlWaits, ddl_waits
 from crescando.client.execution.subsessions import refuse_change
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Waitable
@@ -244,7 +244,7 @@ class TransactionDispatcher(Dispatcher):
     def loader(self, table: str, check: Callable[[], None]) -> Dispatcher:
         """Return the dispatcher for one such load; `check` raises to end a wait for referenced tables."""
         self.check_writable()
-        with self.defining(), ddl_waits(check, self._work.table_locks.await_writable):
+        with self.defining(), ddl_waits(DdlWaits(check, self._work.table_locks.await_writable)):
             assert self.draft is not None
             self.draft.before_load(table)
         return self.unordered

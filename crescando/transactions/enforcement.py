@@ -19,7 +19,14 @@ from crescando.client.execution.defaults import default_column, default_expressi
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import formulas_of
 from crescando.client.futures.waiting import Steps
-from crescando.client.integrity.violations import dangling, duplicate, failed, orphaned, violation
+from crescando.client.integrity.violations import (
+    PendingViolationError,
+    dangling,
+    duplicate,
+    failed,
+    orphaned,
+    violation,
+)
 from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
@@ -67,6 +74,9 @@ class Tables(Protocol):
 
     def lock_table(self, name: str, mode: LockMode) -> Steps[None]:
         """Lock one, if the transaction takes locks."""
+
+    def await_validation(self, schema: TableSchema) -> Steps[None]:
+        """Wait for the pending constraints of one, and end the statement's attempt with an error."""
 
     @property
     def enforcement(self) -> Enforcement:
@@ -125,6 +135,10 @@ class Enforcement:
             self.deferred.revert(deferred)
             for table, mark in self._marks.items():
                 table.revert(mark)
+            if isinstance(error, PendingViolationError):
+                used = {each.layout.schema.name: each.layout.schema for each in self._marks}
+                yield from self._tables.await_validation(used[error.table])
+            for table in self._marks:
                 table.is_used |= isinstance(error, RowsRejectedError)
             raise
         for table in self._marks:
@@ -206,7 +220,7 @@ class Enforcement:
             table, LockMode.LOCKED_ROWS if only_reads else LockMode.ROW_EXCLUSIVE
         )
         child, layout = self._table(table), self._table(table).layout
-        if key not in layout.schema.constraints:
+        if key not in layout.schema.enforced_beyond_key:
             raise SchemaChanged
         restricted = [old for old, action in actions.items() if action == "restrict"]
         if referenced := (yield from _referenced(child, key, restricted)):

@@ -55,7 +55,7 @@ def _key_lists(terms: Sequence[Term], schema: TableSchema) -> list[int] | None:
         match term:
             case Apply(op="=" | "in", args=(ColumnRef(column=column), Parameter() as constant)):
                 constants[column] = constant
-    others = (x.columns for x in schema.enforced_beyond_key if isinstance(x, Unique) and x.is_on_columns)
+    others = (x.columns for x in schema.established if isinstance(x, Unique) and x.is_on_columns)
     for key in (schema.declared_key, *others):
         ids = [schema.column(name).id for name in key]
         if ids and all(each in constants for each in ids):

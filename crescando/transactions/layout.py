@@ -177,7 +177,7 @@ class TableLayout:
     def lock_namer(self, columns: Key) -> Callable[[Values], Name]:
         """Return the function that names the lock on values. A foreign key may list columns in any order."""
         if isinstance(columns, Unique):
-            table, number = self.schema.id, (-1 - self.schema.constraints.index(columns),)
+            table, number = self.schema.id, (-1 - self.schema.enforced_beyond_key.index(columns),)
             return lambda values: (table, number, values)
         if (namer := self._lock_namers.get(columns)) is None:
             table, ids = self.schema.id, [self.ids[index] for index in self.indices_of(columns)]
@@ -309,7 +309,7 @@ class TableLayout:
             and each.is_on_columns
             and not each.is_deferrable
             and fixed.issuperset(self.ids[x] for x in self.indices_of(each.columns))
-            for each in self.schema.enforced_beyond_key
+            for each in self.schema.established
         )
 
     def noop_write(self) -> Request:

@@ -118,7 +118,7 @@ class StatementRunner:
         assert request.schema is not None
         if request.schema.options and request.schema.followed:
             return request
-        if request.schema.locked_by:
+        if request.schema.blocks_writes:
             return request
         if request.shape.kind is not Kind.READ or strength is not None:
             mode = LockMode.ROW_EXCLUSIVE if strength is None else LockMode.LOCKED_ROWS
@@ -186,7 +186,7 @@ class StatementRunner:
         follows_changes = self._locker is not None and self._sender.snapshot is None
         while True:
             while follows_changes and parts[0][0].shape.kind is not Kind.READ:
-                if (current := catalog.get(schema.name)) is None or not current.locked_by:
+                if (current := catalog.get(schema.name)) is None or not current.blocks_writes:
                     break
                 yield from self._work.table_locks.await_writable(current)
                 catalog = self._work.catalog()
@@ -382,6 +382,8 @@ class StatementRunner:
                 self._work.check_schema(delete)
                 require_writable(schema)
                 yield from self._work.await_table(schema) if self._locker else ()
+                if schema.pending is not None and schema.referenced_by:
+                    yield from self._work.await_validation(schema)
                 overlay = self._work.overlay_of(schema)
                 marks[overlay] = overlay.mark()
                 yield from overlay.truncate(delete)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from crescando.catalog.pending import is_anticipated
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.transactions.layout import TableLayout
@@ -11,11 +12,14 @@ from crescando.transactions.overlay import Overlay
 
 
 def is_equivalent(old: TableSchema, new: TableSchema | None) -> bool:
-    """Return whether two versions differ only in locks, comments and privileges."""
-    return new is not None and old == replace(
+    """Return whether two versions differ only in locks, comments, privileges and rules that were pending."""
+    if new is None:
+        return False
+    return is_anticipated(old, new) or old == replace(
         new,
         version=old.version,
         locked_by=old.locked_by,
+        pending=new.pending or None,
         has_rules=old.has_rules,
         comments=old.comments,
         owner=old.owner,

@@ -11,6 +11,7 @@ from msgspec import structs
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.violations import still_pending
 from crescando.errors import (
     ConflictError,
     ReadCancelledError,
@@ -150,10 +151,18 @@ class Workspace:
         has_waited = yield from self.locker.lock_table(schema.id, mode)
         if self.rounds.locks.loads:
             has_waited |= yield from self.locker.await_load(schema.id)
-        if schema.locked_by:
+        if schema.blocks_writes:
             yield from self.table_locks.await_writable(schema)
-        if (has_waited or schema.locked_by) and self.catalog().get(schema.name) != schema:
+        if (has_waited or schema.blocks_writes) and self.catalog().get(schema.name) != schema:
             raise SchemaChanged
+
+    def await_validation(self, schema: TableSchema) -> Steps[None]:
+        """Wait for a table's pending constraints, and raise `SchemaChanged` if the statement can be repeated."""
+        if self.locker is not None:
+            yield from self.table_locks.await_writable(schema)
+            if self.sender.snapshot is None:
+                raise SchemaChanged from None
+        raise still_pending(schema.name) from None
 
     def await_lenders(self, locker: Locker) -> Steps[None]:
         """Wait until the borrowed rows are committed; raise `ConflictError` if they never will be."""

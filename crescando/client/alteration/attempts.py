@@ -62,6 +62,7 @@ class SchemaChange:
         self._deadline = Deadline(self._timeout_s)
         self._is_submitted = False
         self._held: Locked = {}
+        self._announced: dict[str, None] = {}
 
     @property
     def left_s(self) -> float:
@@ -70,6 +71,10 @@ class SchemaChange:
         if left_s <= 0:
             raise timeout_error(self._what, self._timeout_s)
         return left_s
+
+    @property
+    def _admits_writes(self) -> bool:
+        return any(each.pending is not None for each in self._held.values())
 
     def run(self, attempt: Callable[[Catalog], None]) -> None:
         """Call `attempt` with the current catalog until it meets no contention."""
@@ -117,9 +122,17 @@ class SchemaChange:
         Not to be called under a lock, for which those writes would wait.
         """
         for name in dict.fromkeys(names):
+            self._announced[name] = None
             self._before_ddl(name)
             if (table := self.backend.catalog().get(name)) is not None:
                 await_writers(table)
+
+    def beside_writers(self, steps: Steps[None]) -> None:
+        """Run steps that need no lock, while the writers of the announced tables proceed."""
+        current_waits().admit_writers()
+        self.wait(steps)
+        current_waits().exclude_writers()
+        self.announce(self._announced)
 
     def wait(self, steps: Steps[T]) -> T:
         """Return the result of steps, unless the statement has lost its lock."""
@@ -170,6 +183,8 @@ class SchemaChange:
             with holding(self.dispatcher, held):
                 try:
                     self._held = held
+                    if self._admits_writes:
+                        current_waits().admit_writers()
                     yield held
                 except CrescandoError as error:
                     if self._has_lost(held, error):
@@ -202,9 +217,11 @@ class SchemaChange:
         if self.dispatcher.draft is not None:
             self.dispatcher.draft.require_stored(table)
         named = [each.alias(f"c{index}") for index, each in enumerate(outputs)]
+        # Other changes complete once they have their lock.
+        is_cancellable = self.dispatcher.draft is not None or self._admits_writes
         for part in pinned.parts(table):
             for page in read_pinned(self.dispatcher, pinned.ticket, part, named, where, (), self.left_s):
-                if self.dispatcher.draft is not None:  # Other changes complete once they have their lock.
+                if is_cancellable:
                     current_waits().check()
                 if self.left_s and len(page):
                     yield page._columns

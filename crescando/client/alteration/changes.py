@@ -14,7 +14,13 @@ from crescando.catalog.references import with_names
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.columns import fill_in_storage, prepared_columns
 from crescando.client.alteration.copies import create_copy, fill, on_copy, require_room, with_identities
-from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
+from crescando.client.alteration.definitions import (
+    Alteration,
+    Requirements,
+    pending_constraints,
+    prepared_schema,
+    requirements,
+)
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
 from crescando.client.alteration.validation import Rows, extreme, null_violation, verify
 from crescando.client.alteration.views import renamed_columns, views_on
@@ -114,9 +120,12 @@ def apply_alteration(
                     raise RefusedError(OUTDATED) from None
                 raise
             return
+        tables = [old, *(catalog[each] for each in others if each in catalog)]
+        if dispatcher.draft is None and (pending := pending_constraints(catalog, old, needed)) is not None:
+            tables = [replace(each, pending=pending if each is old else ()) for each in tables]
         with (
             prepared_columns(statement, old, alteration) if needed.is_rewritten else nullcontext() as columns,
-            statement.locking([old, *(catalog[each] for each in others if each in catalog)]) as held,
+            statement.locking(tables) as held,
         ):
             # A view may have been created before the lock, which does not change the table's version.
             current = alteration.remaining(statement.backend.catalog())
@@ -140,9 +149,7 @@ def _alter_locked(
 ) -> None:
     changed = {each.id: each for each in alteration.referrers}
     others = [
-        replace(changed.get(x.id, x), version=x.version, locked_by=None)
-        for x in held.values()
-        if x.id != old.id
+        replace(changed.get(x.id, x).unlocked(), version=x.version) for x in held.values() if x.id != old.id
     ]
     new = prepared_rows(statement, held, old, alteration, needed, columns)
     statement.commit([new, *others, *views], [*[old] * needed.is_rewritten, *alteration.views])

@@ -16,7 +16,8 @@ from crescando.catalog.constraints import (
     expressions_of,
     with_columns_renamed,
 )
-from crescando.catalog.references import has_same_layout, linked, retargeted
+from crescando.catalog.pending import as_valid, is_anticipated, not_null_check, strictest
+from crescando.catalog.references import has_same_layout, is_unique_key, linked, retargeted
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
@@ -29,7 +30,7 @@ def prepared_schema(schema: TableSchema) -> TableSchema:
 
     Raises `SpecError` or `StatementError` if it is invalid.
     """
-    schema = replace(schema, constraints=tuple(schema.constraints), indexes=tuple(schema.indexes))
+    schema = replace(schema.unlocked(), constraints=tuple(schema.constraints), indexes=tuple(schema.indexes))
     schema.validate()
     if generated := [each for each in schema.columns if each.default or each.identity]:
         from crescando.client.execution.defaults import check_default
@@ -177,6 +178,8 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     }
     filled |= {x.name for x in new.columns if filled.intersection(columns_in(x.generated))}
     empty = {each.name for each in added} - filled
+    resized = {x.name for x in new.columns if x.name not in computed and _keeps_values(before.get(x.name), x)}
+    changed = filled - resized
 
     known = {_meaning(x, old) for x in retargeted([old], old, new)[0].enforced if _is_valid(x)}
     known.add(_meaning(Unique(old.primary_key), old))
@@ -184,13 +187,16 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
         (new, each)
         for each in new.enforced
         if _is_valid(each)
-        and (_meaning(each, new) not in known or filled.intersection(each.columns))
+        and (
+            _meaning(each, new) not in known
+            or (filled if expressions_of(each) else changed).intersection(each.columns)
+        )
         and (not _exempts_nulls(each) or empty.isdisjoint(each.columns))
     ]
     constraints += [
         (after[each.table], each.key)
         for each in new.referenced_by
-        if each.key.is_valid and (filled | empty).intersection(each.key.references)
+        if each.key.is_valid and (changed | empty).intersection(each.key.references)
     ]
     # Only a copy has the added columns, which a CHECK may use and a foreign key may reference.
     used = [each.columns for table, each in constraints if table is new]
@@ -209,6 +215,26 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     )
 
 
+def pending_constraints(
+    catalog: Catalog, old: TableSchema, needed: Requirements
+) -> tuple[Constraint, ...] | None:
+    """Return what writes must observe in order to continue during a change; None if they must wait."""
+    if needed.is_rewritten:
+        return None
+    observed = set(map(as_valid, old.established))
+    added = [strictest(each) for _, each in needed.constraints if each not in observed]
+    for key in added:
+        if isinstance(key, ForeignKey) and not (
+            key.table in catalog and is_unique_key(catalog[key.table], key.references)
+        ):
+            return None
+    pending = (*added, *(not_null_check(each.name) for each in needed.not_null))
+    changes_others = not set(needed.other_tables).issuperset(needed.relinked)
+    if changes_others or not is_anticipated(replace(old, pending=pending), needed.table):
+        return None
+    return pending
+
+
 def has_new_rules(old: ColumnDef | None, new: ColumnDef) -> bool:
     """Return whether a column's values must be normalised, because it or its declared type is new."""
     if (rules := input_of(new)) is None:
@@ -225,6 +251,11 @@ def is_converted(old: ColumnDef, new: ColumnDef) -> bool:
     if new.enum and not (old.enum and set(old.enum.labels) <= set(new.enum.labels)):
         return True
     return old.type is not new.type or (new.max_length > 0 and not 0 < old.max_length <= new.max_length)
+
+
+def _keeps_values(old: ColumnDef | None, new: ColumnDef) -> bool:
+    """Return whether a column only gets another integer type, so that the keys on it stay valid."""
+    return old is not None and not new.generated and old.type.is_integer and new.type.is_integer
 
 
 def _exempts_nulls(constraint: Constraint) -> bool:

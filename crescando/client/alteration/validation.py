@@ -52,7 +52,7 @@ class Rows:
         return self.change.pages(self.pinned, self.stored.name, outputs)
 
     def first_with_null(self, names: Sequence[str]) -> str | None:
-        """Return the first of some columns that has a NULL. Storage counts them in the locked table."""
+        """Return the first of some columns that has a NULL. Storage counts them in the live table."""
         change, flags = self.change, [each.is_null() for each in self._columns(names)]
         if change.dispatcher.draft is not None:
             change.dispatcher.draft.require_stored(self.stored.name)

@@ -3,6 +3,8 @@
 A lock is the field `locked_by` in the catalog. A locked table keeps its version, so that version identifies
 one acquisition: whatever its holder submits for that version is refused once the lock is lost.
 
+A lock with `pending` constraints stops only DDL, loads and the writes that violate them.
+
 The holder must use `Dispatcher.unordered`, as this module does, since the session's other calls may be held
 behind a write that waits for the lock.
 """
@@ -54,12 +56,15 @@ Locked = dict[str, TableSchema]
 class DdlWaits(NamedTuple):
     """How a SQL statement waits: `check` raises if it is cancelled, and `for_table` awaits a lock's end.
 
-    `before_change` waits for the transactions that a new definition of a table would abort.
+    `before_change` waits for the transactions that a new definition of a table would abort, and keeps
+    later ones waiting. `admit_writers` lets those proceed, until `exclude_writers`.
     """
 
     check: Callable[[], None] = lambda: None
     for_table: Callable[[TableSchema], Steps[None]] | None = None
     before_change: Callable[[TableSchema], Steps[object]] | None = None
+    admit_writers: Callable[[], None] = lambda: None
+    exclude_writers: Callable[[], None] = lambda: None
 
 
 _DDL_WAITS = ContextVar[list[DdlWaits]]("ddl_waits")
@@ -73,13 +78,9 @@ def current_waits() -> DdlWaits:
 
 
 @contextmanager
-def ddl_waits(
-    check: Callable[[], None],
-    for_table: Callable[[TableSchema], Steps[None]],
-    before_change: Callable[[TableSchema], Steps[object]] | None = None,
-) -> Iterator[None]:
+def ddl_waits(waits: DdlWaits) -> Iterator[None]:
     """Set the `DdlWaits` of a ``with`` block."""
-    held = [DdlWaits(check, for_table, before_change)]
+    held = [waits]
     token = _DDL_WAITS.set(held)
     try:
         yield
@@ -227,9 +228,7 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
         release(dispatcher, schemas)
 
     try:
-        request = dispatcher.unordered.backend.redefine(
-            [replace(each, locked_by=None) for each in schemas.values()]
-        )
+        request = dispatcher.unordered.backend.redefine([each.unlocked() for each in schemas.values()])
     except ClosedError:
         return None
     request.add_done_callback(repeat_if_lost)

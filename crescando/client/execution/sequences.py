@@ -32,7 +32,7 @@ def current_sequence(
         yield (fetched := backend.refresh_catalog())
         if (sequence := find_sequence(fetched.result(), name)) is None:
             raise missing_sequence(name, is_table=name in fetched.result())
-        if not (waits and sequence.host.locked_by):
+        if not (waits and sequence.host.blocks_writes):
             return sequence
         if session is not None and session.await_unlocked is not None:
             yield from session.await_unlocked(sequence.host)
@@ -53,7 +53,7 @@ def next_values(
     """Take `n` values."""
     sequence, values = find_sequence(backend.catalog(), name), list[int]()
     while True:
-        if sequence is None or sequence.host.locked_by:
+        if sequence is None or sequence.host.blocks_writes:
             sequence = yield from current_sequence(backend, name, session, waits=waits)
         with suppress(SchemaChanged):
             while n_wanted := n - len(values):

@@ -10,10 +10,23 @@ from crescando.client.integrity.keys import ComputedKey, with_nulls
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import sqlstate_of
-from crescando.errors import ConstraintError
+from crescando.errors import LOCKED, ConflictError, ConstraintError
 from crescando.schema import TableSchema
 
 _KINDS = {Unique: "unique", Check: "check", ForeignKey: "foreign key"}
+
+
+class PendingViolationError(ConstraintError):
+    """A write violates a pending constraint, so it must wait for the outcome of the validation."""
+
+
+def still_pending(table: str) -> ConflictError:
+    """Return the error for such a write if it is retried, instead of waiting."""
+    return ConflictError(f"{LOCKED}: {table!r}; retry when that has ended")
+
+
+def _error_class(schema: TableSchema, constraint: Constraint) -> type[ConstraintError]:
+    return PendingViolationError if constraint in (schema.pending or ()) else ConstraintError
 
 
 def violation(
@@ -22,7 +35,7 @@ def violation(
     """Return the error for a constraint of the table `schema`."""
     kinds = [schema.column(name).type for name in constraint.columns]
     key = tuple(map(python_value, kinds, values))
-    return ConstraintError(
+    return _error_class(schema, constraint)(
         _KINDS[type(constraint)], schema.name, constraint.name, constraint.columns, key, cause
     )
 
@@ -57,7 +70,7 @@ def duplicate(
     index, kinds = constraint.index, ComputedKey(constraint, schema).types
     parts = tuple(name or sql for name, sql in zip(index.key_columns, index.keys, strict=True))
     key = tuple(map(python_value, kinds, with_nulls(values)))
-    return ConstraintError("unique", schema.name, constraint.name, parts, key, cause)
+    return _error_class(schema, constraint)("unique", schema.name, constraint.name, parts, key, cause)
 
 
 def dangling(schema: TableSchema, key: ForeignKey, values: Sequence[Any]) -> ConstraintError:

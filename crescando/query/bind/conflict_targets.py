@@ -32,7 +32,7 @@ class ConflictTargets:
         """Return the unique keys that an ON CONFLICT clause names, or else all keys of the table."""
         schema, error = self.schema, self.parsed.error
         found = [Unique(schema.declared_key, schema.key_name)] if schema.declared_key else []
-        found += (each for each in schema.enforced_beyond_key if isinstance(each, Unique))
+        found += (each for each in schema.established if isinstance(each, Unique))
         if clause and (constraint := clause.args.get("constraint")):
             name = resolve(name_of(self.parsed, constraint), tuple(each.name for each in found))
             if not (found := [each for each in found if each.name == name]):

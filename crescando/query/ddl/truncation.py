@@ -91,6 +91,8 @@ def truncated(catalog: Catalog, names: Sequence[str], cascade: bool) -> list[Tab
     seen = set(names)
     for table in tables:
         for each in (each for each in table.referenced_by if each.table not in seen):
+            if each.key in (catalog[each.table].pending or ()):
+                continue  # The statement waits for its validation, which may fail.
             if not cascade:
                 raise RefusedError(
                     f"table {table.name!r} cannot be truncated, because foreign key {each.key.name!r} of "

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 
-from crescando.client.execution.locks import ddl_waits, interruptibly
+from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
 from crescando.query.execute.running import StatementRun, verified
 from crescando.sql.bound import Bound
 from crescando.sql.tree import Parsed
@@ -26,7 +26,7 @@ def running_ddl(run: StatementRun, parsed: Parsed) -> Iterator[None]:
     if not isinstance(parsed.source, Bound) and dispatcher.draft is None:
         yield
     elif isinstance(dispatcher, TransactionDispatcher):
-        with dispatcher.defining(), ddl_waits(run.check, dispatcher.table_locks.await_writable):
+        with dispatcher.defining(), ddl_waits(DdlWaits(run.check, dispatcher.table_locks.await_writable)):
             yield
     else:
         with closing(TableLocks(dispatcher.home, None)) as locks, _outside_transaction(run, parsed, locks):
@@ -41,10 +41,15 @@ def _outside_transaction(run: StatementRun, parsed: Parsed, locks: TableLocks) -
     acquire = partial(locks.acquire, is_courteous=node.args.get("is_concurrent", False))
     lock = acquire if run.dispatcher.home.party is not None else locks.await_free
     before_change = None if node.key in _HARMLESS else partial(lock, mode=LockMode.SHARE_ROW_EXCLUSIVE)
-    with ddl_waits(run.check, locks.await_writable, before_change):
+
+    def lock_named_tables() -> None:
         if node.key in _EXCLUSIVE:
             for name in [node.this] if node.this else node.expressions:
                 table = run.dispatcher.catalog().get(name.name)
                 if table and interruptibly(lock(table, LockMode.ACCESS_EXCLUSIVE)):
                     verified(run.catalog(), run.planned_for)
+
+    unlock = partial(locks.revert, locks.mark())
+    with ddl_waits(DdlWaits(run.check, locks.await_writable, before_change, unlock, lock_named_tables)):
+        lock_named_tables()
         yield

@@ -75,7 +75,7 @@ class _Table:
         self.serials = {each.name for each in schema.columns if each.is_serial}
         self.identities = {each.name for each in schema.columns if each.identity} - self.serials
         self.key = schema.declared_key
-        self.checks = [each for each in schema.enforced if isinstance(each, Check)]
+        self.checks = [each for each in schema.established if isinstance(each, Check)]
 
     def declare(self, column: Node) -> None:
         """Note a column that ADD COLUMN defines."""

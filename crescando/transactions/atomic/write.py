@@ -35,6 +35,7 @@ from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.violations import PendingViolationError, still_pending
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
@@ -320,7 +321,7 @@ class AtomicWrite:
         skips_duplicates = self._skips_duplicates
         is_insert = not skips_duplicates and all(each.shape.kind is Kind.INSERT for each in writes)
         if (
-            schema.locked_by
+            schema.blocks_writes
             or any(each.schema != schema for each in writes[1:])
             or any(map(depends_on_rows, writes))
         ):
@@ -445,9 +446,9 @@ class AtomicWrite:
 
     def _attempt(self) -> Steps[WriteOutcome]:
         for schema in map(_schema, self._writes):
-            if schema.locked_by and self._dispatcher.locking.is_default:
+            if schema.blocks_writes and self._dispatcher.locking.is_default:
                 self._direct = self.commit = None  # A transaction waits, with lock_timeout.
-            elif schema.locked_by:
+            elif schema.blocks_writes:
                 raise ConflictError(unwritable(schema))
         request = self._direct
         if request is None or self._needs_validation():
@@ -534,7 +535,10 @@ class AtomicWrite:
     def _raise_cause(self) -> Steps[None]:
         """Raise the error that the write would cause now, if any."""
         if len(self._writes) == len(self._updates) == 1:
-            yield from self._updates[0].raise_cause(self._dispatcher)
+            try:
+                yield from self._updates[0].raise_cause(self._dispatcher)
+            except PendingViolationError as error:
+                raise still_pending(error.table) from None
         else:
             yield from self._in_transaction(commits=False)
 

@@ -1,7 +1,8 @@
 """Prepared writes and column changes beside small writes to the same rows, under seeded faults and moves.
 
 Each write appends its number to the ``trail`` of its rows, and mixes it into ``n``. Every replica must have
-the rows that running their trails serially gives, with each acknowledged write exactly once.
+the rows that running their trails serially gives, with each acknowledged write exactly once. Further
+rows are inserted one by one, and removed by large deletes.
 """
 
 import os
@@ -15,6 +16,7 @@ import pytest
 
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.drafts import SegmentDraft
+from crescando.engine.statement.partition import position_of
 from crescando.errors import OperationError, SpecError, StatementError
 from crescando.testing.harness import blocking
 from crescando.testing.simulation.applications import PAUSE_S, TIMEOUT_S
@@ -26,7 +28,7 @@ from tests.scale import scaled
 pytestmark = pytest.mark.simulation
 
 N_ROWS, MODULUS = 12, 1_000_003
-UPDATE = f"UPDATE t SET n = (3 * n + ?) % {MODULUS}, trail = trail || ?"
+UPDATE = f"UPDATE t SET n = (3 * n + ?) % {MODULUS}, trail = trail || ? WHERE id < {N_ROWS}"
 
 
 class BranchRun(SessionRun):
@@ -34,6 +36,7 @@ class BranchRun(SessionRun):
         super().__init__(3 * seed)  # These seeds have the scan engine.
         self._numbers, self._is_filled, self._is_ending = count(1), False, False
         self._keys, self._acknowledged = {}, set()
+        self._inserted, self._deleted, self._deleted_below = set(), set(), 0
         for name in "query.executor", "query.ddl.statements", "client.alteration.changes":
             import_module(f"crescando.{name}")  # The simulated clock covers only imported modules.
 
@@ -56,6 +59,8 @@ class BranchRun(SessionRun):
                     self._is_filled = True
                 elif random.random() < 0.1:
                     session.sql(f"ALTER TABLE t ALTER n TYPE {random.choice(['BIGINT', 'INTEGER'])}")
+                elif random.random() < 0.3:
+                    random.choice([self._insert, self._insert, self._delete])(session)
                 else:
                     self._update(session, random.choice([None, random.randrange(N_ROWS)]))
             except (OperationError, SpecError, StatementError):
@@ -65,21 +70,42 @@ class BranchRun(SessionRun):
     def _update(self, session, key):
         number = next(self._numbers)
         self._keys[number] = key
-        result = session.sql(UPDATE if key is None else f"{UPDATE} WHERE id = {key}", [number, f" {number}"])
+        result = session.sql(UPDATE if key is None else f"{UPDATE} AND id = {key}", [number, f" {number}"])
         assert result.affected == (N_ROWS if key is None else 1)
         self._acknowledged.add(number)
 
+    def _insert(self, session):
+        key = N_ROWS + next(self._numbers)
+        session.sql("INSERT INTO t VALUES (?, 0, '')", [key])
+        self._inserted.add(key)
+
+    def _delete(self, session):
+        present, self._deleted_below = set(self._inserted), N_ROWS + next(self._numbers)
+        session.sql("DELETE FROM t WHERE id >= ? AND id < ?", [N_ROWS, self._deleted_below])
+        self._deleted |= present
+
     def _stored_rows(self):
-        """Return the distinct rows of all replicas."""
-        config, rows = self.world.newest(), set()
+        """Return the distinct rows of all replicas, and whether one lacks a row of a range that it owns."""
+        config, rows, positions = self.world.newest(), set(), {}
+        table = config.catalog.table("t")
         for process in config.storages:
             for key_range in config.owned_arcs(process):
-                columns = self.world.nodes[process].engine.export(config.catalog.table("t").id, key_range)
+                columns = self.world.nodes[process].engine.export(table.id, key_range)
                 rows.update(zip(*(each.to_list() for each in columns), strict=True))
-        return sorted(rows)
+                positions[process, key_range] = {position_of(table, key) for key in columns[0].to_list()}
+        known = set().union(*positions.values())
+        lacks = any(
+            own != {x for x in known if low <= x <= high} for (_, (low, high)), own in positions.items()
+        )
+        return sorted(rows), lacks
 
     def _wrong_rows(self):
-        rows, orders = self._stored_rows(), set()
+        (stored, lacks_rows), orders = self._stored_rows(), set()
+        rows = [row for row in stored if row[0] < N_ROWS]
+        further = {key for key, _, _ in stored if key >= N_ROWS}
+        spared = {key for key in self._inserted if key >= self._deleted_below}
+        if lacks_rows or further & self._deleted or spared - further:
+            yield f"rows: a replica has lost an insert or a delete: {further}"
         if [key for key, _, _ in rows] != list(range(N_ROWS)):
             yield f"rows: replicas differ or lack keys: {rows}"
         for key, n, trail in rows:

@@ -208,7 +208,7 @@ def diagnosis(plan: Plan) -> Diagnosis:
 
 def _definition(schema: crescando.TableSchema | None) -> crescando.TableSchema | None:
     """Omit what a lock changes, even that of DDL which failed."""
-    return schema and replace(schema, version=0, locked_by=None)
+    return schema and replace(schema.unlocked(), version=0)
 
 
 def _result_type(plan: Plan) -> list[tuple[str, int, int]]:
