@@ -157,7 +157,7 @@ class Workspace:
             raise SchemaChanged
 
     def await_validation(self, schema: TableSchema) -> Steps[None]:
-        """Wait for a table's pending constraints, and raise `SchemaChanged` if the statement can be repeated."""
+        """Wait for pending constraints, and raise `SchemaChanged` if the statement can be repeated."""
         if self.locker is not None:
             yield from self.table_locks.await_writable(schema)
             if self.sender.snapshot is None:

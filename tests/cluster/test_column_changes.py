@@ -11,9 +11,12 @@ from crescando.client.alteration import changes
 from crescando.errors import CrescandoError
 from crescando.spec import ClusterSpec
 from tests.branches import all_large
+from tests.cluster.test_alter import Thirds
 from tests.cluster.test_large_writes import N_ROWS, eventually, filled, held
 
 pytestmark = pytest.mark.real_thresholds
+
+REFERENCE = "WITH (placement = reference)"
 
 CHANGES = [
     "ADD status text DEFAULT 'new'",
@@ -22,6 +25,7 @@ CHANGES = [
     "ADD twice int GENERATED ALWAYS AS (2 * n) STORED",
     "ADD code uuid DEFAULT 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11'",
     "ADD padded char(5) DEFAULT 'a  '",
+    "ADD tag varchar(2) DEFAULT 'ab  ', ADD tagged text GENERATED ALWAYS AS (tag || '-' || name) STORED",
     "ADD missing int NOT NULL",
     "ADD low int DEFAULT 1 CHECK (low < n)",
     "ALTER n TYPE bigint",
@@ -43,11 +47,11 @@ def client_copies():
         yield counted
 
 
-def outcomes(key, spec):
+def outcomes(key, options, spec):
     found = {}
     with crescando.open(dialect="postgres", spec=spec) as store:
         for change in CHANGES:
-            store.sql(f"CREATE TABLE t (id int {key}, n int, name text)")
+            store.sql(f"CREATE TABLE t (id int {key}, n int, name text) {options}")
             store.sql(
                 "INSERT INTO t SELECT g, nullif(g, 5), nullif(g, 7)::text FROM generate_series(1, 600) g"
             )
@@ -64,13 +68,16 @@ def outcomes(key, spec):
     return found
 
 
-@pytest.mark.parametrize(("key", "storages", "drops"), [("PRIMARY KEY", 1, False), ("", 3, True)])
-def test_storage_and_the_client_compute_the_same_columns(key, storages, drops, client_copies):
+@pytest.mark.parametrize(
+    ("key", "options", "storages", "drops"),
+    [("PRIMARY KEY", "", 1, False), ("", "", 3, True), ("PRIMARY KEY", REFERENCE, 3, True)],
+)
+def test_storage_and_the_client_compute_the_same_columns(key, options, storages, drops, client_copies):
     spec = ClusterSpec(storages=storages, replication=min(storages, 2))
-    expected = outcomes(key, spec)
+    expected = outcomes(key, options, spec)
     assert client_copies.call_count == len(CHANGES)
     with all_large(drops=drops):
-        assert outcomes(key, spec) == expected
+        assert outcomes(key, options, spec) == expected
     assert client_copies.call_count == len(CHANGES)
 
 
@@ -117,4 +124,23 @@ def test_shared_arrays_stay_unchanged_for_pins_and_rollbacks(client_copies):
             store.sql("DELETE FROM t WHERE id > 100")
             assert store.sql(state).rows() == [(100, 108)]
             assert pinned.sql(state).rows() == before
+    assert not client_copies.called
+
+
+@pytest.mark.parametrize("partition", [crescando.HashPartition(), crescando.ReferencePartition(), Thirds])
+def test_replicas_and_their_logs_draw_the_same_values(tmp_path, partition, client_copies, monkeypatch):
+    monkeypatch.setattr("crescando.durability.journal.CHEAP_SHARE", 1.0)
+    spec, rows = ClusterSpec(storages=3, replication=2), {"id": list(range(300))}
+    with all_large(), crescando.open(tmp_path / "store", spec=spec, dialect="postgres") as store:
+        store.create_table("t", like=rows, primary_key="id", partition=partition).insert(rows).result()
+        store.sql("SELECT count(*) FROM t")
+        store.sql(
+            "ALTER TABLE t ADD a uuid DEFAULT gen_random_uuid(), "
+            "ADD b text GENERATED ALWAYS AS (a::text) STORED"
+        )
+        drawn = store.sql("SELECT * FROM t ORDER BY id").rows()
+        assert len({b for _, a, b in drawn if str(a) == b}) == 300
+        shutil.copytree(tmp_path / "store", tmp_path / "crashed")
+    with crescando.open(tmp_path / "crashed", dialect="postgres") as store:
+        assert [store.sql(f"SELECT * FROM t WHERE id = {key}").rows()[0] for key in rows["id"]] == drawn
     assert not client_copies.called

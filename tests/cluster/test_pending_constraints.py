@@ -191,7 +191,10 @@ def test_a_crash_leaves_the_old_definition_and_the_writes(tmp_path, change, monk
 
 def test_a_client_that_leaves_takes_its_pending_constraints_along(store):
     create_tables(store)
-    with store.cluster.connect("other") as other, validating(other, REFERENCE):
+    with (
+        crescando.Session(store.cluster.connect("other"), "other", 120) as other,
+        validating(other, REFERENCE),
+    ):
         other.close()
         store.sql(BAD_ROWS)
     assert state(store)[1:] == ((), ())

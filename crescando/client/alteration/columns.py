@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -17,18 +18,19 @@ from crescando.client.alteration.copies import check_rows
 from crescando.client.alteration.definitions import Alteration, is_converted
 from crescando.client.execution.locks import current_waits
 from crescando.client.execution.preparation import Preparation
+from crescando.engine.statement.ranges import ranges_of_table
 from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Apply, Assignment, CopyShape, Kind
+from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, CopyShape, Kind, Term
 from crescando.engine.validate import validated_copy
 from crescando.errors import CrescandoError, StatementError
 from crescando.expressions.binder.arguments import expression_of
 from crescando.expressions.binder.bind import Binder
+from crescando.expressions.binder.generated import on_new_row
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, col
 from crescando.expressions.parser import parse_where
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
-from crescando.schema import HashPartition, RangePartition, TableSchema
-from crescando.types import FULL_RING
+from crescando.schema import TableSchema
 
 
 @contextmanager
@@ -65,26 +67,38 @@ def fill_in_storage(
 
 def _request(old: TableSchema, alteration: Alteration) -> Request | None:
     new = alteration.table.with_references(())
-    if _layout(old) != _layout(new) or not isinstance(old.partition, HashPartition | RangePartition):
+    if _layout(old) != _layout(new):
         return None
     try:
         sources = _sources(old, new, alteration)
         if not sources or not sources.keys().isdisjoint((new.partition_key, *new.declared_key)):
             return None
-        binder, assignments = Binder(old, {}), []
-        for index, column in enumerate(new.columns):
-            if column.name in sources:
-                term = binder.assignment(replace(column, nullable=True), sources[column.name])
-                exact = term if term.type is column.type else Apply("cast", (term,), column.type)
-                assignments.append(Assignment(index, exact))
+        assignments, parameters = _assignments(old, new, sources)
         required = tuple(each.column for each in assignments if not new.columns[each.column].nullable)
-        shape = CopyShape(
-            Kind.UPDATE, old.id, 0, assignments=tuple(assignments), source=old.id, required=required
-        )
+        shape = CopyShape(Kind.UPDATE, old.id, 0, assignments=assignments, source=old.id, required=required)
         validated_copy(shape, old)
     except CrescandoError:
         return None  # The client draws from sequences, calls plug-ins, and reports invalid expressions.
-    return Request(shape, tuple(slot.stored for slot in binder.slots), (FULL_RING,), schema=old)
+    return Request(shape, parameters, ranges_of_table(old), schema=old)
+
+
+def _assignments(
+    old: TableSchema, new: TableSchema, sources: dict[str, Expr]
+) -> tuple[tuple[Assignment, ...], tuple[Any, ...]]:
+    """Return the terms on the old row, which are assigned by column index, and their parameters."""
+    columns = tuple(replace(each, id=index, nullable=True) for index, each in enumerate(new.columns))
+    computed = [each for each in columns if each.name in sources]
+    on_old = Binder(old, {}, [old.column(name) for name in old.declared_key])
+    on_new = Binder(replace(new, columns=columns), {})
+    terms: dict[int, Term] = {index: ColumnRef(each.id, each.type) for index, each in enumerate(new.columns)}
+    for column in sorted(computed, key=lambda each: bool(each.generated)):
+        if column.generated:
+            term = on_new_row(on_new.assignment(column, sources[column.name]), terms, len(on_old.slots))
+        else:
+            term = on_old.assignment(column, sources[column.name])
+        terms[column.id] = term if term.type is column.type else Apply("cast", (term,), column.type)
+    parameters = tuple(slot.stored for slot in (*on_old.slots, *on_new.slots))
+    return tuple(Assignment(each.id, terms[each.id]) for each in computed), parameters
 
 
 def _layout(table: TableSchema) -> tuple[object, ...]:
@@ -93,7 +107,10 @@ def _layout(table: TableSchema) -> tuple[object, ...]:
 
 
 def _sources(old: TableSchema, new: TableSchema, alteration: Alteration) -> dict[str, Expr] | None:
-    """Return the expression on the old row for each column to compute; None if one has no such expression."""
+    """Return the expression for each column to compute; None if one has none.
+
+    That of a generated column is on the new row, and any other on the old one.
+    """
     from crescando.client.execution.defaults import default_expression
 
     sources: dict[str, Expr] = {}
@@ -103,13 +120,11 @@ def _sources(old: TableSchema, new: TableSchema, alteration: Alteration) -> dict
         is_same = (
             stored is not None and not is_converted(stored, column) and column.name not in alteration.using
         )
-        if column.generated and not kept.issuperset(columns_in(column.generated)):
-            return None
+        is_same &= kept.issuperset(columns_in(column.generated))
         if stored is not None and is_same and column.generated in ("", stored.generated):
-            if stored.name == column.name:
-                kept.add(column.name)
+            kept.add(column.name)
             if stored.nullable and not column.nullable:
-                sources[column.name] = col(stored.name)
+                sources[column.name] = parse_where(column.generated) if column.generated else col(stored.name)
         elif column.generated:
             sources[column.name] = parse_where(column.generated)
         elif column.name in alteration.using:
@@ -121,4 +136,5 @@ def _sources(old: TableSchema, new: TableSchema, alteration: Alteration) -> dict
             sources[column.name] = default_expression(filler)
         else:
             return None
-    return None if any(map(has_draws, sources.values())) else sources
+    # Random values are hashes of a row's key.
+    return None if any(map(has_draws, sources.values())) and not old.declared_key else sources

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from crescando.catalog.constraints import columns_in
 from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, Parameter, Term
@@ -23,18 +23,19 @@ def with_generated_assignments(
     from crescando.expressions.parser import parse_where
 
     terms = {each.column: each.term for each in assignments}
-
-    def on_new_row(term: Term) -> Term:
-        if isinstance(term, ColumnRef):
-            new = terms.get(term.column, term)
-            return new if new.type is term.type else Apply("cast", (new,), term.type)
-        if isinstance(term, Parameter):
-            return Parameter(term.index + offset, term.type, term.many)
-        return Apply(term.op, tuple(map(on_new_row, term.args)), term.type)
-
     for column in generated_from(schema, {each.name for each in schema.columns if each.id in terms}):
-        terms[column.id] = on_new_row(binder.assignment(column, parse_where(column.generated)))
+        terms[column.id] = on_new_row(binder.assignment(column, parse_where(column.generated)), terms, offset)
     return tuple(map(Assignment, terms, terms.values()))
+
+
+def on_new_row(term: Term, assigned: Mapping[int, Term], offset: int) -> Term:
+    """Replace the columns in a term with their assigned values, and add `offset` to its parameters."""
+    if isinstance(term, ColumnRef):
+        new = assigned.get(term.column, term)
+        return new if new.type is term.type else Apply("cast", (new,), term.type)
+    if isinstance(term, Parameter):
+        return Parameter(term.index + offset, term.type, term.many)
+    return Apply(term.op, tuple(on_new_row(each, assigned, offset) for each in term.args), term.type)
 
 
 def generated_error(schema: TableSchema, column: str) -> StatementError:
