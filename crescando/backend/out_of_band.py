@@ -10,8 +10,8 @@ from crescando._threads import Future
 from crescando.backend.catalog import CatalogRequests
 from crescando.backend.driver import Callback, resolving
 from crescando.client.futures.promise import resolve, then
-from crescando.engine.preparing import LongTable
 from crescando.engine.statement.shape import encode_parameters
+from crescando.engine.table_profiles import TableProfile
 from crescando.errors import UnknownTableError
 from crescando.protocol.messages import Explain, PinRequest, ReadReplica, SizeRequest
 from crescando.protocol.pins import PinCommand, PinResponse
@@ -31,7 +31,7 @@ class OutOfBandRequests(CatalogRequests):
         return done
 
     @property
-    def long_tables(self) -> Mapping[int, LongTable]:
+    def long_tables(self) -> Mapping[int, TableProfile]:
         """What the storage processes have reported of their long tables, by id."""
         return self.core.long_tables
 

@@ -8,6 +8,7 @@ import msgspec
 
 from crescando.engine.memory import Reservation
 from crescando.engine.statement.shape import Shape
+from crescando.schema import DataType
 from crescando.types import Scope
 
 LARGE_ROWS = 1 << 16
@@ -21,12 +22,29 @@ class Statement(NamedTuple):
     parameters: tuple[Any, ...]
 
 
+class SampledColumn(NamedTuple):
+    """Values in their stored representation; None is NULL."""
+
+    type: DataType
+    values: list[Any]
+
+
+class RowSample(msgspec.Struct, frozen=True, array_like=True):
+    """Some columns, by id, of `n_rows` rows. Each stands for `weight` rows of the table."""
+
+    n_rows: int
+    weight: float
+    columns: dict[int, SampledColumn]
+
+
 class LongTable(msgspec.Struct, frozen=True, array_like=True):
     """A table with at least `LARGE_ROWS`. `peaks` has the share of each column's most common value, by id."""
 
     table: int
     n_rows: int
     peaks: dict[int, float]
+    sample: RowSample | None = None
+    """The columns that recent small writes have tested."""
 
 
 class Branch(Protocol):
@@ -69,7 +87,7 @@ class Branches(Protocol):
     """The branches of one engine. Use them only between its batches."""
 
     def estimate(self, write: Statement) -> int:
-        """Estimate the rows that a write matches."""
+        """Estimate the rows that a write matches. If they are few, `long_tables` gains a sample for it."""
         ...
 
     def open(self, write: Statement, check: Statement | None) -> Branch | None:
@@ -91,6 +109,11 @@ class PreparingEngine(Protocol):
 
     def reservation(self) -> Reservation:
         """Return an empty reservation of its process's free memory."""
+        ...
+
+    @property
+    def is_survey_due(self) -> bool:
+        """Whether a sample in `long_tables` is new or outdated. This is cheap."""
         ...
 
     def long_tables(self) -> tuple[LongTable, ...]:

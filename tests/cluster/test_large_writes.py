@@ -15,6 +15,7 @@ from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.execution.write_sizes import PIPELINED_MAX
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
+from crescando.engine.scan.branches.survey import Survey
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import preparations
@@ -168,12 +169,59 @@ def test_selective_writes_send_no_further_request(store):
         assert {type(each.args[2]).__name__ for each in asked.call_args_list} == {"Estimate"}
 
 
+@pytest.fixture
+def estimates(store):
+    """Have ``id`` and ``name`` sampled, and count the later estimates."""
+    with patch("crescando.transactions.atomic.write.SizeEstimate", side_effect=SizeEstimate) as counted:
+
+        def is_sampled():
+            counted.reset_mock()
+            store.sql("DELETE FROM t WHERE id < 0 AND name > ''")
+            return not counted.called
+
+        def have_all_rows():
+            rows = [each.get("rows", 0) for each in store.cluster.statistics().values()]
+            return sum(rows) == N_ROWS * store.cluster.status().replication
+
+        eventually(have_all_rows)
+        eventually(is_sampled)
+        yield counted
+
+
+def test_the_client_judges_predicates_on_sampled_columns(store, estimates, commits):
+    for where in "id BETWEEN 5 AND 900", "id % 1000 = 3", "name LIKE '777%'", "length(lower(name)) = 2":
+        assert store.sql(f"UPDATE t SET n = 2 WHERE {where}").affected
+    assert (estimates.call_count, commits.call_count) == (0, 0)
+    store.sql("UPDATE t SET n = 2 WHERE id BETWEEN 5 AND 900000")
+    assert commits.called
+
+
+@pytest.mark.parametrize("change", ["update", "small updates", "load"])
+def test_a_sample_does_not_outlast_its_rows(store, commits, change):
+    store.sql("DELETE FROM t WHERE n > 1")
+    if change == "load":
+        with store.begin_load("t", mode="upsert") as load:
+            load.add({"id": np.arange(N_ROWS), "n": np.full(N_ROWS, 2, np.int32)})
+    else:
+        n_parts = 1 if change == "update" else 8
+        for part in range(n_parts):
+            store.sql("UPDATE t SET n = 2 WHERE id % ? = ?", [n_parts, part])
+    commits.reset_mock()
+    assert store.sql("DELETE FROM t WHERE n > 1").affected == N_ROWS
+    assert commits.called
+
+
+def test_the_client_leaves_long_strings_to_storage(store, estimates):
+    store.sql("DELETE FROM t WHERE reverse(repeat(name, 100)) = 'x' OR id < 0")
+    assert estimates.called
+
+
 def test_pipelined_writes_are_not_estimated_one_by_one(store):
     update = store.table("t").prepare_update("id >= ? AND id < ?", "n = 2")
     with patch("crescando.transactions.atomic.write.SizeEstimate", side_effect=SizeEstimate) as estimated:
         assert sum(each.result().affected for each in update.many([(n, n + 1) for n in range(100)])) == 100
         assert not estimated.called
-        with held():
+        with held(), patch.object(Survey, "note_tested"):
             handles = [store.sql_nowait("UPDATE t SET n = 3 WHERE id < ?", [n]) for n in (N_ROWS, *range(99))]
         assert [each.result().affected for each in handles] == [N_ROWS, *range(99)]
         assert estimated.call_count == PIPELINED_MAX

@@ -27,7 +27,7 @@ from crescando.engine.base import (
     TransferChunk,
 )
 from crescando.engine.expressions.aggregate import States
-from crescando.engine.preparing import LongTable
+from crescando.engine.preparing import LongTable, RowSample, SampledColumn
 from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Count, Rejection, Written
 from crescando.errors import RemoteProtocolError
@@ -214,6 +214,7 @@ MESSAGES: list[Any] = [
     Prepare(8, b"token", ((b"shape", b"parameters"),), (b"check", b""), 5),
     EndPreparation(8, b"token"),
     BranchReply(8, "full", 5, "a reason"),
+    LongTables((LongTable(1, 9, {}, RowSample(2, 4.5, {0: SampledColumn(DataType.BYTES, [b"a", None])})),)),
     LongTables((LongTable(1, 70_000, {0: 0.0, 1: 0.5}),)),
     SampleRequest(8, 1, 0, True),
     SampleReply(8, ((ROWS.columns[0], ROWS.columns[0]),)),

@@ -10,7 +10,7 @@ from crescando.client.bulk.snapshot import READ_ONLY, Snapshot
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
-from crescando.engine.preparing import LongTable
+from crescando.engine.table_profiles import TableProfile
 from crescando.errors import StatementError
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
@@ -50,7 +50,7 @@ class PinnedDispatcher(Dispatcher):
 class _PinnedBackend:
     def __init__(self, backend: Backend, snapshot: Snapshot, catalog: Mapping[str, TableSchema]) -> None:
         self._backend, self._snapshot, self._catalog = backend, snapshot, catalog
-        self.long_tables: Mapping[int, LongTable] = {}  # A write must be refused, not prepared.
+        self.long_tables: Mapping[int, TableProfile] = {}  # A write must be refused, not prepared.
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._backend, name) if name in _SHARED else _refuse

@@ -14,8 +14,8 @@ from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.preparing import LongTable
 from crescando.engine.statement.shape import Shape
+from crescando.engine.table_profiles import TableProfile
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, TableSchema
@@ -375,7 +375,7 @@ class Backend(Protocol):
         ...
 
     @property
-    def long_tables(self) -> Mapping[int, LongTable]:
+    def long_tables(self) -> Mapping[int, TableProfile]:
         """What the storage processes have reported of their long tables, by id."""
         ...
 

@@ -67,7 +67,7 @@ from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.splitting import LargeWritesFound, split
-from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
+from crescando.engine.statement.load_steps import Begin, Commit, LoadStep, Stage
 from crescando.engine.statement.operations import (
     DataEntry,
     Entry,
@@ -252,16 +252,21 @@ class ScanEngine(OldEngineMethods):
         if self.branches is None:
             from crescando.engine.scan.branches.registry import ScanBranches
 
-            self.branches = ScanBranches(self._tables, self._shapes, self._evaluator)
+            self.branches = ScanBranches(self._tables, self._shapes, self._evaluator, self._survey)
         return self.branches
 
     def reservation(self) -> Reservation:
         """See `PreparingEngine.reservation`."""
         return self._generations.pool.reservation()
 
+    @property
+    def is_survey_due(self) -> bool:
+        """See `PreparingEngine.is_survey_due`."""
+        return self._survey.is_due(self._counters["dirty_rows"])
+
     def long_tables(self) -> tuple[LongTable, ...]:
         """See `PreparingEngine.long_tables`."""
-        return self._survey.of(self._tables)
+        return self._survey.of(self._tables, self._counters["dirty_rows"])
 
     def shadow(self, ranges: Sequence[KeyRange]) -> ScanEngine:
         """Return a shadow engine for additional key ranges; see `Engine.shadow`."""
@@ -804,6 +809,8 @@ class ScanEngine(OldEngineMethods):
         builder = ResultBuilder(map(_SENDER, chain(operations, map(_FIRST, load_outcomes))))
         for step, outcome in load_outcomes:
             builder.add_load_step(step.sender, outcome)
+            if isinstance(step.work, Commit):
+                self._survey.expire_samples()
         rest, n_operations, n_dirty = self._key_executor.execute(
             operations, self._tables, builder, self._captured
         )

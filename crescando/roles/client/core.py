@@ -31,6 +31,7 @@ from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.preparing import LongTable
 from crescando.engine.statement.plugin_failures import PLUGIN_FAILURE
 from crescando.engine.statement.relations import JoinRefusedError, Lack
+from crescando.engine.table_profiles import TableProfile
 from crescando.engine.write_results import Written
 from crescando.errors import (
     ClosedError,
@@ -153,8 +154,8 @@ class Client:
         self.resubmitted = 0
         self.changed: list[int] = []
         """The followed tables that have signalled changes; the driver takes them."""
-        self.long_tables: dict[int, LongTable] = {}
-        """By id, the longest part of each. A change replaces the object, so any thread may read it."""
+        self.long_tables: dict[int, TableProfile] = {}
+        """By id. A change replaces the object, so any thread may read it."""
         self._long_tables_of: dict[ProcessId, tuple[LongTable, ...]] = {}
         self.writes = SessionWrites()
         self._routes_tables = isinstance(config_type, type) and issubclass(
@@ -337,8 +338,11 @@ class Client:
     def _on_long_tables(self, peer: ProcessId, message: LongTables) -> None:
         current = {key: each for key, each in self._long_tables_of.items() if key in self.reachable}
         self._long_tables_of = current | {peer: message.tables}
-        parts = [each for tables in self._long_tables_of.values() for each in tables]
-        self.long_tables = {each.table: each for each in sorted(parts, key=attrgetter("n_rows"))}
+        parts: dict[int, list[LongTable]] = {}
+        for tables in self._long_tables_of.values():
+            for each in tables:
+                parts.setdefault(each.table, []).append(each)
+        self.long_tables = {table: TableProfile(each) for table, each in parts.items()}
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         self._has_side_work = True

@@ -128,7 +128,7 @@ class CycleWork:
             done.deferred = deferring.deferred()
         else:
             done = run(engine, engine.execute, clock, cpu_clock)
-        if self.surveys and can_prepare(engine):
+        if can_prepare(engine) and (self.surveys or engine.is_survey_due):
             done.long_tables = engine.long_tables()
         return done
 

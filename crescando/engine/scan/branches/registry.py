@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine import preparing
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import ShapePlan
@@ -15,6 +16,7 @@ from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.copies import CopyBranch, anonymous, for_shadow, require_same_layout
 from crescando.engine.scan.branches.matching import BoundStatement
 from crescando.engine.scan.branches.sample import ScatteredSample
+from crescando.engine.scan.branches.survey import Survey
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
@@ -22,7 +24,7 @@ from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.shape import CopyShape, Kind, Parameter, Shape, encode_parameters
 from crescando.engine.storage.table import ScanTable
-from crescando.engine.validate import StaleShape, validate_parameters
+from crescando.engine.validate import StaleShape, columns_of, validate_parameters
 from crescando.errors import StatementError
 from crescando.schema import DataType
 from crescando.types import Scope
@@ -36,8 +38,10 @@ class ScanBranches:
         tables: dict[int, ScanTable],
         shapes: Shapes,
         evaluator: Evaluator,
+        survey: Survey,
     ) -> None:
         self._tables, self._shapes, self._evaluator = tables, shapes, evaluator
+        self._survey = survey
         self._branches: list[Branch] = []
 
     @property
@@ -67,7 +71,10 @@ class ScanBranches:
             return 0
         with np.errstate(all="ignore"):
             rows, _ = bound.matches(sample, bound.candidates(sample))
-        return len(rows) * table.n_rows // sample.n_rows
+        n_rows = len(rows) * table.n_rows // sample.n_rows
+        if n_rows < preparing.LARGE_ROWS and write.shape.where is not None:
+            self._survey.note_tested(write.shape.table, columns_of(write.shape.where))
+        return n_rows
 
     def open(self, write: Statement, check: Statement | None) -> Branch | None:
         """See `Branches.open`."""

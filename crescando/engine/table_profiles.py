@@ -1,0 +1,109 @@
+"""Estimate the rows that a predicate matches, from what the storage processes report of a long table."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Any
+
+import numpy as np
+
+from crescando.engine import guard, preparing
+from crescando.engine.expressions.constants import Constants, as_value
+from crescando.engine.expressions.evaluate import evaluate
+from crescando.engine.expressions.frame import RowFrame
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value
+from crescando.engine.functions.plugins import is_plugin
+from crescando.engine.preparing import LongTable
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.errors import CrescandoError, QueryMemoryError
+
+
+class TableProfile:
+    """The parts of a long table, one for each storage process. Any thread may use it."""
+
+    def __init__(self, parts: Sequence[LongTable]) -> None:
+        self._longest = max(parts, key=attrgetter("n_rows"))
+        self._sample = _JoinedSample(parts)
+
+    def may_match_many(self, where: Term | None, parameters: tuple[Any, ...]) -> bool:
+        """Return whether a predicate may match `LARGE_ROWS` in one process, judging only its equalities."""
+        return self._longest.n_rows * self._share(where, parameters) >= preparing.LARGE_ROWS
+
+    def matches_few(self, where: Term | None, parameters: tuple[Any, ...]) -> bool:
+        """Return whether the sample shows that it does not. This costs more than a pipelined write."""
+        if where is None or not self._sample.can_evaluate(where):
+            return False
+        try:
+            return self._sample.estimate(where, parameters) < preparing.LARGE_ROWS
+        except CrescandoError:
+            return False
+
+    def _share(self, where: Term | None, parameters: tuple[Any, ...]) -> float:
+        """Estimate the share of matching rows for the most common constants, with independent columns."""
+        peaks = self._longest.peaks
+        match where:
+            case Apply("=", (ColumnRef(column), Parameter())) if column in peaks:
+                return peaks[column]
+            case Apply("in", (ColumnRef(column), Parameter(index))) if column in peaks:
+                return min(peaks[column] * len(parameters[index]), 1.0)
+            case Apply("and", terms):
+                share = 1.0
+                for each in terms:
+                    share *= self._share(each, parameters)
+                return share
+            case Apply("or", terms):
+                return min(sum(self._share(each, parameters) for each in terms), 1.0)
+        return 1.0
+
+
+class _SmallAllocations:
+    """A memory guard that leaves a predicate with long intermediate strings to storage."""
+
+    def check(self) -> None:
+        pass
+
+    def claim(self, n_bytes: int) -> None:
+        raise QueryMemoryError(f"an estimate cannot use {n_bytes:,} bytes")
+
+
+class _JoinedSample:
+    """The columns that all parts have sampled, as one `RowSource`."""
+
+    def __init__(self, parts: Sequence[LongTable]) -> None:
+        self._samples = [each.sample for each in parts if each.sample is not None]
+        self._types = {}
+        if len(self._samples) == len(parts):
+            for column, (kind, _) in self._samples[0].columns.items():
+                if all(column in each.columns for each in self._samples):
+                    self._types[column] = kind
+        self._columns: dict[int, Value] = {}
+        self._evaluator = Evaluator()
+        self.n_rows = sum(each.n_rows for each in self._samples)
+
+    def column(self, column_id: int) -> Value:
+        if column_id not in self._columns:
+            items = [item for each in self._samples for item in each.columns[column_id].values]
+            self._columns[column_id] = as_value(items, self._types[column_id])
+        return self._columns[column_id]
+
+    def can_evaluate(self, term: Term) -> bool:
+        if isinstance(term, ColumnRef):
+            return self._types.get(term.column) == term.type
+        if isinstance(term, Apply):
+            return not is_plugin(term.op) and all(map(self.can_evaluate, term.args))
+        return bool(self._types)
+
+    def estimate(self, where: Term, parameters: tuple[Any, ...]) -> float:
+        """Return the matching rows of the part that has the most."""
+        frame = RowFrame(self, Constants([[parameters]]), None, 0, self._evaluator)
+        with np.errstate(all="ignore"):
+            truth = guard.call_with(guard.GUARD, _SmallAllocations(), evaluate, where, frame)
+        truth = truth.broadcast(self.n_rows)
+        matches = truth.data if truth.valid is None else truth.data & truth.valid
+        most, start = 0.0, 0
+        for each in self._samples:
+            most = max(most, each.weight * int(np.count_nonzero(matches[start : start + each.n_rows])))
+            start += each.n_rows
+        return most
