@@ -169,6 +169,21 @@ def test_an_update_that_storage_cannot_hold_is_refused(small_store, prefix):
     assert small_store.sql("SELECT max(length(name)) FROM t").rows() == [(5,)]
 
 
+@quick_cases("1")
+@pytest.mark.parametrize("storages", [1, 3])
+def test_an_engine_without_branches_refuses_such_an_update_too(storages):
+    spec = ClusterSpec(storages=storages, engine="kv", storage=StorageLimits(memory_bytes=4 * MIB))
+    with crescando.open(dialect="postgres", timeout_s=120, spec=spec) as store:
+        table = filled(store).table("t")
+        with pytest.raises(MemoryFullError, match=r"the update of table 't' would add \d+ MiB"):
+            store.sql("UPDATE t SET name = rpad(name, 10000)")
+        with pytest.raises(MemoryFullError):
+            table.update("id > 0", {"name": crescando.expr("rpad(name, 10000 + 4 / n)")}).result()
+        assert store.sql("SELECT max(length(name)) FROM t").rows() == [(5,)]
+        assert store.sql("UPDATE t SET name = rpad(name, 10000) WHERE id <= 9").affected == 9
+        assert store.sql("UPDATE t SET name = repeat(n::text, 10000)").affected == N_ROWS
+
+
 def test_equal_and_unchanged_values_need_no_room(small_store):
     assert small_store.sql("UPDATE t SET name = repeat(n::text, 40000)").affected == N_ROWS
     assert small_store.sql("UPDATE t SET name = trim(name)").affected == N_ROWS

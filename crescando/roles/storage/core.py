@@ -956,7 +956,7 @@ class Storage:
             tuple(self._size_requests),
             tuple(self._digests),
             tuple(job for job in self._samples if job.after <= self.executed or not self._has_operations),
-            self.preparations.take_work(self._reached, self.memory.room),
+            self.preparations.take_work(self._reached, self.memory.room, self.held),
         )
         self._cycle_budget = None
         measures = self.memory.begin_cycle(0, now_s, is_forced=bool(self.transfers.receiving))

@@ -166,7 +166,7 @@ class MaintenanceWork:
             *(partial(each.advance, engine) for each in self.size_requests),
             *(each.advance for each in self.digests),
             *(partial(each.advance, engine) for each in self.samples),
-            *(partial(each.advance, engine, self.preparations.room) for each in self.preparations.running),
+            *(partial(each.advance, engine, self.preparations) for each in self.preparations.running),
         ]
         if journal is not None:
             jobs.append(journal.advance)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from crescando.engine import guard, preparing
 from crescando.engine.base import Engine
@@ -13,7 +14,7 @@ from crescando.engine.statement.shape import CopyShape
 from crescando.errors import QueryMemoryError
 from crescando.protocol.branches import State
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
-from crescando.types import ProcessId
+from crescando.types import ProcessId, Scope
 
 UNCHECKED_BYTES = 1 << 20
 """Less growth is left to the limit of ordinary writes."""
@@ -70,10 +71,12 @@ class PreparationJob:
             self._branch.close()
         self._branch, self._waiting = None, []
 
-    def advance(self, engine: Engine, room: int | None, budget: TimeBudget) -> None:
-        """Continue while there is time. `room` is that of the process at its last measurement, if limited."""
+    def advance(self, engine: Engine, work: PreparationWork, budget: TimeBudget) -> None:
+        """Continue while there is time."""
+        room = work.room
         if not can_prepare(engine):
-            self.state = "ready"
+            if budget.allows(is_first=True):
+                budget.spend(partial(self._measure, engine, work))
             return
         if self._first_room is None:
             self._first_room = room
@@ -95,6 +98,24 @@ class PreparationJob:
             reservation.release()
         self.spent_s += budget.spent_s - begin_s
 
+    def _measure(self, engine: Engine, work: PreparationWork) -> None:
+        """Without branches, only find out whether the strings fit."""
+        from crescando.engine.string_growth import StringGrowth
+
+        writes, self._waiting, self.state = self._waiting, [], "ready"
+        if work.room is None or not work.scope or self._is_copy:
+            return
+        growth, limit = StringGrowth(engine, work.scope, work.executed), max(work.room, UNCHECKED_BYTES)
+        if growth.n_bytes(writes, is_distinct=False) <= limit:
+            return
+        if (n_bytes := growth.n_bytes(writes, is_distinct=True)) > limit:
+            self._refuse(n_bytes, work.room)
+
+    def _refuse(self, n_bytes: int, room: int) -> None:
+        self.state = "full"
+        self.reason = f"would add {n_bytes >> 20:,} MiB to a process that has room for {room >> 20:,} MiB"
+        self.close()
+
     def _step(self, engine: PreparingEngine, room: int | None) -> None:
         if (branch := self._branch) is None or not branch.is_open:
             self._open_next(engine)
@@ -106,9 +127,7 @@ class PreparationJob:
             expected += branch.n_bytes
         if room is not None and expected > max(room, UNCHECKED_BYTES):
             total = max(expected, int(branch.string_bytes / max(branch.share_done, 1e-9)))
-            self.state = "full"
-            self.reason = f"would add {total >> 20:,} MiB to a process that has room for {room >> 20:,} MiB"
-            self.close()
+            self._refuse(total, room)
             guard.unguarded(engine.reclaim)  # Its strings would leave no room for other writes.
         elif self._keeps_rows and not self._is_copy and room is not None and expected + branch.n_bytes > room:
             self._keeps_rows = False
@@ -136,6 +155,10 @@ class PreparationWork:
     ended: Sequence[PreparationJob] = ()
     running: Sequence[PreparationJob] = ()
     room: int | None = None
+    """That of the process at its last measurement, if it is limited."""
+    scope: Scope = ()
+    """The key ranges in the engine."""
+    executed: int = 0
 
     def run_brief(self, engine: Engine) -> None:
         """Do the work that needs no time budget."""

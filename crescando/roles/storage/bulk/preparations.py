@@ -33,7 +33,7 @@ from crescando.protocol.branches import (
 )
 from crescando.roles.storage.bulk.preparation_worker import EstimateJob, PreparationJob, PreparationWork
 from crescando.roles.storage.scheduler.decoding import DecodedShape
-from crescando.types import ProcessId
+from crescando.types import ProcessId, Scope
 
 REQUESTS_MAX = 4_096
 """Limit on the queued estimates, and on the preparations. Further writes run unprepared."""
@@ -152,13 +152,14 @@ class Preparations:
         """Return whether it needs a cycle, given the log position that the engine has reached."""
         return bool(self._estimates or self._runnable(executed))
 
-    def take_work(self, executed: int, room: int | None) -> PreparationWork:
+    def take_work(self, executed: int, room: int | None, scope: Scope) -> PreparationWork:
         """Return the work for a cycle of maintenance."""
         runnable = self._runnable(executed)
         ended = [each.job for each in runnable if each.is_ended]
         self._preparations = {key: each for key, each in self._preparations.items() if each.job not in ended}
         estimates, self._estimates = self._estimates[:CYCLE_ESTIMATES], self._estimates[CYCLE_ESTIMATES:]
-        self._work = PreparationWork(estimates, ended, [x.job for x in runnable if not x.is_ended], room)
+        running = [each.job for each in runnable if not each.is_ended]
+        self._work = PreparationWork(estimates, ended, running, room, scope, executed)
         return self._work
 
     def on_executed(self, delivered: int) -> None:
