@@ -201,7 +201,8 @@ def test_a_sample_does_not_outlast_its_rows(store, commits, change):
     store.sql("DELETE FROM t WHERE n > 1")
     if change == "load":
         with store.begin_load("t", mode="upsert") as load:
-            load.add({"id": np.arange(N_ROWS), "n": np.full(N_ROWS, 2, np.int32)})
+            rows = {"id": np.arange(N_ROWS), "n": np.full(N_ROWS, 2, np.int32), "name": ["x"] * N_ROWS}
+            load.commit([store.load_part(load.ticket, 0, rows)])
     else:
         n_parts = 1 if change == "update" else 8
         for part in range(n_parts):

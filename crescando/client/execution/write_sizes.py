@@ -12,6 +12,9 @@ PIPELINED_MAX = 32
 estimates would cost far more than their shared scan.
 """
 
+SAMPLED_MAX = 4
+"""Beyond this many, storage tests the sample. A caller that did so would be too slow to fill its pipeline."""
+
 
 def may_be_large(long_tables: Mapping[int, TableProfile], write: Request) -> bool:
     """Return whether a write is a single update or delete that can match many rows of a long table."""
@@ -21,6 +24,8 @@ def may_be_large(long_tables: Mapping[int, TableProfile], write: Request) -> boo
     return long_tables[shape.table].may_match_many(shape.where, write.parameters)
 
 
-def needs_estimate(long_tables: Mapping[int, TableProfile], write: Request) -> bool:
-    """Return whether storage must be asked about a write that `may_be_large`."""
+def needs_estimate(long_tables: Mapping[int, TableProfile], write: Request, n_undecided: int) -> bool:
+    """Return whether to ask storage about the latest of `n_undecided` writes that `may_be_large`."""
+    if n_undecided > SAMPLED_MAX:
+        return n_undecided <= PIPELINED_MAX
     return not long_tables[write.shape.table].matches_few(write.shape.where, write.parameters)

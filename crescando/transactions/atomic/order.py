@@ -29,7 +29,7 @@ from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
-from crescando.client.execution.write_sizes import PIPELINED_MAX, may_be_large, needs_estimate
+from crescando.client.execution.write_sizes import may_be_large, needs_estimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps, block_all
@@ -137,8 +137,7 @@ class SessionOrder:
             is_measured = any(may_lengthen(self._session, each) for each in writes_of(request))
             is_estimated = False
             if (long_tables := self._backend.long_tables) and may_be_large(long_tables, request):
-                is_pipelined = self._count_unselective(pending) > PIPELINED_MAX
-                is_estimated = not is_pipelined and needs_estimate(long_tables, request)
+                is_estimated = needs_estimate(long_tables, request, self._count_unselective(pending))
             if request.steps or (request.shape.returning and self.may_return_much(request)):
                 is_measured = is_measured or needs_measuring(self._session, writes_of(request))
             if not (is_claiming or is_measured or is_estimated) and is_plain(self._session, request):
