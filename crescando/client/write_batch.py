@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.backend import OperationFuture, reported_number
 from crescando.client.execution.batches import BatchSource, combine_writes, rows_of
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.execution.handles import WriteBatchHandle, WriteHandle
@@ -66,7 +66,7 @@ class BatchDispatcher(Dispatcher):
     @property
     def number(self) -> int:
         """The operation's sequence number in its session; 0 if it has not been sent."""
-        return 0 if self._operation is None else self._operation.number
+        return 0 if self._operation is None else reported_number(self._operation)
 
     @property
     def is_done(self) -> bool:

@@ -126,6 +126,10 @@ class EngineBackend:
         for request, pending in zip(requests, pendings, strict=True):
             self._send(request, pending)
 
+    def take_number(self):
+        self._number += 1
+        return self._number
+
     def hand_over(self, work):
         work()
 

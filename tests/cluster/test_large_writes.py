@@ -108,6 +108,22 @@ def test_handles_keep_the_order_of_their_session(store, commits):
     assert commits.called
 
 
+def test_held_operations_have_ascending_numbers_that_last(store):
+    table = store.table("t")
+    with held():
+        handles = [
+            table.update("id = 1", "n = 2"),
+            table.update(None, "n = 3"),
+            table.select_nowait("n", where="id = 1"),
+            table.delete("id = 1"),
+        ]
+        numbers = [each.number for each in handles]
+    for each in handles:
+        each.result()
+    assert [each.number for each in handles] == numbers == sorted(set(numbers))
+    assert 0 < numbers[0] < numbers[-1] < table.delete("id = 2").number
+
+
 def test_a_cancelled_write_changes_nothing_and_leaves_no_branch(store):
     with held() as ready:
         handle = store.sql_nowait("UPDATE t SET n = 2")

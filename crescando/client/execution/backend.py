@@ -42,6 +42,11 @@ class OperationFuture(Protocol):
         """Wait until every live replica has the operation."""
 
 
+def reported_number(operation: OperationFuture) -> int:
+    """Return the sequence number for a handle, which must not change when a held operation is sent."""
+    return getattr(operation, "held_number", 0) or operation.number
+
+
 class Backend(Protocol):
     """One session's connection to a cluster: an ordered stream of operations.
 

@@ -17,7 +17,7 @@ import msgspec
 from crescando._arguments import former_arguments
 from crescando._signals import ends_work, refuse_reentry
 from crescando._threads import Future
-from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.backend import OperationFuture, reported_number
 from crescando.client.execution.dispatcher import Dispatcher, SentOperation
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.execution.unread import describe_failure
@@ -225,7 +225,7 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
     @property
     def number(self) -> int:
         """The operation's sequence number in its session."""
-        return self._operation.number
+        return reported_number(self._operation)
 
     def result(self, timeout_s: float | None = None) -> T:
         self._dispatcher.check_process()
@@ -410,8 +410,8 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
 
     @property
     def number(self) -> int:
-        """The sequence number, in its session, of the write's last operation; 0 while that is held."""
-        return self._operations[-1].number
+        """The sequence number, in its session, of the write's last operation."""
+        return reported_number(self._operations[-1])
 
     @property
     def position(self) -> int | None:
@@ -490,7 +490,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
             raise
 
     def _name(self) -> str:
-        first = self._operations[0].number
+        first = reported_number(self._operations[0])
         return f"write {first}" if first == self.number else f"writes {first} to {self.number}"
 
     def done(self) -> bool:
@@ -556,7 +556,7 @@ class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
     @property
     def number(self) -> int:
         """The write batch's sequence number in its session, or 0 if nothing was sent."""
-        return 0 if self._operation is None else self._operation.number
+        return 0 if self._operation is None else reported_number(self._operation)
 
     @property
     def position(self) -> int | None:

@@ -17,6 +17,8 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
     ----------
     number : int
         The sequence number in its session; 0 until it is submitted.
+    held_number : int
+        If the session has held it, the number that it took then. Its handle reports that one.
     source, inputs : object
         What is needed to resend it; released when it succeeds.
     sessions : tuple of int
@@ -29,6 +31,7 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
     """
 
     number: int = 0
+    held_number: int = 0
     source: Any = None
     inputs: Any = None
     sessions: tuple[int, ...] = ()

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from crescando.client.data.answer import Answer
-from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.backend import OperationFuture, reported_number
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
@@ -44,7 +44,7 @@ class SkippingFlight(msgspec.Struct, gc=False):
 
     @property
     def number(self) -> int:
-        return self.flight.number
+        return reported_number(self.flight)
 
     @property
     def shape(self) -> Any:

@@ -232,6 +232,9 @@ class SessionOrder:
     # The queue.
 
     def _enqueue(self, entry: _Entry, *, has_keys: bool = False) -> None:
+        for each in entry.promises if isinstance(entry, _Held) else (entry.pending,):
+            if isinstance(each, Pending):
+                each.held_number = self._backend.take_number()
         try:
             with self._lock:
                 self._has_keys |= has_keys
