@@ -4,6 +4,7 @@
 ``real_thresholds``. With ``--drop-branches``, each replica also loses half of its branches.
 """
 
+import time
 from contextlib import ExitStack, contextmanager, nullcontext
 from random import Random
 from unittest.mock import patch
@@ -32,6 +33,21 @@ def all_large(*, drops=False):
         if drops:
             stack.enter_context(patch.object(branch.Branch, "step", dropping))
         yield
+
+
+@contextmanager
+def held():
+    """Keep branches from reporting that they are ready, and yield the set of those that are."""
+    ready, step = set(), branch.Branch.step
+
+    def holding(self):
+        if step(self):
+            ready.add(self)
+            time.sleep(0.001)
+        return False
+
+    with patch.object(branch.Branch, "step", holding):
+        yield ready
 
 
 def pytest_addoption(parser):

@@ -14,11 +14,15 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.cli.clusters import WATCH_S, add_cluster_options, connected, find_file, seconds
+from crescando.cli.progress import WAITING
 from crescando.errors import DeadlineError, SpecError
 from crescando.types import KeyRange, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.protocol.branches import PreparationProgress
 
 MOVE_TIMEOUT_S = 3600.0
 """Default wait for a ring change. The change continues after a timeout."""
@@ -295,16 +299,21 @@ def _events(args: argparse.Namespace) -> int:
 
 
 def _top(args: argparse.Namespace) -> int:
+    from crescando.nodes.monitor.statements import being_prepared
+
     with _cluster(args) as cluster:
         before: dict[str, dict[str, int]] = {}
         n_reports = 0
         since_s = time.monotonic()
         while True:
-            counters, now_s = cluster.statistics(), time.monotonic()
+            processes = cluster._running_processes()
+            counters, now_s = cluster._counters_of(processes), time.monotonic()
             if args.json:
                 print(_json(counters), flush=True)
             else:
                 print(_format_counters(before, counters, now_s - since_s), flush=True)
+                if statements := being_prepared(processes):
+                    print(f"\n{_format_statements(statements)}", flush=True)
             before, since_s, n_reports = counters, now_s, n_reports + 1
             if n_reports == args.times:
                 return 0
@@ -340,6 +349,16 @@ def _format_counters(
             )
     kinds = [lines for lines in (storages, routers, supers) if len(lines) > 1]
     return "\n\n".join("\n".join(lines) for lines in kinds)
+
+
+def _format_statements(statements: list[PreparationProgress]) -> str:
+    from crescando.cli.output import printable
+
+    lines = [f"{'table':<24} {'statement':<14} {'done':>5}  state"]
+    for each in statements:
+        table, state = printable(each.table).replace("\n", "\\n"), WAITING if each.is_waiting else "preparing"
+        lines.append(f"{table:<24} {each.kind:<14} {each.share_done:>5.0%}  {state}")
+    return "\n".join(lines)
 
 
 def _json(value: Any) -> str:

@@ -18,6 +18,7 @@ from typing import Any
 
 import crescando
 from crescando.cli.output import count_rows, printable
+from crescando.cli.progress import transient_bar
 from crescando.cli.target import add_target, open_target
 
 _FORMATS = ("csv", "tsv", "jsonl", "parquet")
@@ -159,9 +160,6 @@ def _progress(action: str, is_wanted: bool = True) -> Iterator[Callable[[int, in
     if not (is_wanted and sys.stderr.isatty()):
         yield None
         return
-    from rich.console import Console
-    from rich.progress import Progress
-
-    with Progress(console=Console(stderr=True), transient=True, redirect_stdout=False) as bar:
+    with transient_bar() as bar:
         task = bar.add_task(action, total=None)
         yield lambda done, total: bar.update(task, completed=done, total=total)

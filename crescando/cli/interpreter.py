@@ -18,6 +18,7 @@ from crescando.catalog.namespaces import namespaces_of
 from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
 from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, depends_on_dialect, is_pg_dump
+from crescando.cli.progress import StatementBar
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sequences import ScriptSequences
 from crescando.cli.sqlite_dumps import SqliteDump
@@ -64,6 +65,7 @@ class Interpreter:
     timer: bool = False
     has_quit: bool = False
     dialect: str | None = None
+    shows_progress: bool = False
     _is_pg_dump: bool = False
     _read_depth: int = 0
     _elapsed_s: float = 0.0
@@ -128,10 +130,11 @@ class Interpreter:
 
     def _statement(self, statement: str) -> None:
         self._elapsed_s = 0.0
-        with _reporting(statement), self._timed():
+        bar = StatementBar()
+        with _reporting(statement, bar), self._showing(bar), self._timed():
             result = self._run(statement)
         if isinstance(result, AnswerStream):
-            with _reporting(statement), result:
+            with _reporting(statement, bar), result:
                 self._print_pages(self._timed_pages(result))
         elif isinstance(result, Answer):
             self._print(result)
@@ -143,6 +146,16 @@ class Interpreter:
             self._status(f"{count_rows(result.affected)} affected")
         if self.timer:
             self._status(f"Time: {self._elapsed_s * 1e3:,.1f} ms")
+
+    @contextmanager
+    def _showing(self, bar: StatementBar) -> Iterator[None]:
+        root = self.session._dispatcher.root
+        try:
+            root.preparation_observer = bar if self.shows_progress else None
+            yield
+        finally:
+            root.preparation_observer = None
+            bar.close()
 
     @contextmanager
     def _timed(self) -> Iterator[None]:
@@ -277,7 +290,7 @@ class Interpreter:
 
 
 @contextmanager
-def _reporting(statement: str) -> Iterator[None]:
+def _reporting(statement: str, bar: StatementBar) -> Iterator[None]:
     """Report the interruption of a statement, and add the position to its error."""
     try:
         yield
@@ -286,7 +299,10 @@ def _reporting(statement: str) -> Iterator[None]:
         is_read = verb in ("SELECT", "EXPLAIN", "VALUES") or (
             verb == "WITH" and not re.search(r"(?i)\b(into|update|delete)\b", statement)
         )
-        report("Query cancelled." if is_read else "Interrupted; the statement may still take effect.")
+        if bar.is_preparing and verb in ("UPDATE", "DELETE"):
+            report("Statement cancelled; it had no effect.")
+        else:
+            report("Query cancelled." if is_read else "Interrupted; the statement may still take effect.")
         raise
     except PostgresError as error:
         raise StatementError(_explained(error, statement), sqlstate=error.sqlstate) from error

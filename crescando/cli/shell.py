@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -104,6 +105,7 @@ def _enter(event: KeyPressEvent) -> None:
 def interact(interpreter: Interpreter, banner: str, files: Sequence[str] = ()) -> None:
     """Run the script files, then read and execute commands until the user quits."""
     report(f"crescando {__version__}. Enter .help for help.\n{banner}")
+    interpreter.shows_progress = sys.stderr.isatty()
     keys, completer = KeyBindings(), SqlCompleter({})
     keys.add("enter", filter=~is_searching)(_enter)
     prompt = PromptSession[str](

@@ -50,6 +50,7 @@ from crescando.protocol.discovery import (
     ChangeRouters,
     DiscoveryClient,
     NodeStatus,
+    ProcessState,
     RemoveNode,
     RosterReply,
     is_transient,
@@ -460,12 +461,14 @@ class RemoteCluster(Administration):
 
     def statistics(self) -> dict[str, dict[str, int]]:
         """Return the counters of each running process, including this store's clients."""
-        counters = {
-            str(host.process): host.counters
-            for reply in self.described().values()
-            for host in (reply.hosts if reply is not None else ())
-            if host.is_running
-        }
+        return self._counters_of(self._running_processes())
+
+    def _running_processes(self) -> list[ProcessState]:
+        replies = [each for each in self.described().values() if each is not None]
+        return [host for reply in replies for host in reply.hosts if host.is_running]
+
+    def _counters_of(self, processes: list[ProcessState]) -> dict[str, dict[str, int]]:
+        counters = {str(host.process): host.counters for host in processes}
         for backend in list(self._backends.values()):
             counters[str(backend.core.me)] = {
                 "in_flight": backend.core.n_in_flight,

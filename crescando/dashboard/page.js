@@ -140,6 +140,11 @@ function moveRow({ title, done, total }) {
   return html("div", {}, html("progress", { value: done, max: total }), `${title} (${done} of ${total} transfers)`);
 }
 
+function statementRow({ table, kind, share_done, is_waiting }) {
+  const state = is_waiting ? "waiting for its turn" : `${percent(share_done)} prepared`;
+  return html("div", {}, html("progress", { value: share_done }), `${table}: ${kind} (${state})`);
+}
+
 function list(items, row) {
   if (items === null) return [note("Unknown: no router has reported the configuration")];
   return items.length ? items.map(row) : [note("None")];
@@ -158,6 +163,7 @@ function render(view) {
   fill("nodes", html("tr", {}, ...headings), ...view.nodes.map((node) => nodeRow(node, colors)));
   fill("tables", ...list(view.tables, (name) => html("code", {}, name)));
   fill("moves", ...list(view.moves, moveRow));
+  fill("statements", ...list(view.statements, statementRow));
   document.querySelector("main").hidden = false;
 }
 

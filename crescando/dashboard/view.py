@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple
 from crescando.administration.plans import describe
 from crescando.administration.status import changes_of
 from crescando.nodes.monitor.health import Health, NodeHealth
+from crescando.nodes.monitor.statements import being_prepared
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, user_tables
 from crescando.types import RING_MAX
@@ -89,6 +90,10 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
         "ranges": None if config is None else list(_ranges(health, config)),
         "tables": None if config is None else [table.name for table in user_tables(config)],
         "moves": None if config is None else list(_moves(config)),
+        "statements": [
+            {"table": x.table, "kind": x.kind, "share_done": x.share_done, "is_waiting": x.is_waiting}
+            for x in being_prepared(node.host for node in health.nodes if node.host)
+        ],
     }
 
 

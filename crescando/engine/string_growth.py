@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -96,6 +97,8 @@ def _total_length(results: Results) -> int:
     n_bytes = 0
     for page in results.partials:
         n_groups, (lengths,), (states,) = page.of_read(0)
-        counts = finish(states, n_groups).to_list()
-        n_bytes += sum((length or 0) * n for length, n in zip(lengths.to_list(), counts, strict=True))
+        groups: Iterable[tuple[Any, Any]] = zip(
+            lengths.to_list(), finish(states, n_groups).to_list(), strict=True
+        )
+        n_bytes += sum((length or 0) * n for length, n in groups)
     return n_bytes

@@ -71,9 +71,33 @@ class BranchReply(msgspec.Struct, frozen=True, array_like=True, tag="branch-repl
         process would be ``full``, or its free memory ``exhausted``; `reason` then has the details.
     position : int
         The last log position that the process has received.
+    share_done, is_waiting
+        See `PreparationProgress`.
     """
 
     request: int
     state: State
     position: int = -1
     reason: str = ""
+    share_done: float = 0.0
+    is_waiting: bool = False
+
+
+class PreparationProgress(msgspec.Struct, frozen=True, array_like=True):
+    """A statement that a storage process is preparing, for monitoring. It contains no values.
+
+    Attributes
+    ----------
+    token : bytes
+        The same in all processes.
+    kind : str
+        ``update``, ``delete`` or ``column change``.
+    is_waiting : bool
+        Whether another large write of the table has its turn.
+    """
+
+    token: bytes
+    table: str
+    kind: str
+    share_done: float
+    is_waiting: bool

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from crescando.process import Output
+from crescando.protocol.branches import PreparationProgress
 from crescando.protocol.findings import Findings, LogEnd
 from crescando.registry import Plugin
 from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster, Standing
@@ -99,6 +100,7 @@ class ProcessState(msgspec.Struct, frozen=True, array_like=True):
     position: int
     counters: dict[str, int]
     is_standby: bool = False
+    preparing: tuple[PreparationProgress, ...] = ()
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):

@@ -4,6 +4,7 @@ import select
 import subprocess
 import sys
 import time
+from contextlib import contextmanager
 
 import pytest
 from prompt_toolkit.document import Document
@@ -42,17 +43,20 @@ import os, signal, sys
 os.login_tty(0)
 signal.signal(signal.SIGINT, signal.default_int_handler)
 from crescando.cli.main import main
-sys.exit(main(["shell"]))
+sys.exit(main(["shell", *sys.argv[1:]]))
 """
 
 
-@pytest.mark.slow
-def test_a_session_in_a_pseudo_terminal(tmp_path):
+PROMPT = "\x1b[?2004h"  # Bracketed paste is enabled once per prompt.
+
+
+@contextmanager
+def shell_in_terminal(history, *options, setup=""):
     terminal, child = pty.openpty()
-    history, unread = tmp_path / "history", bytearray()
+    unread = bytearray()
     variables = {"TERM": "xterm", "PROMPT_TOOLKIT_NO_CPR": "1", "CRESCANDO_KERNELS": "numpy"}
     shell = subprocess.Popen(
-        [sys.executable, "-c", START],
+        [sys.executable, "-c", setup + START, *options],
         stdin=child,
         stdout=child,
         stderr=child,
@@ -61,40 +65,72 @@ def test_a_session_in_a_pseudo_terminal(tmp_path):
 
     def press(keys, *expected):
         os.write(terminal, keys.encode())
-        deadline = time.monotonic() + 90
+        deadline, repeat_s = time.monotonic() + 90, time.monotonic() + 15
         for each in map(str.encode, expected):
             while each not in unread:
                 assert time.monotonic() < deadline, (each, unread)
-                if select.select([terminal], [], [], 15)[0]:
+                if select.select([terminal], [], [], 1)[0]:
                     unread.extend(os.read(terminal, 65536))
-                elif keys == "\x03":  # Python can miss a signal that arrives just before a blocking call.
+                # Python can miss a signal that arrives just before a blocking call.
+                if keys == "\x03" and time.monotonic() > repeat_s:
+                    repeat_s += 15
                     os.write(terminal, keys.encode())
             del unread[: unread.index(each) + len(each)]
 
-    prompt = "\x1b[?2004h"  # Bracketed paste is enabled once per prompt.
     try:
-        press("", "in memory", prompt)
-        press("CREATE TABLE numbers\r(n BIGINT);\r", "OK", "Time:", prompt)
-        press("INSERT INTO num\t", "bers")
-        press(f" VALUES {','.join(f'({n})' for n in range(100))};\r", "100 rows affected", prompt)
-        press("SELECT nope FROM numbers;\r", "Error:", prompt)
-        press("DROP TABLE numbers\x03", prompt)
-        press("SELECT count(*) FROM numbers a, numbers b;\r", "10000", prompt)
-        endless = (
-            f"SELECT max({'+'.join(f'{x}.n' for x in 'abcdefg')}) FROM numbers {', numbers '.join('abcdefg')}"
-        )
-        press(f"SELECT 1; {endless}; DROP TABLE numbers;\r", "Time:")
-        press("\x03", prompt)
-        press("SELECT sum(n) FROM numbers;\r", "4950", prompt)
-        press("BEGIN;\r", "OK", prompt, "crescando*>")
-        press("COMMIT;\r", "OK", prompt, "crescando>")
-        press("BEGIN;\r", "OK", prompt, "crescando*>")
-        press("\x04", "The open transaction was rolled back.")
+        yield press
         assert shell.wait(60) == 0
     finally:
         shell.kill()
         shell.wait()
         os.close(terminal)
         os.close(child)
+
+
+@pytest.mark.slow
+def test_a_session_in_a_pseudo_terminal(tmp_path):
+    history = tmp_path / "history"
+    with shell_in_terminal(history) as press:
+        press("", "in memory", PROMPT)
+        press("CREATE TABLE numbers\r(n BIGINT);\r", "OK", "Time:", PROMPT)
+        press("INSERT INTO num\t", "bers")
+        press(f" VALUES {','.join(f'({n})' for n in range(100))};\r", "100 rows affected", PROMPT)
+        press("SELECT nope FROM numbers;\r", "Error:", PROMPT)
+        press("DROP TABLE numbers\x03", PROMPT)
+        press("SELECT count(*) FROM numbers a, numbers b;\r", "10000", PROMPT)
+        endless = (
+            f"SELECT max({'+'.join(f'{x}.n' for x in 'abcdefg')}) FROM numbers {', numbers '.join('abcdefg')}"
+        )
+        press(f"SELECT 1; {endless}; DROP TABLE numbers;\r", "Time:")
+        press("\x03", PROMPT)
+        press("SELECT sum(n) FROM numbers;\r", "4950", PROMPT)
+        press("BEGIN;\r", "OK", PROMPT, "crescando*>")
+        press("COMMIT;\r", "OK", PROMPT, "crescando>")
+        press("BEGIN;\r", "OK", PROMPT, "crescando*>")
+        press("\x04", "The open transaction was rolled back.")
     assert "+CREATE TABLE numbers\n+(n BIGINT);" in history.read_text()
     assert history.stat().st_mode & 0o077 == 0
+
+
+NEVER_READY = """
+from crescando.engine import preparing
+from crescando.engine.scan.branches.branch import Branch
+preparing.LARGE_ROWS, step = 0, Branch.step
+Branch.step = lambda self: step(self) and False
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("--dialect", "postgres")], ids=["native", "postgres"])
+def test_a_large_statement_shows_its_progress_until_it_is_cancelled(tmp_path, options):
+    with shell_in_terminal(tmp_path / "history", *options, setup=NEVER_READY) as press:
+        press("", PROMPT)
+        press("CREATE TABLE t (id INT PRIMARY KEY, n INT);\r", "OK", PROMPT)
+        press("INSERT INTO t VALUES (1, 4000), (2, 321);\r", "2 rows affected", PROMPT)
+        for statement in "UPDATE t SET n = 0", "DELETE FROM t WHERE n > 0":
+            press(f"{statement};\r", "preparing", "100%")
+            press("\x03", "it had no effect", PROMPT)
+        press("ALTER TABLE t ALTER n TYPE BIGINT USING 2 * n;\r", "preparing")
+        press("\x03", PROMPT)
+        press("SELECT sum(n) FROM t;\r", "4321", PROMPT)
+        press("\x04")

@@ -4,22 +4,25 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from unittest.mock import patch
 
 import numpy as np
 import pytest
 
 import crescando
+from crescando.cli.elastic import _format_statements
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.execution.write_sizes import PIPELINED_MAX
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.survey import Survey
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
+from crescando.nodes.monitor.inspection import describe_processes
+from crescando.nodes.monitor.statements import being_prepared
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import preparations
 from crescando.spec import ClusterSpec
+from tests.branches import held
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -48,21 +51,6 @@ def eventually(condition):
     while not condition():
         assert time.monotonic() < end_s
         time.sleep(0.01)
-
-
-@contextmanager
-def held():
-    """Keep branches from reporting that they are ready, and yield the set of those that are."""
-    ready, step = set(), Branch.step
-
-    def holding(self):
-        if step(self):
-            ready.add(self)
-            time.sleep(0.001)
-        return False
-
-    with patch.object(Branch, "step", holding):
-        yield ready
 
 
 @pytest.fixture
@@ -174,6 +162,40 @@ def test_concurrent_large_writes_all_apply(store):
     assert total(store) == 113 * N_ROWS
 
 
+def statements(store):
+    cluster = store.cluster
+    return being_prepared(cluster._loop.call(lambda: describe_processes(cluster._processes, (), (), 0)).hosts)
+
+
+def test_monitoring_lists_each_statement_once_with_its_progress(store):
+    def listed():
+        return [" ".join(line.split()) for line in _format_statements(statements(store)).splitlines()[1:]]
+
+    with held():
+        update = store.sql_nowait("UPDATE t SET n = 2")
+        eventually(lambda: listed() == ["t update 100% preparing"])
+        other = store.session("other")
+        other.sql("DELETE FROM t WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8)")  # Turns are log positions.
+        delete = other.sql_nowait("DELETE FROM t WHERE n > 0")
+        eventually(lambda: listed() == ["t update 100% preparing", "t delete 0% waiting for its turn"])
+    assert update.result().affected == delete.result().affected == N_ROWS - 8
+    eventually(lambda: not listed())
+
+
+def test_beyond_the_limit_of_preparations_a_write_runs_in_place(commits, monkeypatch):
+    monkeypatch.setattr(preparations, "REQUESTS_MAX", 1)
+    with crescando.open(timeout_s=120) as store:
+        with held() as ready:
+            first = filled(store).sql_nowait("UPDATE t SET n = 10 * n")
+            eventually(lambda: ready)
+            other = store.session("other")
+            eventually(lambda: other._dispatcher.backend.long_tables)
+            assert other.sql("UPDATE t SET n = n + 1").affected == N_ROWS
+            assert (len(statements(store)), commits.call_count) == (1, 0)
+        assert first.result().affected == N_ROWS
+        assert (total(store), commits.call_count) == (20 * N_ROWS, 1)
+
+
 def test_selective_writes_send_no_further_request(store):
     original = preparations.Preparations.on_message
     with patch.object(preparations.Preparations, "on_message", autospec=True, side_effect=original) as asked:
@@ -216,9 +238,12 @@ def test_the_client_judges_predicates_on_sampled_columns(store, estimates, commi
 def test_a_sample_does_not_outlast_its_rows(store, commits, change):
     store.sql("DELETE FROM t WHERE n > 1")
     if change == "load":
-        with store.begin_load("t", mode="upsert") as load:
+        with store.begin_load("t", job="all", write="upsert") as load:
             rows = {"id": np.arange(N_ROWS), "n": np.full(N_ROWS, 2, np.int32), "name": ["x"] * N_ROWS}
-            load.commit([store.load_part(load.ticket, 0, rows)])
+            with store.stage(load.ticket, 0, attempt=0) as part:
+                part.write(rows)
+                receipt = part.finish()
+            load.commit([receipt])
     else:
         n_parts = 1 if change == "update" else 8
         for part in range(n_parts):

@@ -6,17 +6,21 @@ import socket
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 import crescando
 from crescando.cli import dashboard as command
+from crescando.cli.elastic import _format_statements
 from crescando.cli.main import main
 from crescando.dashboard import server
 from crescando.dashboard.view import view_of
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.nodes.monitor.health import embedded_health
+from crescando.protocol.branches import PreparationProgress
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.spec import ClusterSpec, HealingPolicy, SuperTiming
 from crescando.types import ProcessId
+from tests.branches import held
 from tests.dashboard.browser import browse
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.nodes.scraping import get
@@ -49,6 +53,22 @@ def sample(now_s, *hosts):
     return embedded_health(NodeStatus("1", 1, now_s, hosts, (), b"", ()), is_durable=False)
 
 
+def test_a_statement_has_the_progress_of_its_slowest_node_and_its_name_stays_a_string():
+    name = "[red]\x1b[2J\n"
+    hosts = [
+        replace(storage(node), preparing=(PreparationProgress(b"token", name, "update", share, False),))
+        for node, share in (("s1", 0.75), ("s2", 0.25))
+    ]
+    expected = {"table": name, "kind": "update", "share_done": 0.25, "is_waiting": False}
+    assert view_of(sample(0, *hosts), None)["statements"] == [expected]
+    assert _format_statements(hosts[1].preparing).split()[4:] == [
+        r"[red]\x1b[2J\n",
+        "update",
+        "25%",
+        "preparing",
+    ]
+
+
 @needs("chromium")
 def test_the_page_shows_an_escaped_name_a_killed_node_and_stale_data(tmp_path):
     spec = ClusterSpec(
@@ -68,6 +88,13 @@ def test_the_page_shows_an_escaped_name_a_killed_node_and_stale_data(tmp_path):
         page.wait("#summary", "leader: r1")
         page.wait("#health", "healthy")
         assert page.texts("img, .missing, #warnings li") == []
+
+        store.sql("CREATE TABLE held (id INT PRIMARY KEY, name TEXT)")
+        with held():
+            update = store.sql_nowait("UPDATE held SET name = name || id")
+            page.wait("#statements div", "held: update (0% prepared)")
+        update.result()
+        store.sql("DROP TABLE held")
         assert "TrustedHTML" in page.evaluate("document.body.innerHTML = '<i>'")
 
         store.cluster.kill("storage/s2")

@@ -209,6 +209,16 @@ def evict_outdated_plans() -> None:
                         evicted.append(cache.pop(key))
 
 
+class PreparationObserver(Protocol):
+    """Receives the progress of a large write, in the thread that waits for storage."""
+
+    def on_progress(self, share_done: float, *, is_waiting: bool) -> None:
+        """Called a few times a second, but not for a write that is ready sooner."""
+
+    def on_prepared(self) -> None:
+        """A write that was cancelled before this call is not sent."""
+
+
 class Dispatcher:
     """Submits a session's operations, and holds the state that its tables and handles share.
 
@@ -235,6 +245,9 @@ class Dispatcher:
 
     owner: object = None
     """On `root`, the store, which stays open while a table or an operation refers to the dispatcher."""
+
+    preparation_observer: PreparationObserver | None = None
+    """On `root`, set by the shell while it runs a statement."""
 
     order: WriteOrder
     """Set by the session."""

@@ -90,6 +90,7 @@ class Preparation:
         request = partial(
             poll, writes=tuple(map(_encoded, writes)), check=next(iter(checks), None), turn=turn
         )
+        observer = self._dispatcher.root.preparation_observer
         ready: set[ProcessId] = set()
         while True:
             asked = _Round(backend, processes, request)
@@ -100,9 +101,16 @@ class Preparation:
                 _raise_refusal(writes[0], process, reply)
             ready.update(process for process, each in replies.items() if each.state == "ready")
             if ready.issuperset(replies):
-                return
+                break
+            if observer is not None:
+                unready = [each for process, each in replies.items() if process not in ready]
+                share_done = min(each.share_done for each in unready)
+                observer.on_progress(share_done, is_waiting=any(each.is_waiting for each in unready))
             # Those that are ready are asked too, so that they keep up with other writes.
             processes, request = list(replies), poll
+        if observer is not None:
+            observer.on_prepared()
+            check()
 
     def close(self) -> None:
         """Free the branches that no write has used."""

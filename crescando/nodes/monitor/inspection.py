@@ -11,7 +11,9 @@ from typing import Any
 from crescando.composition.hosting import HostedProcess, Processes
 from crescando.consensus.base import ReadRounds, Reconfiguration
 from crescando.process import ProcessCore
+from crescando.protocol.branches import PreparationProgress
 from crescando.protocol.discovery import NodeStatus, ProcessAddress, ProcessState
+from crescando.roles.storage.core import Storage
 from crescando.routing.ecast.router import Router
 from crescando.types import NO_POSITION, ProcessId
 
@@ -43,6 +45,12 @@ def is_standby_router(core: ProcessCore | None) -> bool:
     return all(member.node != core.me.node for member in core.broadcast.membership.members)
 
 
+def _preparing(core: object) -> tuple[PreparationProgress, ...]:
+    if isinstance(core, Storage) and core.preparations.is_active:
+        return core.preparations.progress(core.tables)
+    return ()
+
+
 def describe_process(process: ProcessId, hosted: HostedProcess, counters: dict[str, int]) -> ProcessState:
     lead = lead_of(hosted.core)
     return ProcessState(
@@ -54,6 +62,7 @@ def describe_process(process: ProcessId, hosted: HostedProcess, counters: dict[s
         position=position_of(hosted.core),
         counters=counters,
         is_standby=hosted.is_running and is_standby_router(hosted.core),
+        preparing=_preparing(hosted.core) if hosted.is_running else (),
     )
 
 

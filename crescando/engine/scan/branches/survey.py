@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -97,7 +98,7 @@ def _sampled(table: ScanTable, column_ids: frozenset[int]) -> RowSample | None:
         column = to_column(sample.column(column_id))
         # The first test spares the decoding of long strings, and the second counts repeated ones.
         if column_bytes(column) <= SAMPLED_BYTES_MAX:
-            values = column.to_list()
+            values: list[Any] = column.to_list()
             if not column.type.is_textual or sum(map(len, filter(None, values))) <= SAMPLED_BYTES_MAX:
                 columns[column_id] = SampledColumn(column.type, values)
     return RowSample(sample.n_rows, table.n_rows / sample.n_rows, columns)

@@ -56,10 +56,12 @@ class PreparationJob:
     def __init__(self, writes: Sequence[Statement], check: Statement | None) -> None:
         self.state: State = "unprepared"
         self.reason = ""
-        self.spent_s = 0.0
+        self.spent_s = self.share_done = 0.0
+        self._n_writes = len(writes)
         self._waiting, self._check = list(reversed(writes)), check
         self._keeps_rows = len(writes) == 1
         self._is_copy = type(writes[0].shape) is CopyShape
+        self.kind = "column change" if self._is_copy else writes[0].shape.kind.name.lower()
         self._grows_table = self._is_copy or any(each.shape.computes_strings for each in writes)
         self._branch: Branch | None = None
         self._earlier_bytes = 0
@@ -121,6 +123,8 @@ class PreparationJob:
             self._open_next(engine)
             return
         is_ready = branch.step()
+        n_earlier = self._n_writes - len(self._waiting) - 1
+        self.share_done = (n_earlier + branch.share_done) / self._n_writes
         string_bytes = self._earlier_bytes + branch.string_bytes
         expected = string_bytes + (0 if is_ready else branch.step_bytes)
         if self._is_copy:

@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -28,11 +28,13 @@ from crescando.protocol.branches import (
     BranchRequest,
     EncodedStatement,
     Estimate,
+    PreparationProgress,
     Prepare,
     State,
 )
 from crescando.roles.storage.bulk.preparation_worker import EstimateJob, PreparationJob, PreparationWork
 from crescando.roles.storage.scheduler.decoding import DecodedShape
+from crescando.schema import TableSchema
 from crescando.types import ProcessId, Scope
 
 REQUESTS_MAX = 4_096
@@ -50,6 +52,7 @@ class _Preparation:
     """The log position that must be executed before its next step: its start, or its end."""
     until_s: float = 0.0
     is_due: bool = True
+    is_waiting: bool = False
     is_refused: bool = False
     is_ended: bool = False
     request: int | None = None
@@ -114,13 +117,20 @@ class Preparations:
         job = PreparationJob(writes, self._decoded(message.check))
         begun = _Preparation(job, writes[0].shape.table, message.turn, delivered)
         self._preparations[message.token, peer] = begun
+        self._assign_turns()
         return begun
 
     def _reply(self, peer: ProcessId, preparation: _Preparation, state: State) -> None:
         if preparation.request is not None:
-            self._to_send.append(
-                (peer, BranchReply(preparation.request, state, reason=preparation.job.reason))
+            job = preparation.job
+            reply = BranchReply(
+                preparation.request,
+                state,
+                reason=job.reason,
+                share_done=job.share_done,
+                is_waiting=preparation.is_waiting,
             )
+            self._to_send.append((peer, reply))
             preparation.request = None
 
     def _end(self, peer: ProcessId, preparation: _Preparation, delivered: int) -> None:
@@ -135,18 +145,27 @@ class Preparations:
                 each.request = None
                 self._end(peer, each, delivered)
 
-    def _runnable(self, executed: int) -> list[_Preparation]:
-        """Return those that the next cycle must advance or close."""
+    def _assign_turns(self) -> None:
         first: dict[int, tuple[int, bytes]] = {}
         for (token, _), each in self._preparations.items():
             if each.turn is not None:
                 first[each.table] = min(first.get(each.table, (each.turn, token)), (each.turn, token))
-        runnable = []
         for (token, _), each in self._preparations.items():
-            has_turn = each.turn is None or first[each.table] == (each.turn, token)
-            if each.after <= executed and (each.is_ended or (each.is_due and has_turn)):
-                runnable.append(each)
-        return runnable
+            each.is_waiting = each.turn is not None and first[each.table] != (each.turn, token)
+
+    def _runnable(self, executed: int) -> list[_Preparation]:
+        """Return those that the next cycle must advance or close."""
+        reached = (each for each in self._preparations.values() if each.after <= executed)
+        return [each for each in reached if each.is_ended or (each.is_due and not each.is_waiting)]
+
+    def progress(self, tables: Iterable[TableSchema]) -> tuple[PreparationProgress, ...]:
+        """Describe the preparations, in the order of their arrival."""
+        names = {each.id: each.name for each in tables}
+        return tuple(
+            PreparationProgress(token, names[x.table], x.job.kind, x.job.share_done, x.is_waiting)
+            for (token, _), x in self._preparations.items()
+            if x.table in names and not x.is_ended
+        )
 
     def has_work(self, executed: int) -> bool:
         """Return whether it needs a cycle, given the log position that the engine has reached."""
@@ -157,6 +176,7 @@ class Preparations:
         runnable = self._runnable(executed)
         ended = [each.job for each in runnable if each.is_ended]
         self._preparations = {key: each for key, each in self._preparations.items() if each.job not in ended}
+        self._assign_turns()
         estimates, self._estimates = self._estimates[:CYCLE_ESTIMATES], self._estimates[CYCLE_ESTIMATES:]
         running = [each.job for each in runnable if not each.is_ended]
         self._work = PreparationWork(estimates, ended, running, room, scope, executed)

@@ -1,0 +1,17 @@
+"""List the statements that a cluster is preparing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from crescando.protocol.branches import PreparationProgress
+from crescando.protocol.discovery import ProcessState
+
+
+def being_prepared(processes: Iterable[ProcessState]) -> list[PreparationProgress]:
+    """Return each statement once, with the progress of its slowest process."""
+    reports: dict[bytes, list[PreparationProgress]] = {}
+    for process in processes:
+        for each in process.preparing:
+            reports.setdefault(each.token, []).append(each)
+    return [min(own, key=lambda each: (not each.is_waiting, each.share_done)) for own in reports.values()]
