@@ -609,6 +609,13 @@ class ReclaimingEngine(Protocol):
 class TidyingEngine(Protocol):
     """An engine that can rearrange its rows in short steps. Plug-ins are not asked to."""
 
+    untidy: set[int]
+    """The ids of the tables whose operations have left work for `upkeep`."""
+
+    def upkeep(self) -> Iterator[None]:
+        """Take steps until no table is `untidy`. Another call continues where an abandoned one stopped."""
+        ...
+
     def set_ranges_lazily(self, ranges: Sequence[KeyRange]) -> bool:
         """Like `set_ranges`, but return whether rows remain for `tidy` to move."""
         ...

@@ -7,7 +7,7 @@ import pytest
 import crescando
 from crescando.engine.scan import executors
 from crescando.engine.storage.locator import Locator
-from crescando.engine.storage.table import ScanTable
+from crescando.engine.storage.string_cleanup import StringCleanup
 from crescando.query.execute.joins import rounds
 from crescando.warming import warm_kernels
 from tests.engine.compiled import using
@@ -36,7 +36,7 @@ def loaded(rows):
 
 
 def test_only_a_load_after_changes_causes_a_search_for_unused_strings(loaded, rows):
-    with spy(ScanTable, "_collect_garbage") as searches:
+    with spy(StringCleanup, "run") as searches:
         loaded.sql("DELETE FROM items WHERE id % 2 >= 0")
         assert not searches.called
         crescando.load_file(loaded, rows, "items")

@@ -211,6 +211,14 @@ class Dictionary:
             dictionary._offsets = offsets_of(lengths.astype(np.int64))
         return dictionary
 
+    @staticmethod
+    def with_room(n_bytes: int, *, binary: bool) -> Dictionary:
+        """Return a dictionary for `append_from`, which lacks even the empty string."""
+        dictionary = Dictionary(binary=binary)
+        dictionary.n_strings = 0
+        dictionary._heap = with_capacity(_NO_BYTES, 0, n_bytes + HEAP_PADDING)
+        return dictionary
+
     def heap(self) -> Heap:
         """Return the current strings, which any thread may read."""
         return Heap(self._heap[: self._end], self._offsets, self.n_strings, self.longest)
@@ -488,8 +496,16 @@ class Dictionary:
 
     def _convert_offsets(self, grouped: bool) -> None:
         """Rewrite the offsets in the grouped or the plain layout; see `kernels.string_offsets`."""
-        _, lengths = self._slices(np.arange(self.n_strings))
-        self._offsets = _grouped_offsets(lengths) if grouped else offsets_of(lengths)
+        lengths = self.heap().lengths(0, self.n_strings)
+        if grouped:
+            self._offsets = _grouped_offsets(lengths)
+            return
+        # Grouped offsets imply a heap of less than `NARROW_BYTES`.
+        offsets = with_capacity(np.zeros(1, np.uint32), 1, self.n_strings + 1)
+        ends = offsets[1 : self.n_strings + 1]
+        ends[:] = lengths
+        ends.cumsum(dtype=np.uint32, out=ends)
+        self._offsets = offsets
 
     def find(self, string: StrOrBytes) -> int:
         """Return a string's code, or -1."""
@@ -540,9 +556,8 @@ class Dictionary:
 
     def subset(self, codes: I64) -> Dictionary:
         """Return a new dictionary that maps ``codes[i]`` to i. `codes` is sorted and not empty."""
-        dictionary = Dictionary(binary=self.binary)
-        dictionary.n_strings = 0
-        dictionary._append(self._heap, *self._slices(codes))
+        dictionary = Dictionary.with_room(0, binary=self.binary)
+        dictionary.append_from(self, codes)
         return dictionary
 
     def _check_kind(self, strings: StringArray | Dictionary) -> None:
@@ -557,8 +572,9 @@ class Dictionary:
         )
         return found
 
-    def _append(self, heap: U8, starts: I64, lengths: I64) -> None:
-        """Append strings that are known to be new and distinct, without hashing them."""
+    def append_from(self, source: Dictionary, codes: NDArray[Any]) -> None:
+        """Append strings of `source` that are known to be new and distinct, without hashing them."""
+        heap, starts, lengths = source.slices(codes)
         first, begin = self.n_strings, self._grow_heap(lengths)
         cuts, at = np.flatnonzero(np.diff(np.cumsum(lengths) // _COPY_BYTES)) + 1, begin
         for chunk in zip(np.split(starts, cuts), np.split(lengths, cuts), strict=True):

@@ -184,6 +184,8 @@ class ScanEngine(OldEngineMethods):
         self._range_snapshots: tuple[weakref.ref[ScanRangeSnapshot | ScanStoredImage], ...] = ()
         self._versions = TableVersions[ScanVersion]()
         self._to_compact: set[int] = set()
+        self.untidy: set[int] = set()
+        """See `TidyingEngine`."""
         self._captured: frozenset[int] = frozenset()
         self._changes: list[Captured] = []
         self._loads = ScanLoads(self._tables)
@@ -226,6 +228,20 @@ class ScanEngine(OldEngineMethods):
                 for segment in list(table.all_segments()):
                     segment.index(table.key_ids)
                     yield
+
+    def upkeep(self) -> Iterator[None]:
+        """Enlarge and clean up dictionaries in steps; see `TidyingEngine`."""
+        while self.untidy:
+            table_id = min(self.untidy)
+            table = self._tables.get(table_id)
+            n_collections = 0 if table is None else table.n_collections
+            if table is None or not table.advance_upkeep():
+                self.untidy.remove(table_id)
+            elif table.n_collections > n_collections:
+                # Both would retain the old dictionary.
+                self._programs.states.retire(table_id)
+                self._samples.pop(table_id, None)
+            yield
 
     def _table_ids(self) -> Iterator[int]:
         """Yield the id of each table, then of any copy that has meanwhile received undrained segments."""
@@ -315,6 +331,8 @@ class ScanEngine(OldEngineMethods):
         """Return the tables by id, for a caller that is about to change them directly."""
         self._before_change()
         self._samples.clear()
+        for table in self._tables.values():
+            table.upkeep.cancel()
         return self._tables
 
     def image(self, scope: Scope) -> ScanRangeSnapshot:
@@ -337,7 +355,11 @@ class ScanEngine(OldEngineMethods):
     ) -> dict[int, Hashable]:
         """Fill an empty table from a checkpoint; see `SegmentEngine`."""
         self._before_change(table)
-        return restore_table(self._tables[table], layout, buffers, self._workers)
+        restored = self._tables[table]
+        restored.upkeep.cancel()
+        identities = restore_table(restored, layout, buffers, self._workers)
+        restored.request_upkeep()
+        return identities
 
     def _account_for(self, snapshot: ScanRangeSnapshot | ScanStoredImage) -> None:
         self._range_snapshots = (
@@ -406,6 +428,7 @@ class ScanEngine(OldEngineMethods):
         if schema.id in self._tables:
             raise InvariantError(f"table {schema.id} already exists")
         self._tables[schema.id] = ScanTable(schema, self._ranges, self._main_table(schema.id))
+        self._tables[schema.id].untidy = self.untidy
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
@@ -413,7 +436,8 @@ class ScanEngine(OldEngineMethods):
         if self.branches is not None:
             self.branches.close_table(table)
         self._joins.forget()
-        self._tables.pop(table, None)
+        if (dropped := self._tables.pop(table, None)) is not None:
+            dropped.upkeep.cancel()
         self._shapes.evict_table(table)
         self._samples.pop(table, None)
 

@@ -649,10 +649,10 @@ class Segment(SegmentData):
         plain[: self.n_rows] = existing
         return plain, values
 
-    def recode(self, column_id: int, codes: NDArray[Any], dtype: np.dtype[Any]) -> None:
-        """Replace each dictionary code ``c`` of a column with ``codes[c]``."""
-        recoded = codes[self.data[column_id][: self.n_rows]]
-        self.data[column_id] = self._encode_codes(column_id, recoded, dtype)
+    def recode(self, column_id: int, codes: ColumnData) -> None:
+        """Replace a string column with the codes of the same strings in another dictionary."""
+        self.data[column_id] = codes
+        self._histories.pop(column_id, None)
         self._sizes = []
         self._note_rewrite(column_id)
         if self._locator is not None and column_id in self._locator.key_ids:

@@ -17,7 +17,7 @@ from weakref import WeakSet
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Dictionary, code_dtype
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.runs import RunLengthColumn
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.system_columns import (
@@ -28,8 +28,10 @@ from crescando.engine.columns.system_columns import (
 )
 from crescando.engine.expressions.values import new_dictionary
 from crescando.engine.statement.partition import position_rule
+from crescando.engine.storage.dictionary_upkeep import DictionaryUpkeep
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
 from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, NewColumns, SegmentSet
+from crescando.engine.storage.string_cleanup import WASTE
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
@@ -38,9 +40,6 @@ U64 = NDArray[np.uint64]
 
 GC_STRINGS_MIN = 4_096
 """Dictionaries up to this size are not checked for unused strings."""
-
-WASTE = 1 / 32
-"""When memory is short, a segment or dictionary is rewritten if that frees this fraction of it."""
 
 SEARCH_ROWS = 1 << 14
 """When memory is short, unused strings are searched for once one row in this many has changed."""
@@ -144,10 +143,14 @@ class ScanTable(SegmentSet):
         self.n_changed = 0
         """Roughly how many rows may have left unused strings since the last `reclaim`."""
         self.cleanup_sizes: dict[int, int] = {}  # By column: the dictionary size for the next search.
+        self.upkeep = DictionaryUpkeep(self)
+        self.untidy: set[int] = set()
+        """The ids of the tables that wait for `advance_upkeep`. An engine's tables share one set."""
         self._is_shadow = main is not None
         self._shadows: WeakSet[ScanTable] = WeakSet()
         if main is not None:
             main._shadows.add(self)
+            main.upkeep.cancel()
             # An aborted transfer leaves its strings in the shared dictionaries.
             main.schedule_gc()
 
@@ -180,7 +183,7 @@ class ScanTable(SegmentSet):
     def n_bytes(self) -> int:
         """Approximate size in bytes. Shared dictionaries count towards the main table only."""
         segments = sum(each.segment_bytes for each in self._segment_sets())
-        return segments + (0 if self._is_shadow else self._dictionary_bytes)
+        return segments + (0 if self._is_shadow else self._dictionary_bytes + self.upkeep.n_bytes)
 
     @property
     def _dictionary_bytes(self) -> int:
@@ -224,6 +227,7 @@ class ScanTable(SegmentSet):
             staged.set_ranges(ranges)
         left = self.n_rows + self.n_staged
         if left < n_rows:
+            self.upkeep.cancel()
             self.schedule_gc()
             if left == 0 and not self.shares_dictionaries:
                 # Free the dictionaries now, since a process without ranges may never run another cycle.
@@ -263,6 +267,7 @@ class ScanTable(SegmentSet):
         before = {column.id: column.type for column in self.schema.columns}
         after = {column.id: column.type for column in schema.columns}
         for column_id in before.keys() - after.keys():
+            self.upkeep.cancel()
             for each in self._segment_sets():
                 if column_id in each.types:
                     each.drop_column(column_id)
@@ -276,13 +281,13 @@ class ScanTable(SegmentSet):
                 segment.add_column(column_id, kind)
         self.schema, self.declared_ids = schema, _declared_ids(schema)
 
-    def _every_segment(self) -> Iterator[Segment]:
+    def every_segment(self) -> Iterator[Segment]:
         """Yield the segments of both visible and staged rows."""
         return chain.from_iterable(each.all_segments() for each in self._segment_sets())
 
     def array_ids(self) -> Iterator[int]:
         """Yield the ids of all arrays and dictionaries, to detect sharing with snapshots."""
-        for segment in self._every_segment():
+        for segment in self.every_segment():
             yield from segment.array_ids()
         yield from map(id, list(self.dictionaries.values()))
 
@@ -294,20 +299,44 @@ class ScanTable(SegmentSet):
             yield block, np.arange(0, block.n_rows, step)
 
     def compact(self) -> None:
-        """Compact sparse segments and rebuild mostly unused dictionaries. Call only between cycles."""
+        """Do an operation's share of the upkeep of segments and dictionaries. Call only between cycles."""
         if not self.n_branches:
             self.compact_segments()
-        for column_id in self._due_for_gc():
-            self._collect_garbage(column_id, self.dictionaries[column_id])
+        if due := self._due_columns():
+            self.upkeep.keep_pace(due)
+            if self.upkeep.has_work:
+                self.untidy.add(self.schema.id)
 
-    def _due_for_gc(self) -> list[int]:
-        """Return the columns whose dictionaries are due for a search for unused strings."""
-        grown: list[int] = []
+    def request_upkeep(self) -> None:
+        """Have maintenance attend to the dictionaries if they need it, even if no operation follows."""
+        if self.upkeep.has_work or self._due_columns():
+            self.untidy.add(self.schema.id)
+
+    def advance_upkeep(self, n_unstarted: int = 0) -> bool:
+        """Take a step of the dictionaries' upkeep, or return False if there is none or it must wait.
+
+        It need not wait for `n_unstarted` branches, which hold no codes yet.
+        """
+        if self._has_fixed_codes(n_unstarted):
+            return False
+        for column_id in self._due_columns(n_unstarted):
+            self.upkeep.plan(column_id)
+        if not self.upkeep.has_work:
+            return False
+        self.upkeep.step()
+        return True
+
+    def _due_columns(self, n_unstarted: int = 0) -> list[int]:
+        """Return the columns whose dictionaries are due for `DictionaryUpkeep.plan`."""
+        due: list[int] = []
         for column, dictionary in self.dictionaries.items():
             n = dictionary.n_strings
-            if n > GC_STRINGS_MIN and n > self.cleanup_sizes.get(column, 0):
-                grown.append(column)
-        return grown if grown and not self.shares_dictionaries else []
+            if n > GC_STRINGS_MIN and (
+                n > self.upkeep.check_sizes.get(column, 0)
+                or (n > self.cleanup_sizes.get(column, 0) and not self.upkeep.is_cleaning(column))
+            ):
+                due.append(column)
+        return due if due and not self._has_fixed_codes(n_unstarted) else []
 
     @property
     def is_untidy(self) -> bool:
@@ -321,12 +350,12 @@ class ScanTable(SegmentSet):
                     n_small += each.capacity < SMALL_ROWS
                     if n_small > 1 or 4 * each.n_rows < each.capacity > SEGMENT_ROWS_MIN:
                         return True
-        return bool(self.dictionaries and self._due_for_gc())
+        return bool(self.dictionaries and self._due_columns())
 
     @property
     def needs_compaction(self) -> bool:
         """Whether `compact` may move or recode many rows."""
-        return bool(self._due_for_gc()) or any(
+        return bool(self._due_columns()) or any(
             each.is_sparse and each.n_rows > SMALL_ROWS for each in self.all_segments()
         )
 
@@ -339,13 +368,14 @@ class ScanTable(SegmentSet):
                     each.is_sparse or (self.schema.primary_key and not each.is_indexed)
                 ):
                     return True
-        return bool(self.dictionaries and self._due_for_gc())
+        return bool(self.dictionaries and self._due_columns())
 
     def reclaim(self) -> bool:
         """Free the memory of deleted rows and unused strings; True if rows may have moved.
 
-        Call between cycles only.
+        Call between cycles only. It takes one step, since writes would be refused until the last.
         """
+        self.upkeep.cancel_cleanups()
         for segment in self.all_segments():
             segment.drop_spare_arrays()
         wasteful = [each for each in self.all_segments() if each.n_wasted > WASTE * each.n_rows]
@@ -357,46 +387,17 @@ class ScanTable(SegmentSet):
         n_collections = self.n_collections
         if self.n_changed * SEARCH_ROWS > self.n_stored and not self.shares_dictionaries:
             self.n_changed = 0
-            for column_id, dictionary in self.dictionaries.items():
-                self._collect_garbage(column_id, dictionary, low_memory=True)
+            for column_id in self.dictionaries:
+                self.upkeep.reclaim(column_id)
         return bool(wasteful) or self.n_collections > n_collections
 
     @property
     def shares_dictionaries(self) -> bool:
         """Whether this table is a shadow, or has one or a branch, so that codes must not change."""
-        return self._is_shadow or bool(self._shadows) or self.n_branches > 0
+        return self._has_fixed_codes(0)
 
-    def _collect_garbage(self, column_id: int, dictionary: Dictionary, *, low_memory: bool = False) -> None:
-        """Rebuild a dictionary and recode its column if over half of its strings are unused.
-
-        With `low_memory`, unused bytes above `WASTE` also suffice. The next search waits until the dictionary
-        has grown, which amortises the scan of all rows.
-        """
-        used = np.zeros(len(dictionary), np.bool_)
-        for segment in self._every_segment():
-            if column_id not in segment.data:
-                continue
-            rows = segment.live_rows()
-            valid = segment.valid.get(column_id)
-            if valid is not None:
-                rows = rows & valid[: segment.n_rows]
-            used[segment.data[column_id][: segment.n_rows][rows]] = True
-        kept = used.nonzero()[0]
-        is_wasteful = (
-            low_memory and dictionary.bytes_of((~used).nonzero()[0]) > WASTE * dictionary.string_bytes
-        )
-        if is_wasteful or 2 * max(1, len(kept)) < len(dictionary):
-            codes = np.zeros(len(dictionary), np.int32)
-            codes[kept] = np.arange(len(kept), dtype=np.int32)
-            for segment in self._every_segment():
-                if column_id in segment.data:
-                    segment.recode(column_id, codes, code_dtype(len(kept)))
-            # If no string is in use, start afresh: a new dictionary still has code 0, which NULL rows hold.
-            dictionary = self.dictionaries[column_id] = (
-                dictionary.subset(kept) if len(kept) else Dictionary(binary=dictionary.binary)
-            )
-            self.n_collections += 1
-        self.cleanup_sizes[column_id] = max(2 * len(kept), 3 * len(dictionary) // 2, GC_STRINGS_MIN)
+    def _has_fixed_codes(self, n_unstarted: int) -> bool:
+        return self._is_shadow or bool(self._shadows) or self.n_branches > n_unstarted
 
 
 class _FrozenTable(ScanTable):
@@ -412,7 +413,7 @@ class _FrozenTable(ScanTable):
     def compact(self) -> None:
         """Do nothing."""
 
-    def _due_for_gc(self) -> list[int]:
+    def _due_columns(self, n_unstarted: int = 0) -> list[int]:
         return []
 
 

@@ -205,6 +205,7 @@ class Storage:
         self._cycle_bytes = 0
         self._headroom: int | None = None
         self._must_measure = False
+        self._needs_upkeep = False
         self._is_busy = False
         self._now_s = 0.0
         self._busy_since_s = 0.0
@@ -447,7 +448,8 @@ class Storage:
         if elapsed_s > SLOW_CYCLE_S and cycle is not None:
             self.slow_cycle = described(cycle, result, elapsed_s, self.tables)
         budget, reporter = self._cycle_budget, self.reporter
-        if result.deferred or result.pinned_bytes is not None:
+        self._needs_upkeep = result.needs_upkeep
+        if result.deferred or result.pinned_bytes is not None or result.needs_upkeep:
             self._wake(now_s)
         if budget is not None:
             if result.deferred:
@@ -692,7 +694,7 @@ class Storage:
     def _has_maintenance(self) -> bool:
         if self.preparations.is_active and self.preparations.has_work(self._reached):
             return True
-        if self._size_requests or self._transfer_worker.wants_tidying:
+        if self._size_requests or self._needs_upkeep or self._transfer_worker.wants_tidying:
             return True
         if (self._digests and self._digests[0].has_begun) or self._samples:
             return True
@@ -957,6 +959,7 @@ class Storage:
             tuple(self._digests),
             tuple(job for job in self._samples if job.after <= self.executed or not self._has_operations),
             self.preparations.take_work(self._reached, self.memory.room, self.held),
+            self._needs_upkeep,
         )
         self._cycle_budget = None
         measures = self.memory.begin_cycle(0, now_s, is_forced=bool(self.transfers.receiving))

@@ -130,6 +130,8 @@ class CycleWork:
             done = run(engine, engine.execute, clock, cpu_clock)
         if can_prepare(engine) and (self.surveys or engine.is_survey_due):
             done.long_tables = engine.long_tables()
+        if getattr(engine, "untidy", None):
+            done.needs_upkeep = True
         return done
 
     def _run_bare(
@@ -263,6 +265,8 @@ class CycleResult:
         The part that only pins retain; None if memory was not measured.
     deferred : sequence of DeferredScan
         The engine's scans, if the cycle may have added reads to them.
+    needs_upkeep : bool
+        Whether the engine has work for `TidyingEngine.upkeep`.
     """
 
     results: tuple[Results, ...]
@@ -278,3 +282,4 @@ class CycleResult:
     validation: Validation | None = None
     deferred: Sequence[DeferredScan] = ()
     long_tables: tuple[LongTable, ...] | None = None
+    needs_upkeep: bool = False

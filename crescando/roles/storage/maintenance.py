@@ -19,8 +19,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from math import exp, inf
+from typing import cast
 
-from crescando.engine.base import Engine
+from crescando.engine.base import Engine, TidyingEngine
 from crescando.roles.storage.bulk.migration_worker import (
     ExportChunks,
     ImportChunks,
@@ -151,6 +152,7 @@ class MaintenanceWork:
     digests: tuple[DigestJob, ...] = ()
     samples: tuple[SampleJob, ...] = ()
     preparations: PreparationWork = field(default_factory=PreparationWork)
+    needs_upkeep: bool = False
 
     def run(
         self,
@@ -161,13 +163,15 @@ class MaintenanceWork:
     ) -> None:
         """Advance the jobs, which record their own results."""
         self.preparations.run_brief(engine)
-        jobs: list[Callable[[TimeBudget], None]] = [
+        jobs: list[Callable[[TimeBudget], object]] = [
             partial(worker.advance, engine, self.exports, self.imports, self.operations_max),
             *(partial(each.advance, engine) for each in self.size_requests),
             *(each.advance for each in self.digests),
             *(partial(each.advance, engine) for each in self.samples),
             *(partial(each.advance, engine, self.preparations) for each in self.preparations.running),
         ]
+        if self.needs_upkeep:
+            jobs.append(partial(TimeBudget.run, steps=cast("TidyingEngine", engine).upkeep()))
         if journal is not None:
             jobs.append(journal.advance)
             for ended in self.preparations.ended:

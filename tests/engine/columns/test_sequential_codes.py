@@ -17,6 +17,7 @@ from crescando.engine.storage.export import select_rows
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
+from tests.engine.storage.test_segment import recode
 from tests.scale import quick_cases, scaled
 
 CAPACITY = 1_000
@@ -126,7 +127,7 @@ def test_a_segment_gives_back_what_was_stored(data: Any, seed: int) -> None:
             store(rows, codes, valid)
         elif step == "recode":
             codes = rng.permutation(60_000).astype(np.int32) if share else np.arange(60_000, dtype=np.int32)
-            segment.recode(1, codes, np.dtype(np.int32))
+            recode(segment, 1, codes)
             model = [None if code is None else int(codes[code]) for code in model]
         elif step == "compact" and model:
             killed = np.flatnonzero(rng.random(len(model)) < 0.3)

@@ -10,6 +10,7 @@ import pytest
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.storage.locator import hash_key, hash_keys
+from crescando.engine.storage.recoding import RecodedColumn
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType
 
@@ -80,10 +81,19 @@ def test_the_locator_follows_appends_deletes_recoding_and_compaction(kernel_set)
     for index in found[::4]:
         segment.append(dict(enumerate(keys[index])), 0)
     check()
-    segment.recode(0, np.array([3, 0, 1]), np.dtype(np.uint8))
+    recode(segment, 0, np.array([3, 0, 1]))
     check()
     segment.compact()
     check()
+
+
+def recode(segment, column_id, mapping):
+    column, bits = RecodedColumn(segment, column_id), segment.valid.get(column_id)
+    while column.n_pending:
+        rows = column.take_pending(1_000)
+        column.store(rows, mapping[segment.data[column_id][rows]], None if bits is None else bits[rows])
+    column.install()
+    column.close()
 
 
 def test_single_strings_in_a_large_dictionary(kernel_set):

@@ -129,6 +129,18 @@ def test_the_share_of_maintenance(interval_s, operations_s, is_repair, low, high
     assert low < n_ranges * PIECE_S / desk.now_s < high
 
 
+def test_maintenance_finishes_the_upkeep_that_an_operation_leaves(monkeypatch):
+    desk, steps = Desk(), [True] * 5
+    desk.run()
+    (stored,) = desk.engine.tables_to_change().values()
+    monkeypatch.setattr(stored, "advance_upkeep", lambda: bool(steps) and steps.pop())
+    stored.untidy.add(stored.schema.id)
+    desk.deliver(ALICE, 2, insert(2))
+    desk.run()
+    assert not steps
+    assert not desk.engine.untidy
+
+
 def test_one_checkpoint_covers_all_transfers_of_a_change():
     steps, submitted = [], []
     persistence = Persistence(steps.append, submitted.append)

@@ -14,12 +14,12 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
 from typing import ClassVar
 
 import numpy as np
 
 from crescando.engine import guard
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import Selection
 from crescando.engine.expressions.values import Errors
@@ -67,19 +67,19 @@ class Branch:
         self.table, self.write, self.check, self.shape, self._target = table, write, check, shape, target
         self._used = write.plan.used | (check.plan.used if check else frozenset())
         self._assigned = {each.column: target.types[each.column] for each in shape.assignments}
-        self._dictionaries = {x: target.dictionaries[x] for x in self._assigned if x in target.dictionaries}
         self._drafts: dict[Segment, SegmentDraft] = {}
         self._has_strings = shape.may_grow or any(table.types[each].is_textual for each in self._used)
         self._step_rows = STRING_ROWS_MIN if self._has_strings else SCANNED_ROWS
-        # After a restart or a cleanup, the first lookup of a string would hash all of them.
-        unhashed = [each for each in self._dictionaries.values() if each.n_unhashed > STRING_ROWS_MAX]
         self._growth: Iterator[None] | None = None
-        if unhashed:
-            self._growth = chain.from_iterable(each.make_room(STRING_ROWS_MAX, 0) for each in unhashed)
         self._n_allowed = PASSES_MAX * table.n_stored + READY_ROWS
         self.keeps_rows = self.is_open = True
         self.string_bytes = self.step_bytes = 0
         table.n_branches += 1
+
+    @property
+    def _dictionaries(self) -> dict[int, Dictionary]:
+        """Those of the assigned columns. A cleanup can replace them until there is a draft."""
+        return {x: self._target.dictionaries[x] for x in self._assigned if x in self._target.dictionaries}
 
     def close(self) -> None:
         """Free the drafts, and have the table look for the strings that no row has received."""
@@ -90,6 +90,7 @@ class Branch:
     def _release(self) -> None:
         if self.is_open:
             self.table.n_branches -= 1
+            self.table.request_upkeep()
         for draft in self._drafts.values():
             draft.close()
         self._drafts, self._growth, self.is_open = {}, None, False
@@ -126,6 +127,8 @@ class Branch:
 
     def step(self) -> bool:
         """See `engine.preparing.Branch.step`."""
+        if not self._drafts and self._growth is None and self._prepare_dictionaries():
+            return False
         if self._growth is not None:
             if next(self._growth, True):
                 self._growth = None
@@ -144,6 +147,18 @@ class Branch:
             if not self.keeps_rows or sum(each.n_stale for each in drafts) <= READY_ROWS:
                 return True
             self._redo(max(drafts, key=lambda each: each.n_stale))
+        return False
+
+    def _prepare_dictionaries(self) -> bool:
+        """Take a step before the first draft, or return False if none is needed."""
+        # Branches suspend the cleanup of strings, so successive updates would otherwise prevent it.
+        if self._target is self.table and self._dictionaries and self.table.advance_upkeep(n_unstarted=1):
+            return True
+        # After a restart or a cleanup, the first lookup of a string would hash all of them.
+        for dictionary in self._dictionaries.values():
+            if dictionary.n_unhashed > STRING_ROWS_MAX:
+                self._growth = dictionary.make_room(STRING_ROWS_MAX, 0)
+                return True
         return False
 
     def _slack(self, draft: SegmentDraft) -> int:

@@ -79,6 +79,7 @@ class CopyBranch(Branch):
         """Fill the copy and close the branch. `order` is the statement's index in the tally."""
         drafts, ids = self._catch_up(), [each.id for each in copy.schema.columns]
         self._release()
+        copy.upkeep.cancel()
         for column_id in copy.dictionaries:
             if (index := ids.index(column_id)) in self._dictionaries:
                 copy.dictionaries[column_id] = self._dictionaries[index]

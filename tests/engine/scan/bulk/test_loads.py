@@ -165,7 +165,7 @@ def committed_twice(patch: pytest.MonkeyPatch) -> None:
 
 
 def texts_of_hidden_rows_forgotten(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(ScanTable, "_every_segment", SegmentSet.all_segments)
+    patch.setattr(ScanTable, "every_segment", SegmentSet.all_segments)
 
 
 def repeated_chunks_doubled(patch: pytest.MonkeyPatch) -> None:

@@ -115,9 +115,9 @@ def compact_in_place(patch: pytest.MonkeyPatch) -> None:
 
 
 def recode_in_place(patch: pytest.MonkeyPatch) -> None:
-    def planted(self: Segment, column_id: int, codes: Any, _dtype: Any) -> None:
+    def planted(self: Segment, column_id: int, codes: Any) -> None:
         array = self.data[column_id]
-        array[: self.n_rows] = codes[array[: self.n_rows]]
+        array[: self.n_rows] = codes[: self.n_rows]
 
     patch.setattr(Segment, "recode", planted)
 

@@ -1,0 +1,143 @@
+"""Decide when a table's dictionaries are enlarged or cleaned up, and advance that work in short steps.
+
+Maintenance takes most steps. Operations take some in proportion to the strings that they have added, so that
+the work keeps pace with any writer, and a small table needs no maintenance.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING
+
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.storage import string_cleanup
+from crescando.engine.storage.string_cleanup import StringCleanup
+
+if TYPE_CHECKING:
+    from crescando.engine.storage.table import ScanTable
+
+INTERVAL_STRINGS, INTERVAL_BYTES = 1 << 12, 1 << 17
+"""A dictionary is checked whenever it has grown by about one of these."""
+
+INTERVAL_WORK = 1 << 20
+"""The work (see `string_cleanup`) that an operation does for each such interval."""
+
+INTERVALS_MAX = 6
+"""An operation leaves the work of any further intervals to maintenance."""
+
+RESERVE = 32
+"""A large dictionary is enlarged once it has no room for its size divided by this."""
+
+
+class DictionaryUpkeep:
+    """The unfinished work on a table's dictionaries. Advance it only while their codes may change."""
+
+    def __init__(self, table: ScanTable) -> None:
+        self._table: ScanTable = weakref.proxy(table)  # A dropped table must be freed at once.
+        self.check_sizes: dict[int, int] = {}
+        """By column, the dictionary size above which `plan` must see it again."""
+        self._growths: dict[int, Iterator[None]] = {}
+        self._cleanups: dict[int, tuple[StringCleanup, Generator[int, None, Dictionary]]] = {}
+
+    @property
+    def has_work(self) -> bool:
+        """Whether `step` has anything to do."""
+        return bool(self._growths or self._cleanups)
+
+    @property
+    def n_bytes(self) -> int:
+        """The memory of the cleanups. Any thread may read it."""
+        return sum([cleanup.n_bytes for cleanup, _ in list(self._cleanups.values())])
+
+    def is_cleaning(self, column_id: int) -> bool:
+        """Return whether a column's cleanup has begun."""
+        return column_id in self._cleanups
+
+    def plan(self, column_id: int) -> int:
+        """Begin the work that a dictionary needs; return by how many intervals it has grown."""
+        table, dictionary = self._table, self._table.dictionaries[column_id]
+        n_strings, n_bytes = len(dictionary), dictionary.string_bytes
+        if n_strings > table.cleanup_sizes.get(column_id, 0) and column_id not in self._cleanups:
+            self._begin_cleanup(column_id, low_memory=False)
+        if n_bytes > string_cleanup.LARGE_BYTES and column_id not in self._growths:
+            reserve = n_strings // RESERVE, n_bytes // RESERVE
+            if not dictionary.has_room(*reserve):
+                self._growths[column_id] = dictionary.make_room(*reserve)
+        interval = max(min(INTERVAL_STRINGS, INTERVAL_BYTES * n_strings // n_bytes), 1)
+        n_excess = max(n_strings - self.check_sizes.get(column_id, n_strings), 0)
+        self.check_sizes[column_id] = n_strings + interval
+        return 1 + n_excess // interval
+
+    def keep_pace(self, column_ids: list[int]) -> None:
+        """Do an operation's share of the work, given the columns that are due for `plan`."""
+        work = INTERVAL_WORK * min(sum(map(self.plan, column_ids)), INTERVALS_MAX)
+        while work > 0 and self.has_work:
+            work -= self.step()
+        for column_id in column_ids:
+            while self._is_outpaced(column_id):
+                self._advance_cleanup(column_id)
+
+    def _is_outpaced(self, column_id: int) -> bool:
+        """Return whether writes are so large that a cleanup in steps would not bound the memory."""
+        if column_id not in self._cleanups:
+            return False
+        table, n_searched = self._table, self._cleanups[column_id][0].n_searched
+        n_added = len(table.dictionaries[column_id]) - n_searched
+        return n_added > max(n_searched // 2, table.n_stored + table.n_staged)
+
+    def step(self) -> int:
+        """Take one step and return its work. Growth goes first, since a full dictionary stalls a write."""
+        if not self._growths:
+            return self._advance_cleanup(next(iter(self._cleanups)))
+        column_id, steps = next(iter(self._growths.items()))
+        if next(steps, True):
+            del self._growths[column_id]
+        return string_cleanup.STEP_ROWS
+
+    def reclaim(self, column_id: int) -> None:
+        """Clean up a dictionary at once, even if only a little of it is unused."""
+        self._begin_cleanup(column_id, low_memory=True)
+        while column_id in self._cleanups:
+            self._advance_cleanup(column_id)
+
+    def cancel(self) -> None:
+        """Abandon all work, before a dictionary is dropped, replaced or shared. It begins again later."""
+        self.cancel_cleanups()
+        self._growths.clear()
+        self.check_sizes.clear()
+
+    def cancel_cleanups(self) -> None:
+        """Abandon the cleanups, which frees their memory."""
+        if self._cleanups:
+            self._table.schedule_gc()
+        while self._cleanups:
+            _, (_, steps) = self._cleanups.popitem()
+            steps.close()
+
+    def _begin_cleanup(self, column_id: int, *, low_memory: bool) -> None:
+        table = self._table
+        # A bound method would reference the table strongly.
+        cleanup = StringCleanup(column_id, table.dictionaries[column_id], lambda: table.every_segment())
+        self._cleanups[column_id] = cleanup, cleanup.run(low_memory=low_memory)
+        table.cleanup_sizes[column_id] = 0  # After a restart from a checkpoint, it begins again.
+
+    def _advance_cleanup(self, column_id: int) -> int:
+        table, (cleanup, steps) = self._table, self._cleanups[column_id]
+        try:
+            return next(steps)
+        except StopIteration as end:
+            dictionary: Dictionary = end.value
+        except BaseException:
+            del self._cleanups[column_id]
+            raise
+        del self._cleanups[column_id]
+        if dictionary is not table.dictionaries[column_id]:
+            table.dictionaries[column_id] = dictionary
+            table.n_collections += 1
+            self._growths.pop(column_id, None)
+            self.check_sizes.pop(column_id, None)
+        # Waiting for growth amortises the next search, unless `schedule_gc` has requested one meanwhile.
+        if column_id in table.cleanup_sizes:
+            table.cleanup_sizes[column_id] = max(2 * cleanup.n_used, 3 * len(dictionary) // 2)
+        return min(table.n_stored, string_cleanup.STEP_ROWS)
