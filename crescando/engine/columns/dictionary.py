@@ -82,6 +82,9 @@ _LOAD_SIXTHS = 5
 
 _SLOTS_MIN = 8
 
+_COPIED_SLOTS = 1 << 21
+"""A larger hash table is copied for only one view; see `dictionary_view`."""
+
 
 def hash_strings(heap: U8, starts: I64, lengths: I64) -> U64:
     """Return the hashes under which dictionaries store strings."""
@@ -95,7 +98,7 @@ def code_dtype(n_codes: int) -> np.dtype[Any]:
     return np.dtype(np.int16 if n_codes <= 1 << 15 else np.int32)
 
 
-def _code_bits(table: U32) -> int:
+def code_bits(table: U32) -> int:
     """Return how many bits of a hash table slot hold the code. Codes are below the slot count."""
     return len(table).bit_length()
 
@@ -161,6 +164,7 @@ class Dictionary:
 
     __slots__ = (
         "_heap",
+        "_is_contended",
         "_n_hashed",
         "_offsets",
         "_ranks",
@@ -192,6 +196,8 @@ class Dictionary:
         self._translations: dict[tuple[int, bool], tuple[Dictionary, int, int, I64]] = {}
         self._views: tuple[Callable[[], Dictionary | None], ...] = ()
         """Weak references to the snapshots' `DictionaryView` objects, which may share the hash table."""
+        self._is_contended = False
+        """Whether a view has caused the copy of a large hash table, which later views then avoid."""
         self.descriptor = Descriptor()
         """Cleared before every growth, new hash table and new view."""
         if len(first):
@@ -410,6 +416,7 @@ class Dictionary:
             if found.min(initial=0) >= 0:
                 return found.astype(np.int32)
             self._table = self._table.copy()
+            self._is_contended = self._table.size > _COPIED_SLOTS
         codes = np.empty(0, np.int32)
         done, n = 0, len(hashes)
         self._grow_heap(lengths)
@@ -417,7 +424,7 @@ class Dictionary:
             first = self.n_strings
             new_codes, n_strings, count = kernels.selected(intern_slices)(
                 self._table,
-                _code_bits(self._table),
+                code_bits(self._table),
                 self._heap,
                 self._offsets,
                 hashes[done:],
@@ -456,7 +463,7 @@ class Dictionary:
             [
                 *(self.n_strings, self.longest, self.binary, hold(self._heap, self._end)),
                 *(hold(offsets), offsets.itemsize),
-                *(hold(None if self.n_unhashed else table), len(table), _code_bits(table)),
+                *(hold(None if self.n_unhashed else table), len(table), code_bits(table)),
                 *(n_max, heap_max if offsets.itemsize == 8 else min(heap_max, NARROW_BYTES - 1)),
                 LENGTH_MAX if is_grouped else heap_max,
             ]
@@ -568,7 +575,7 @@ class Dictionary:
         self.update_table()
         table = self._table
         found: I64 = kernels.selected(find_codes)(
-            table, _code_bits(table), self._heap, self._offsets, hashes, heap, starts, lengths
+            table, code_bits(table), self._heap, self._offsets, hashes, heap, starts, lengths
         )
         return found
 
@@ -611,7 +618,7 @@ class Dictionary:
             n = starts.searchsorted(starts[0] + _HASHED_STRINGS * LENGTH_MAX)
             starts, lengths = starts[:n], lengths[:n]
         hashes = hash_strings(self._heap, starts, lengths)
-        kernels.selected(insert_codes)(table, _code_bits(table), hashes, first)
+        kernels.selected(insert_codes)(table, code_bits(table), hashes, first)
         return first + hashes.size
 
     def ranks_among(self, codes: NDArray[Any]) -> I32:

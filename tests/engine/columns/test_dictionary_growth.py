@@ -29,6 +29,26 @@ def test_interning_replaces_no_array_after_making_room(kernel_set):
     assert strings._offsets is offsets
 
 
+def test_a_large_hash_table_is_copied_for_only_one_view(monkeypatch, kernel_set):
+    monkeypatch.setattr(dictionary, "_COPIED_SLOTS", 100)
+    expected = list(map(str, range(3_000)))
+    strings, views, tables = Dictionary(expected[:1_000]), [], []
+    strings.reserve(2_000)
+    for start in range(1_000, 3_000, 200):
+        views.append(DictionaryView(strings))
+        strings.intern(expected[start : start + 200])
+        tables.append(strings._table)
+    assert all(each is tables[0] for each in tables)
+    for number, view in enumerate(views):
+        n = len(view)
+        assert view.find_all(expected[n - 20 : n + 20]) == [*range(n - 20, n), *[-1] * 20]
+        assert (view._table is strings._table) == (number > 0)
+        if number % 2:
+            assert view.intern(["private"]).tolist() == [n]
+        assert view.find_all(expected) == [*range(n), *[-1] * (3_000 - n)]
+    assert strings.find_all([*expected, "private"]) == [*range(3_000), -1]
+
+
 @pytest.mark.parametrize("seed", range(6))
 def test_a_dictionary_can_be_used_between_the_steps(seed, kernel_set):
     chance, expected = random.Random(seed), [""]

@@ -48,8 +48,8 @@ from crescando.engine.scan.read import (
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
 from crescando.engine.scan.write import splitting
+from crescando.engine.storage import dictionary_upkeep, string_cleanup, table, zones
 from crescando.engine.storage import segment_set as holding
-from crescando.engine.storage import table, zones
 from crescando.runtime.scan_threads import HelperPool
 from tests.engine import differential
 from tests.engine.differential import Play, Shares
@@ -124,6 +124,11 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (assembler, "TILE_ROWS", (8, 1 << 10)),
     (rows, "_RANKED_ROWS_MIN", (0, 1 << 10)),
     (splitting, "LARGE_ROWS_MIN", (1, 30, 1 << 14)),
+    (string_cleanup, "STEP_ROWS", (16, 1 << 17)),
+    (string_cleanup, "LARGE_BYTES", (0, 1 << 22)),
+    (dictionary_upkeep, "INTERVAL_STRINGS", (1,)),
+    (dictionary_upkeep, "INTERVAL_WORK", (32, 1 << 20)),
+    (dictionary, "_COPIED_SLOTS", (0, 1 << 21)),
 )
 
 
