@@ -24,7 +24,8 @@ from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.kernels.rows import BOOLEAN, FLOAT, INTEGER, ROW_BITS, STALE
 from crescando.engine.statement.shape import column_of
 from crescando.engine.storage import zones
-from crescando.engine.storage.locator import TAIL_ROWS, hash_key, hash_keys
+from crescando.engine.storage.key_search import find_keys, left_unindexed
+from crescando.engine.storage.locator import TAIL_ROWS, hash_key
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import FEW_ROWS
 from crescando.engine.storage.table import ScanTable
@@ -50,12 +51,6 @@ FEW_KEYS = 12
 
 ZONED_ROWS_MIN, ZONES_MAX = 1 << 19, 8
 """In this many rows, a search for one key reads only the zones that can have it, if they are this few."""
-
-INDEXED_ROWS = 1 << 19
-"""A lookup of `FEW_KEYS` indexes no further segment after this many rows, and searches the others."""
-
-_SEARCHED_ROWS = 1 << 16
-"""Rows of an unindexed segment that are decoded at a time, which keeps them in the cache."""
 
 ROW_MASK = (1 << ROW_BITS) - 1
 
@@ -150,7 +145,7 @@ class RowReader(_Access):
         except _UNENCODABLE:
             return None
         if status == STALE and (may_index or self._is_indexed(table, segments)):
-            if self.is_primary and len(keys) <= FEW_KEYS and _left_unindexed(segments):
+            if self.is_primary and left_unindexed(segments):
                 return self._read_plainly(table, segments, keys)
             for segment in segments if self.is_primary else ():
                 segment.index(table.key_ids)
@@ -227,28 +222,20 @@ class RowReader(_Access):
 
     def _locate(self, segments: list[Segment], keys: Sequence[Values]) -> list[int]:
         key_ids, places = tuple(self._key), [-1] * len(keys)
-        if len(keys) > FEW_KEYS:
+        if len(keys) > FEW_KEYS or left_unindexed(segments):
             indices = [index for index, key in enumerate(keys) if None not in key]
             words = [*np.array([keys[x] for x in indices], np.int64).reshape(-1, len(key_ids)).T.copy()]
-            hashes = hash_keys(words)
-            for number, segment in enumerate(segments if indices else ()):
-                rows, found = segment.locator(key_ids).find(segment, words, hashes)
+            pairs = find_keys(segments, key_ids, words) if indices else {}
+            for number, (rows, found) in enumerate(pairs.values()):
                 for row, index in zip(rows.tolist(), found.tolist(), strict=True):
                     places[indices[index]] = number << ROW_BITS | row
             return places
-        unindexed = _left_unindexed(segments)
-        for segment in segments if unindexed else ():
-            if segment not in unindexed:  # Even if no key leads there, so that the searches end.
-                segment.index(key_ids)
         for index, key in enumerate(keys):
             hashed, number = (0, 0) if None in key else (hash_key(key), len(segments))
             # Later segments are larger, so the key is more likely to be there.
             while number:
                 segment = segments[number := number - 1]
-                if segment in unindexed:
-                    row = _search_key(segment, key_ids, key)
-                else:
-                    row = segment.locator(key_ids).find_one(segment, key, hashed)
+                row = segment.locator(key_ids).find_one(segment, key, hashed)
                 if row >= 0:
                     places[index] = number << ROW_BITS | row
                     break
@@ -393,31 +380,6 @@ class RowWriter(_Access):
             if len(given.strings):
                 data = dictionaries[column].intern_array(given.strings)[data]
             segment.store(column, target, data, given.valid)
-
-
-def _left_unindexed(segments: list[Segment]) -> set[Segment]:
-    """Return the segments whose key indexes are left to later lookups."""
-    left, n_rows = set[Segment](), 0
-    for segment in segments:
-        if segment.n_rows > TAIL_ROWS and not segment.is_indexed:
-            if n_rows >= INDEXED_ROWS:
-                left.add(segment)
-            n_rows += segment.n_rows
-    return left
-
-
-def _search_key(segment: Segment, key_ids: tuple[int, ...], key: Values) -> int:
-    """Return the live row with a primary key, or -1, without using the locator."""
-    for start in range(0, segment.n_rows, _SEARCHED_ROWS):
-        values = segment.data[key_ids[0]][start : min(start + _SEARCHED_ROWS, segment.n_rows)]
-        rows = start + (values == key[0]).nonzero()[0]
-        for column, value in zip(key_ids[1:], key[1:], strict=True):
-            rows = rows[segment.data[column][rows] == value]
-        if segment.alive is not None:
-            rows = rows[segment.alive[rows]]
-        if len(rows):
-            return int(rows[0])
-    return -1
 
 
 def by_segment(places: Sequence[int]) -> dict[int, tuple[list[int], list[int]]]:

@@ -23,10 +23,10 @@ from crescando.engine.columns.derived_positions import PositionRule
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.frame_of_reference import take_encoded
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.encoded_rows import EncodedValues
-from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
+from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, range_index_of
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from crescando.types import KeyRange, Scope
@@ -52,6 +52,9 @@ COMPACTED_ROWS = 1 << 19
 
 DRAIN_VALUES = 1 << 17
 """The values that one step of draining moves, which takes about 2 ms."""
+
+_SPLIT_ROWS = 1 << 15
+"""The ring positions that are computed at a time, which keeps them in the cache."""
 
 
 class SegmentSet:
@@ -148,9 +151,8 @@ class SegmentSet:
 
         The parts share a rank, so that the segment's memory is freed before the next one is copied.
         """
-        positions, live = segment.position[: segment.n_rows], segment.live_rows()
-        for range_index in range_indexes:
-            inside = in_scope(positions, (self._ranges[range_index],)) & live
+        masks = _live_in_ranges(segment, [self._ranges[index] for index in range_indexes])
+        for range_index, inside in zip(range_indexes, masks, strict=True):
             n_inside = np.count_nonzero(inside)
             if n_inside == segment.n_rows - segment.n_dead:
                 self._add_segment(segment, range_index)
@@ -286,7 +288,7 @@ class SegmentSet:
         return segments[-1]
 
     def compact_segments(self) -> None:
-        """Compact sparse segments, up to `COMPACTED_ROWS`, and merge small ones. Call only between cycles."""
+        """Compact sparse segments and merge small ones, up to `COMPACTED_ROWS`. Call only between cycles."""
         n_moved = 0
         for segments in self.segments:
             for segment in segments:
@@ -294,22 +296,14 @@ class SegmentSet:
                     segment.compact()
                     n_moved += segment.n_rows
                     self.n_compactions += 1
-            segments[:] = self._merge_segments([segment for segment in segments if segment.n_rows])
+            segments[:] = [segment for segment in segments if segment.n_rows]
+            if len(segments) > 1 and n_moved < COMPACTED_ROWS and (moving := _next_merge(segments)):
+                n_moved += sum(each.n_rows for each in moving)
+                segments[:] = self._merge_segments(segments, moving)
 
-    def _merge_segments(self, segments: list[Segment]) -> list[Segment]:
-        """Merge the mostly empty and the small segments of a range, except the last, which takes appends.
-
-        Segments no larger than the merged rows are included. This keeps segments few, and moves a row only
-        when its segment doubles.
-        """
-        if len(segments) < 2:
-            return segments
+    def _merge_segments(self, segments: list[Segment], moving: list[Segment]) -> list[Segment]:
+        """Return the segments of a range with some merged, but not the last, which takes appends."""
         *full, last = segments
-        sparse = _mergeable(segments)
-        if not sparse:
-            return segments
-        n_rows = sum(each.n_rows for each in sparse)
-        moving = [each for each in full if each.n_rows <= n_rows and each.drain_rank is None]
         for each in moving:
             each.compact()
         left = sum(each.n_rows for each in moving)
@@ -326,6 +320,20 @@ class SegmentSet:
         return [*(each for each in full if each not in moving), *merged, last]
 
 
+def _live_in_ranges(segment: Segment, ranges: list[KeyRange]) -> list[Mask]:
+    """Return a mask of the live rows in each key range."""
+    masks, column = [np.empty(segment.n_rows, np.bool_) for _ in ranges], segment.position
+    for start in range(0, segment.n_rows, _SPLIT_ROWS):
+        rows = slice(start, min(start + _SPLIT_ROWS, segment.n_rows))
+        positions = column[rows]
+        for mask, (low, high) in zip(masks, ranges, strict=True):
+            np.logical_and(positions >= np.uint64(low), positions <= np.uint64(high), out=mask[rows])
+    if segment.alive is not None:
+        for mask in masks:
+            mask &= segment.live_rows()
+    return masks
+
+
 def _first_live_rows(segment: Segment, n_rows_max: int) -> I64:
     """Return up to so many live rows, without listing all those of a large segment."""
     live = segment.live_rows()
@@ -340,6 +348,26 @@ def _mergeable(segments: list[Segment]) -> list[Segment]:
     sparse = [each for each in full if 4 * each.n_rows < each.capacity > SEGMENT_ROWS_MIN]
     small = [each for each in full if each.capacity < SMALL_ROWS and each not in sparse]
     return sparse + small if len(small) > 1 else sparse
+
+
+def _next_merge(segments: list[Segment]) -> list[Segment]:
+    """Return the segments of a range to merge in one step, in their order.
+
+    Segments no larger than the merged rows are included, up to `COMPACTED_ROWS`. This keeps segments few, and
+    moves a row only when its segment doubles.
+    """
+    due = _mergeable(segments)
+    if not due:
+        return []
+    n_due = sum(each.n_rows for each in due)
+    others = [x for x in segments[:-1] if x.n_rows <= n_due and x.drain_rank is None and x not in due]
+    chosen, n_rows = set[Segment](), 0
+    for segment in (*due, *others):
+        n_rows += segment.n_rows
+        # Merging a single small segment would make no progress.
+        if n_rows <= COMPACTED_ROWS or segment in due[:2]:
+            chosen.add(segment)
+    return [each for each in segments if each in chosen]
 
 
 def _physical(value: Value | EncodedValues) -> list[Any]:

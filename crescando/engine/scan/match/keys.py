@@ -20,7 +20,7 @@ from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.engine.storage.locator import hash_keys
+from crescando.engine.storage.key_search import find_keys
 from crescando.engine.storage.row_access import FEW_KEYS, ROW_MASK, RowReader
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
@@ -90,8 +90,7 @@ def locate(table: ScanTable, words: Sequence[I64]) -> dict[Segment, tuple[I64, I
         or carries_positions(table.schema)
         or any(table.types[x].is_float for x in key_ids)
     ):
-        hashes = hash_keys(words)
-        return {each: each.locator(key_ids).find(each, words, hashes) for each in segments}
+        return find_keys(segments, key_ids, words)
     found = RowReader(table, key_ids, ()).read(
         table, segments, [*zip(*[x.tolist() for x in words], strict=True)]
     )
