@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from crescando.engine.columns.dictionary import Dictionary
@@ -91,8 +92,9 @@ class DictionaryUpkeep:
         if not self._growths:
             return self._advance_cleanup(next(iter(self._cleanups)))
         column_id, steps = next(iter(self._growths.items()))
-        if next(steps, True):
-            del self._growths[column_id]
+        with suppress(MemoryError):  # No write needs the room yet, and the next step ends the attempt.
+            if next(steps, True):
+                del self._growths[column_id]
         return string_cleanup.STEP_ROWS
 
     def reclaim(self, column_id: int) -> None:

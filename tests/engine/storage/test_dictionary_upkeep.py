@@ -3,6 +3,7 @@
 import gc
 import weakref
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -209,6 +210,18 @@ def test_string_keys_are_found_throughout(kernel_set):
     while notes.step():
         assert notes.read(where, 500, "note 500") == [(500, "note 500")]
     assert len(notes.strings) == 200
+
+
+@pytest.mark.parametrize("has_memory", [True, False])
+def test_maintenance_hashes_a_dictionary_if_there_is_memory(has_memory, monkeypatch):
+    notes = Notes(600)
+    notes.delete(range(100))
+    notes.engine.reclaim()
+    if not has_memory:
+        monkeypatch.setattr(dictionary, "zeros_in_steps", Mock(side_effect=MemoryError))
+    notes.finish()
+    assert notes.strings.n_unhashed == (0 if has_memory else 500)
+    notes.check()
 
 
 def recoding():
