@@ -9,14 +9,12 @@ from __future__ import annotations
 import weakref
 from collections.abc import Generator, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.storage import string_cleanup
+from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.string_cleanup import StringCleanup
-
-if TYPE_CHECKING:
-    from crescando.engine.storage.table import ScanTable
 
 INTERVAL_STRINGS, INTERVAL_BYTES = 1 << 12, 1 << 17
 """A dictionary is checked whenever it has grown by about one of these."""
@@ -31,11 +29,29 @@ RESERVE = 32
 """A large dictionary is enlarged once it has no room for its size divided by this."""
 
 
+class _Table(Protocol):
+    """The part of `ScanTable` that the upkeep uses."""
+
+    dictionaries: dict[int, Dictionary]
+    cleanup_sizes: dict[int, int]
+    n_collections: int
+
+    @property
+    def n_stored(self) -> int: ...
+
+    @property
+    def n_staged(self) -> int: ...
+
+    def every_segment(self) -> Iterator[Segment]: ...
+
+    def schedule_gc(self) -> None: ...
+
+
 class DictionaryUpkeep:
     """The unfinished work on a table's dictionaries. Advance it only while their codes may change."""
 
-    def __init__(self, table: ScanTable) -> None:
-        self._table: ScanTable = weakref.proxy(table)  # A dropped table must be freed at once.
+    def __init__(self, table: _Table) -> None:
+        self._table: _Table = weakref.proxy(table)  # A dropped table must be freed at once.
         self.check_sizes: dict[int, int] = {}
         """By column, the dictionary size above which `plan` must see it again."""
         self._growths: dict[int, Iterator[None]] = {}
