@@ -74,6 +74,10 @@ class Branch(Protocol):
         """Do a few milliseconds of work; return whether little is left. After an error, only close it."""
         ...
 
+    def pace(self, factor: float) -> None:
+        """Limit the next step to this multiple of the last, since the cost of an expression is unknown."""
+        ...
+
     def measure_only(self) -> None:
         """Free `n_bytes`, and continue only to find `string_bytes`."""
         ...

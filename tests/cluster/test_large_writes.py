@@ -310,3 +310,12 @@ def test_a_slow_cycle_is_logged_and_exported(caplog, monkeypatch):
         filled(store).sql("DELETE FROM t WHERE id % 4 > 0")
         eventually(lambda: "delete on 't'" in caplog.text and "a large write's branch" in caplog.text)
         assert max(each.get("longest_cycle_us", 0) for each in store.cluster.statistics().values()) > 0
+
+
+def test_steps_that_take_too_long_get_fewer_rows(monkeypatch):
+    monkeypatch.setattr("crescando.roles.storage.bulk.preparation_worker.STEP_S_MAX", 0.0)
+    with crescando.open(timeout_s=120) as store:
+        filled(store)
+        with patch.object(Branch, "_write", autospec=True, side_effect=Branch._write) as steps:
+            assert store.sql("UPDATE t SET name = name || id WHERE id % 50 = 0").affected == N_ROWS // 50 + 1
+        assert max(len(each.args[2]) for each in steps.call_args_list) == 128

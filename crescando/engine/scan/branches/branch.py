@@ -73,7 +73,7 @@ class Branch:
         self._growth: Iterator[None] | None = None
         self._n_allowed = PASSES_MAX * table.n_stored + READY_ROWS
         self.keeps_rows = self.is_open = True
-        self.string_bytes = self.step_bytes = 0
+        self.string_bytes = self.step_bytes = self._n_computed = 0
         table.n_branches += 1
 
     @property
@@ -99,6 +99,12 @@ class Branch:
     def n_bytes(self) -> int:
         """The memory of the drafts. Any thread may read it."""
         return sum(each.n_bytes for each in list(self._drafts.values())) if self.keeps_rows else 0
+
+    def pace(self, factor: float) -> None:
+        """See `engine.preparing.Branch.pace`."""
+        if self._has_strings and self._n_computed > STRING_ROWS_MIN:
+            self._step_rows = min(self._step_rows, max(int(factor * self._n_computed), STRING_ROWS_MIN))
+        self._n_computed = 0
 
     def measure_only(self) -> None:
         """See `engine.preparing.Branch.measure_only`."""
@@ -213,6 +219,7 @@ class Branch:
             self._block(draft.segment, 0, draft.segment.n_rows),
             len(candidates) == self._step_rows,
         )
+        self._n_computed = len(candidates)
         candidates, n_bytes = _live(draft.segment, candidates), self._dictionary_bytes()
         rows, errors = self.write.matches(block, candidates)
         _reject(draft, candidates, errors)

@@ -16,6 +16,9 @@ from crescando.protocol.branches import State
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.types import ProcessId, Scope
 
+STEP_S_MAX = 0.05
+"""A branch computes fewer rows at a time if they would take longer."""
+
 UNCHECKED_BYTES = 1 << 20
 """Less growth is left to the limit of ordinary writes."""
 
@@ -91,7 +94,10 @@ class PreparationJob:
         begin_s = budget.spent_s
         try:
             while self.state == "unprepared" and budget.allows(is_first=is_first):
+                before_s = budget.spent_s
                 budget.spend(step)
+                if self._branch is not None and (took_s := budget.spent_s - before_s):
+                    self._branch.pace(STEP_S_MAX / took_s)
                 is_first = False
         except (QueryMemoryError, MemoryError) as error:
             self.close()
