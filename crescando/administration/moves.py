@@ -180,6 +180,8 @@ class MoveTracker:
         for attempt in range(1, ATTEMPTS + 1):
             _, config = self._queries.layout()
             plan, estimate = self._queries.plan(move.wish, config, estimate)
+            if plan.after is not None and not plan.refusal:
+                self._queries.prepare_split(config, plan.after.borders)
             if move._cancel_reason:
                 raise MoveDroppedError(move._cancel_reason)
             if plan.refusal or plan.transformation is None:

@@ -186,6 +186,20 @@ class AdminQueries:
                 found.update((each.copy, each) for each in reply.incoming)
         return TransferReports(found, frozenset(silent))
 
+    def prepare_split(self, config: Rubberband, borders: Iterable[int]) -> None:
+        """Have storage processes prepare for new borders. The split does not depend on their replies."""
+        from crescando.routing.rubberband.placement import cut_at
+
+        existing = config.borders()
+        parts = set(cut_at((*existing, *borders))).difference(cut_at(existing))
+        request = partial(SizeRequest, ranges=tuple(sorted(parts)), precedes_split=True)
+        owners = sorted({owner for each in parts for owner in config.live_owners(each)})
+        futures = {owner: self._backend().ask(owner, request) for owner in owners}
+        deadline_s = time.monotonic() + REPLY_S
+        for owner, future in futures.items():
+            with suppress(CrescandoError):
+                wait_reply(future, deadline_s - time.monotonic(), str(owner))
+
     def _fetch_sizes(
         self, config: Rubberband, ranges: Iterable[KeyRange], errors: set[str]
     ) -> dict[KeyRange, RangeSize]:

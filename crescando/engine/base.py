@@ -616,6 +616,14 @@ class TidyingEngine(Protocol):
         """Take steps until no table is `untidy`. Another call continues where an abandoned one stopped."""
         ...
 
+    def weigh(self, scope: Scope, *, may_sample: bool = False) -> tuple[int, int]:
+        """Like `Engine.weigh`. If it `may_sample`, the row count of a part of a range is approximate."""
+        ...
+
+    def prepare_split(self, ranges: Sequence[KeyRange]) -> Iterator[None]:
+        """Take steps that shorten the next `set_ranges_lazily`, if that splits the ranges into these."""
+        ...
+
     def set_ranges_lazily(self, ranges: Sequence[KeyRange]) -> bool:
         """Like `set_ranges`, but return whether rows remain for `tidy` to move."""
         ...

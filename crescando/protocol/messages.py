@@ -145,10 +145,14 @@ SIZE_RANGES_MAX = 1024
 
 
 class SizeRequest(msgspec.Struct, frozen=True, array_like=True, tag="weigh"):
-    """Asks a storage process for the current size of key ranges."""
+    """Asks a storage process for the current size of key ranges.
+
+    If it `precedes_split`, the process also prepares to split its ranges into these.
+    """
 
     request: int
     ranges: Scope
+    precedes_split: bool = False
 
 
 class SizeReply(msgspec.Struct, frozen=True, array_like=True, tag="weighs"):

@@ -214,6 +214,11 @@ class ScanEngine(OldEngineMethods):
         untidy = [table for table in self._tables.values() if table.defer_merges()]
         return bool(untidy)
 
+    def prepare_split(self, ranges: Sequence[KeyRange]) -> Iterator[None]:
+        """Read the partition keys ahead of a split; see `TidyingEngine`."""
+        for table in list(self._tables.values()):
+            yield from table.prepare_split(ranges)
+
     def tidy(self, keyed: Collection[int] = ()) -> Iterator[None]:
         """Drain segments and build key indexes in steps; see `TidyingEngine`."""
         for table_id in self._table_ids():
@@ -411,9 +416,9 @@ class ScanEngine(OldEngineMethods):
         self._shapes.forget_programs()
         self._programs.forget()
 
-    def weigh(self, scope: Scope) -> tuple[int, int]:
+    def weigh(self, scope: Scope, *, may_sample: bool = False) -> tuple[int, int]:
         """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
-        sizes = [table.estimate_size(scope) for table in self._tables.values()]
+        sizes = [table.estimate_size(scope, may_sample=may_sample) for table in self._tables.values()]
         return sum(rows for rows, _ in sizes), sum(n_bytes for _, n_bytes in sizes)
 
     def sample_positions(self, table: int, seed: int, is_thorough: bool) -> PositionSample:

@@ -12,7 +12,7 @@ need splitting or merging, and `drain` later moves their rows in short steps, li
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter, itemgetter
 from typing import Any, Self
 
@@ -23,11 +23,12 @@ from crescando.engine.columns.derived_positions import PositionRule
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.frame_of_reference import take_encoded
-from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.encoded_rows import EncodedValues
-from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, range_index_of
+from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
 from crescando.engine.storage.segment import Block, Segment
+from crescando.engine.storage.splits import Split
 from crescando.schema import DataType
 from crescando.types import KeyRange, Scope
 
@@ -53,8 +54,8 @@ COMPACTED_ROWS = 1 << 19
 DRAIN_VALUES = 1 << 17
 """The values that one step of draining moves, which takes about 2 ms."""
 
-_SPLIT_ROWS = 1 << 15
-"""The ring positions that are computed at a time, which keeps them in the cache."""
+SAMPLED_ROWS = 1 << 15
+"""An estimated size is based on about this many rows of a segment."""
 
 
 class SegmentSet:
@@ -77,6 +78,7 @@ class SegmentSet:
         self._position_rule = position_rule
         self.segments: list[list[Segment]] = [[] for _ in ranges]
         self.n_compactions = 0
+        self._split = Split()
 
     @property
     def n_rows(self) -> int:
@@ -98,10 +100,11 @@ class SegmentSet:
         """Approximate size of the segments in bytes."""
         return sum(segment.own_bytes for segments in self.segments for segment in segments)
 
-    def segment_size(self, scope: Scope) -> tuple[int, int]:
+    def segment_size(self, scope: Scope, *, may_sample: bool = False) -> tuple[int, int]:
         """Return the row count and approximate bytes in a scope, excluding dictionaries."""
         selected = self.segments_in(scope)
-        n_rows = sum(segment.count(within) for segment, within in selected)
+        count = _estimated_count if may_sample else Segment.count
+        n_rows = sum(count(segment, within) for segment, within in selected)
         if n_rows == 0:
             return 0, 0
         n_bytes = sum(segment.n_bytes for segment, _ in selected) * n_rows
@@ -127,6 +130,17 @@ class SegmentSet:
         for old, segments in before:
             for rank in range(len(segments)):
                 self.place(segments.pop(0), old, rank, lazily=lazily)
+        self._split = Split()
+
+    def prepare_split(self, parts: Sequence[KeyRange]) -> Iterator[None]:
+        """Shorten the next `set_ranges`, if it has these ranges. Anything may happen between two steps."""
+        split = self._split = Split()
+        for old, segments in list(zip(self._ranges, self.segments, strict=True)):
+            own = [each for each in parts if coverage((each,), old) != NONE]
+            for segment in list(segments) if len(own) > 1 else ():
+                if segment.n_rows:
+                    split.prepare(segment, own)
+                    yield
 
     def place(self, segment: Segment, old: KeyRange, rank: int = 0, *, lazily: bool = False) -> None:
         """Add those rows of a segment of the key range `old` that lie in the current ranges."""
@@ -151,7 +165,7 @@ class SegmentSet:
 
         The parts share a rank, so that the segment's memory is freed before the next one is copied.
         """
-        masks = _live_in_ranges(segment, [self._ranges[index] for index in range_indexes])
+        masks = self._split.live_rows(segment, [self._ranges[index] for index in range_indexes])
         for range_index, inside in zip(range_indexes, masks, strict=True):
             n_inside = np.count_nonzero(inside)
             if n_inside == segment.n_rows - segment.n_dead:
@@ -320,18 +334,13 @@ class SegmentSet:
         return [*(each for each in full if each not in moving), *merged, last]
 
 
-def _live_in_ranges(segment: Segment, ranges: list[KeyRange]) -> list[Mask]:
-    """Return a mask of the live rows in each key range."""
-    masks, column = [np.empty(segment.n_rows, np.bool_) for _ in ranges], segment.position
-    for start in range(0, segment.n_rows, _SPLIT_ROWS):
-        rows = slice(start, min(start + _SPLIT_ROWS, segment.n_rows))
-        positions = column[rows]
-        for mask, (low, high) in zip(masks, ranges, strict=True):
-            np.logical_and(positions >= np.uint64(low), positions <= np.uint64(high), out=mask[rows])
-    if segment.alive is not None:
-        for mask in masks:
-            mask &= segment.live_rows()
-    return masks
+def _estimated_count(segment: Segment, scope: Scope | None) -> int:
+    """Like `Segment.count`, but read only a sample of a large segment."""
+    if scope is None or segment.n_rows <= 2 * SAMPLED_ROWS:
+        return segment.count(scope)
+    rows = np.arange(0, segment.n_rows, segment.n_rows // SAMPLED_ROWS | 1)
+    live = rows if segment.alive is None else rows[segment.alive[rows]]
+    return int(np.count_nonzero(in_scope(segment.position[live], scope))) * segment.n_rows // len(rows)
 
 
 def _first_live_rows(segment: Segment, n_rows_max: int) -> I64:

@@ -211,9 +211,9 @@ class ScanTable(SegmentSet):
                     )
         return table, snapshots
 
-    def estimate_size(self, scope: Scope) -> tuple[int, int]:
+    def estimate_size(self, scope: Scope, *, may_sample: bool = False) -> tuple[int, int]:
         """Return the row count and approximate bytes in a scope, with staged rows and dictionaries."""
-        sizes = [each.segment_size(scope) for each in self._segment_sets()]
+        sizes = [each.segment_size(scope, may_sample=may_sample) for each in self._segment_sets()]
         n_rows, n_bytes = (sum(column) for column in zip(*sizes, strict=True))
         if n_rows == 0:
             return 0, 0

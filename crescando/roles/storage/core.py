@@ -1015,7 +1015,7 @@ class Storage:
         if not message.ranges:
             self._out.send.append((peer, SizeReply(message.request, (), self.memory.room)))
         elif n_ranges <= SIZE_RANGES_MAX and all(low <= high for low, high in message.ranges):
-            self._size_requests.append(SizeJob(peer, message.request, message.ranges))
+            self._size_requests.append(SizeJob(peer, message.request, message.ranges, message.precedes_split))
         else:
             self._out.send.append((peer, SizeReply(message.request, ())))
 

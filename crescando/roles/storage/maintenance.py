@@ -15,7 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from math import exp, inf
@@ -27,6 +27,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     ImportChunks,
     TimeBudget,
     TransferWorker,
+    can_tidy,
 )
 from crescando.roles.storage.bulk.preparation_worker import PreparationWork
 from crescando.roles.storage.digests import DigestJob
@@ -120,23 +121,34 @@ class MaintenancePacer:
         return self._load * exp((self._active_s - now_s) / ACTIVE_S)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SizeJob:
     """A client's request for the estimated sizes of key ranges, and the `sizes` found so far."""
 
     client: ProcessId
     request: int
     ranges: Scope
+    precedes_split: bool = False
     sizes: list[tuple[int, int]] = field(default_factory=list)
+    _steps: Iterator[None] | None = None
 
     @property
     def is_done(self) -> bool:
         return len(self.sizes) == len(self.ranges)
 
     def advance(self, engine: Engine, budget: TimeBudget) -> None:
-        """Estimate further ranges. Each takes a pass over the keys of the owned range around it."""
+        """Estimate further ranges."""
+        self._steps = self._steps or self._estimate(engine)
         while not self.is_done and budget.allows(is_first=True):
-            self.sizes.append(budget.spend(partial(engine.weigh, (self.ranges[len(self.sizes)],))))
+            budget.spend(partial(next, self._steps))
+
+    def _estimate(self, engine: Engine) -> Iterator[None]:
+        weigh = partial(engine.weigh, may_sample=True) if can_tidy(engine) else engine.weigh
+        if self.precedes_split and can_tidy(engine):
+            yield from engine.prepare_split(self.ranges)
+        for each in self.ranges:
+            self.sizes.append(weigh((each,)))
+            yield
 
 
 @dataclass(frozen=True, slots=True)

@@ -444,7 +444,7 @@ class TransferWorker:
             self.former.take_back(engine)
         self._held = held
         ranges = cut(held, step.borders)
-        if _can_tidy(engine):
+        if can_tidy(engine):
             self._tidying = engine.tidy() if engine.set_ranges_lazily(ranges) else None
         else:
             engine.set_ranges(ranges)
@@ -593,7 +593,7 @@ class TransferWorker:
             # These belong in the snapshot, so they precede the replay log.
             self._replayed += target.execute((late.popleft(),))
             yield
-        if _can_tidy(target):
+        if can_tidy(target):
             writes = (each for entry in log if isinstance(entry.work, tuple) for each in entry.work)
             yield from target.tidy({x.shape.table for x in writes if isinstance(x, (Operation, Operations))})
 
@@ -611,7 +611,8 @@ class TransferWorker:
         )
 
 
-def _can_tidy(engine: object) -> TypeGuard[TidyingEngine]:
+def can_tidy(engine: object) -> TypeGuard[TidyingEngine]:
+    """Return whether an engine can rearrange its rows in steps."""
     # Looked up on the class, since the adapter of a plug-in forwards any attribute.
     return hasattr(type(engine), "set_ranges_lazily")
 
