@@ -194,7 +194,7 @@ class LockTable:
         return table
 
     def unless_locked(self, tables: Collection[int], send: Callable[[], None]) -> bool:
-        """Call `send` if no lock could stop a write to the tables. A later lock reads after that write."""
+        """Call `send_unlocked` if no lock could stop a write to the tables."""
         with self.mutex:
             is_free = not any(map(self.counts.get, tables))
             if is_free and self.loads:
@@ -202,9 +202,14 @@ class LockTable:
             if is_free and self.table_holders:
                 is_free = not any(self.may_block(each, LockMode.ROW_EXCLUSIVE) for each in tables)
             if is_free:
-                send()
-                self.unlocked_writes.update(dict.fromkeys(tables, self.backend.last_number))
+                self.send_unlocked(tables, send)
             return is_free
+
+    def send_unlocked(self, tables: Collection[int], send: Callable[[], None]) -> None:
+        """Call `send` for a write that takes no row locks. A later lock reads after that write."""
+        with self.mutex:
+            send()
+            self.unlocked_writes.update(dict.fromkeys(tables, self.backend.last_number))
 
     def is_being_written(self, table: int) -> bool:
         """Return whether a table has locked rows, or a write from `unless_locked` in flight."""

@@ -15,7 +15,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import pauses, result_steps
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
-from crescando.errors import DeadlockError, LockNotAvailableError
+from crescando.errors import DeadlockError, LockNotAvailableError, ReadCancelledError
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.lock_modes import LockMode as LockMode
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 REMOTE_WAIT_S = 30.0
 """How long a holder of table locks waits for another client's. No client can see a deadlock between them."""
+
+PATIENCE_S = 5.0
+"""How long a large write waits for a table's transactions, whose rows it may not even need."""
 
 NAMES = -2
 """Stands for a table id in the locks on the names of new objects."""
@@ -113,6 +116,20 @@ class TableLocks:
     def close(self, _: object = None) -> None:
         """Release all locks; any thread may call this."""
         self._locker.close()
+
+
+def between_transactions(session: Dispatcher, table: TableSchema, send: Callable[[], None]) -> Steps[bool]:
+    """Call `send` once no transaction has locked rows of a table; return False if that takes too long."""
+    from crescando.transactions.locks import LockTable
+
+    with closing(TableLocks(session, None)) as locks:
+        session.unordered.backend.call_later(PATIENCE_S, locks.cancel)
+        try:
+            yield from locks.acquire(table, LockMode.SHARE_ROW_EXCLUSIVE, is_courteous=True)
+        except (DeadlockError, LockNotAvailableError, ReadCancelledError):
+            return False
+        LockTable.of(session).send_unlocked([table.id], send)
+        return True
 
 
 def await_sequence(session: Dispatcher, host: TableSchema) -> Steps[None]:

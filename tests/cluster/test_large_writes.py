@@ -22,7 +22,7 @@ from crescando.nodes.monitor.statements import being_prepared
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import preparations
 from crescando.spec import ClusterSpec
-from tests.branches import held
+from tests.branches import all_large, held
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -319,3 +319,31 @@ def test_steps_that_take_too_long_get_fewer_rows(monkeypatch):
         with patch.object(Branch, "_write", autospec=True, side_effect=Branch._write) as steps:
             assert store.sql("UPDATE t SET name = name || id WHERE id % 50 = 0").affected == N_ROWS // 50 + 1
         assert max(len(each.args[2]) for each in steps.call_args_list) == 128
+
+
+@pytest.mark.parametrize("is_patient", [True, False])
+def test_a_large_write_waits_for_row_locks_or_else_takes_its_own(commits, monkeypatch, is_patient):
+    monkeypatch.setattr("crescando.transactions.table_locks.PATIENCE_S", 120 if is_patient else 0.01)
+    with all_large(), crescando.open(dialect="postgres", timeout_s=120) as store:
+        store.sql("CREATE TABLE t (id int PRIMARY KEY, n int)")
+        store.sql("INSERT INTO t VALUES (1, 1), (2, 1), (3, 1)")
+        eventually(lambda: store._dispatcher.backend.long_tables)
+        holder, updater, passer = sessions = [store.subsession(sequential=True) for _ in range(3)]
+        for each in sessions:
+            each.locking.is_default = True
+        holder.sql("BEGIN ISOLATION LEVEL READ COMMITTED")
+        holder.sql("UPDATE t SET n = 2 WHERE id = 1")
+        update = updater.sql_nowait("UPDATE t SET n = n + 10 WHERE id > 1")
+        if is_patient:
+            time.sleep(0.2)
+            assert not update.done()
+        else:
+            update.result()
+        for statement in (
+            "BEGIN ISOLATION LEVEL READ COMMITTED",
+            "UPDATE t SET n = n + 5 WHERE id = 3",
+            "COMMIT",
+        ):
+            passer.sql(statement)
+        holder.sql("COMMIT")
+        assert (update.result().affected, total(store), commits.called) == (2, 29, is_patient)

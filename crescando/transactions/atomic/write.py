@@ -230,6 +230,10 @@ class AtomicWrite:
         return getattr(self._source, "skips_duplicates", False)
 
     @property
+    def _has_pending_rules(self) -> bool:
+        return any(_schema(each).pending is not None for each in self._writes)
+
+    @property
     def estimating(self) -> Promise[None] | None:
         """What to wait for until it is known whether the write `is_large`."""
         return None if self._estimate is None or self._estimate.done.done() else self._estimate.done
@@ -279,6 +283,8 @@ class AtomicWrite:
         is_ready = self._direct is not None and not (self.is_withdrawn or is_measured or self._replaces)
         if self._is_partial and sum(map(rows_of, self._writes)) > 1:
             return None  # No later write may overtake it: if it aborts, its valid rows must still be written.
+        if self.commit is not None and self._has_pending_rules:
+            return None  # Nor this one, which may have to wait for them.
         return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
 
     def send(self, request: Request, sent: Pending, *, may_defer: bool = False) -> None:
@@ -451,21 +457,35 @@ class AtomicWrite:
             elif schema.blocks_writes:
                 raise ConflictError(unwritable(schema))
         request = self._direct
+        if (estimating := self.estimating) is not None:
+            yield estimating
+        if request is None and self.is_large and self._has_pending_rules:
+            raise still_pending(_schema(self._request).name)  # Without them, it may need no transaction.
         if request is None or self._needs_validation():
             return (yield from self._in_transaction(commits=True))
         if self._may_return_much and not (yield from returned_size.fits(self._dispatcher, self._writes)):
             return (yield from self._reading_first())
-        if (estimating := self.estimating) is not None:
-            yield estimating
         turn = None if self._estimate is None else self._estimate.turn
         with closing(Preparation(self._dispatcher)) as preparation:
             if prepared := self._lengthening if turn is None else self._writes:
                 yield from preparation.steps(prepared, request, turn, self._check_wanted)
             yield from self._claims.take_steps()
             sent = Pending()
-            self.send(request, sent)
+            if self.is_large and self._dispatcher.locking.is_default:
+                yield from self._send_between_transactions(request, sent)
+            else:
+                self.send(request, sent)
             self.pending.number = sent.number
             return (yield from self._outcome(sent))
+
+    def _send_between_transactions(self, request: Request, sent: Pending) -> Steps[None]:
+        """Like `send`, for a write that a transaction would take far longer to execute."""
+        from crescando.transactions.table_locks import between_transactions
+
+        sent.sessions = self._dispatcher.sessions
+        submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,))
+        if not (yield from between_transactions(self._dispatcher.home, _schema(self._request), submit)):
+            sent.fail(_RowsLockedError())
 
     def _check_wanted(self) -> None:
         if self.is_withdrawn:
