@@ -51,7 +51,7 @@ def _without_rules(table: TableSchema) -> TableSchema:
     return replace(
         table.unlocked(),
         version=0,
-        columns=tuple(replace(each, nullable=True) for each in table.columns),
+        columns=tuple(replace(each, nullable=True, default="") for each in table.columns),
         constraints=(),
         referenced_by=(),
         has_rules=False,

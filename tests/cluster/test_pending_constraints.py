@@ -2,6 +2,7 @@
 
 import shutil
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from unittest.mock import patch
@@ -12,7 +13,7 @@ import crescando
 from crescando.client.alteration import changes
 from crescando.client.integrity import violations
 from crescando.errors import ConstraintError, CrescandoError, StatementError
-from tests.cluster.test_large_writes import eventually, filled, held
+from tests.cluster.test_large_writes import N_ROWS, eventually, filled, held
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -41,6 +42,7 @@ VIOLATING = [
     (CHECK, "UPDATE t SET n = n * 30 WHERE id < 3"),
     (CHECK, "INSERT INTO t (id, n) VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET n = 70"),
     (NOT_NULL, "INSERT INTO t (id) VALUES (20)"),
+    (f"{NOT_NULL}, ALTER n SET DEFAULT 7", "INSERT INTO t (id) VALUES (20)"),
     (NOT_NULL, "UPDATE t SET n = nullif(n, 1) WHERE id = 1"),
     (REFERENCE, "INSERT INTO t (id, n) VALUES (20, 77)"),
     (REFERENCE, "DELETE FROM parents WHERE id = 1"),
@@ -158,6 +160,9 @@ def test_other_ddl_follows_a_change_that_fails(store, statement, is_in_transacti
             followed = pool.submit(outcome, other, *statements)
             with pytest.raises(TimeoutError):
                 followed.result(0.2)
+            if not is_in_transaction:
+                with connections(store, True) as (writer, _):
+                    writer.sql("INSERT INTO parents VALUES (40)")
         assert changed.result() == "23503"
         assert isinstance(followed.result(), list)
     assert store.sql("SELECT count(*) FROM t").rows() == [(6,)]
@@ -225,3 +230,23 @@ def test_keys_on_a_resized_integer_are_not_validated_again(store):
             session.sql("ALTER TABLE t ALTER n TYPE bigint")
             assert not verified.called
         assert outcome(session, "ALTER TABLE t ALTER n TYPE int USING 1") == "23505"
+
+
+def test_a_waiting_write_is_not_overtaken(store):
+    create_tables(store, has_bad_rows=True)
+    table = store.table("t")
+    with validating(store, UNIQUE):
+        handles = table.insert([(-1, 1, "")]), table.insert([(-2, -2, "")])
+        time.sleep(0.2)
+        assert not handles[1].done()
+    assert [each.result().affected for each in handles] == [1, 1]
+
+
+def test_a_large_update_of_a_pending_key_waits():
+    with crescando.open(timeout_s=120) as store:
+        with validating(filled(store), UNIQUE):
+            update = store.sql_nowait("UPDATE t SET n = id + 2")
+            time.sleep(0.2)
+            assert not update.done()
+        assert update.result().affected == N_ROWS
+        assert any(each.get("branch_commits") for each in store.cluster.statistics().values())

@@ -20,6 +20,7 @@ from crescando.client.execution.locks import (
     await_writers,
     current_waits,
     holding,
+    interruptibly,
     pauses,
     result_steps,
     try_lock_steps,
@@ -114,7 +115,11 @@ class SchemaChange:
         current_waits().check()
         for name, each in self.backend.catalog().items():
             if each.locked_by and refusal.startswith(f"{LOCKED}: {name!r}"):
-                await_unlocked(each)
+                if each.blocks_writes:
+                    await_unlocked(each)
+                elif (for_table := current_waits().for_table) is not None:
+                    with self.beside_writers():
+                        interruptibly(for_table(each))
 
     def announce(self, names: Iterable[str]) -> None:
         """Let the session's held writes finish, or its transaction object, before tables get new versions.
@@ -127,10 +132,11 @@ class SchemaChange:
             if (table := self.backend.catalog().get(name)) is not None:
                 await_writers(table)
 
-    def beside_writers(self, steps: Steps[None]) -> None:
-        """Run steps that need no lock, while the writers of the announced tables proceed."""
+    @contextmanager
+    def beside_writers(self) -> Iterator[None]:
+        """Let the writers of the announced tables proceed during a ``with`` block that needs no lock."""
         current_waits().admit_writers()
-        self.wait(steps)
+        yield
         current_waits().exclude_writers()
         self.announce(self._announced)
 

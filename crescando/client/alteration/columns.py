@@ -41,7 +41,8 @@ def prepared_columns(
     request = _request(old, alteration) if old.id in change.backend.long_tables else None
     with closing(Preparation(change.dispatcher)) as preparation:
         if request is not None:
-            change.beside_writers(preparation.steps([request], request, 0, current_waits().check))
+            with change.beside_writers():
+                change.wait(preparation.steps([request], request, 0, current_waits().check))
         yield request
 
 

@@ -105,7 +105,7 @@ def test_the_share_of_maintenance(interval_s, operations_s, is_repair, low, high
     desk.run()
     desk.core.transfers.is_repairing = is_repair
 
-    def weigh(scope):
+    def weigh(scope, *, may_sample):
         desk.now_s += PIECE_S
         return 1, 1
 
