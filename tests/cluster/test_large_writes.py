@@ -16,6 +16,7 @@ from crescando.client.execution.write_sizes import PIPELINED_MAX
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.survey import Survey
+from crescando.engine.storage.locator import Locator
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.statements import being_prepared
@@ -347,3 +348,20 @@ def test_a_large_write_waits_for_row_locks_or_else_takes_its_own(commits, monkey
             passer.sql(statement)
         holder.sql("COMMIT")
         assert (update.result().affected, total(store), commits.called) == (2, 29, is_patient)
+
+
+@pytest.mark.parametrize("kind", ["BIGINT", "TEXT"])
+def test_a_load_indexes_its_full_segments(monkeypatch, kind):
+    monkeypatch.setattr("crescando.engine.storage.key_search.INDEXED_ROWS", N_ROWS)
+    monkeypatch.setattr("crescando.engine.storage.segment_set.SEGMENT_ROWS_MIN", N_ROWS)
+    monkeypatch.setattr("crescando.engine.storage.segment_set.SEGMENT_ROWS_MAX", N_ROWS)
+    keys = np.arange(2 * N_ROWS).astype(str if kind == "TEXT" else np.int64)
+    with crescando.open(timeout_s=120) as store:
+        store.sql(f"CREATE TABLE t (id {kind} PRIMARY KEY, n INTEGER)")
+        with store.begin_load("t", job="all") as load, store.stage(load.ticket, 0, attempt=0) as part:
+            part.write({"id": keys, "n": np.zeros(len(keys), np.int32)})
+            load.commit([part.finish()])
+        with patch.object(Locator, "_build", autospec=True, side_effect=Locator._build) as built:
+            for key in keys[::10_000].tolist():
+                assert store.sql("UPDATE t SET n = 1 WHERE id = ?", [key]).affected == 1
+        assert not built.called

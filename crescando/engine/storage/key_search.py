@@ -5,7 +5,7 @@ A search takes a fraction of the time of indexing, so a lookup indexes some segm
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
@@ -34,6 +34,14 @@ def left_unindexed(segments: Sequence[Segment]) -> set[Segment]:
                 left.add(segment)
             n_rows += segment.n_rows
     return left
+
+
+def index_ahead(segments: Iterable[Segment], key_ids: tuple[int, ...]) -> None:
+    """Index one large segment that a load has filled. Lookups that had to index them all would queue up."""
+    for segment in segments:
+        if segment.n_rows == segment.capacity >= INDEXED_ROWS and not segment.is_indexed:
+            segment.index(key_ids)
+            return
 
 
 def find_keys(

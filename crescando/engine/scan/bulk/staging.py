@@ -28,6 +28,7 @@ from crescando.engine.statement.load_steps import (
     Begin,
     Commit,
     LoadCount,
+    LoadWrite,
     OpenLoad,
     Publish,
     Seal,
@@ -36,6 +37,7 @@ from crescando.engine.statement.load_steps import (
 from crescando.engine.statement.owned_ranges import containing
 from crescando.engine.statement.partition import U64, row_positions
 from crescando.engine.statement.shape import Column
+from crescando.engine.storage.key_search import index_ahead
 from crescando.engine.storage.table import (
     ScanTable,
     StagedRows,
@@ -135,6 +137,8 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
             values = {column_id: value.take(kept) for column_id, value in values.items()}
             range_indexes, positions = range_indexes[kept], positions[kept]
         staged.add_rows(range_indexes, values, positions)
+        if schema.primary_key and begin.write not in (LoadWrite.UPDATE, LoadWrite.DELETE):
+            index_ahead(staged.all_segments(), table.key_ids)
         counts.add(LoadCount.STAGED, range_indexes)
 
     def _export(self, begin: Begin, key_range: KeyRange) -> Sequence[Column] | None:
