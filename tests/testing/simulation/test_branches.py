@@ -135,14 +135,18 @@ class BranchRun(SessionRun):
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("CRESCANDO_BRANCH_SEEDS", scaled(3, 100)))))
-def test_every_replica_has_the_serial_rows(seed, monkeypatch):
-    commits, commit = [], Branch.commit
-    monkeypatch.setattr(Branch, "commit", lambda *arguments: commits.append(1) or commit(*arguments))
-    drops = seed % 2 == 1
-    with all_large(drops=drops):
+def test_every_replica_has_the_serial_rows(seed):
+    with all_large(drops=seed % 2 == 1):
         verdict = BranchRun(seed).verdict(None)
     assert verdict.is_correct, verdict.violations[:3]
-    assert commits or drops
+
+
+def test_a_run_commits_branches(monkeypatch):
+    commits, commit = [], Branch.commit
+    monkeypatch.setattr(Branch, "commit", lambda *arguments: commits.append(1) or commit(*arguments))
+    with all_large():
+        BranchRun(0).verdict(None)
+    assert commits
 
 
 def test_a_fault_in_the_catch_up_is_found(monkeypatch):
