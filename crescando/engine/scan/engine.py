@@ -235,15 +235,15 @@ class ScanEngine(OldEngineMethods):
                     yield
 
     def upkeep(self) -> Iterator[None]:
-        """Enlarge and clean up dictionaries in steps; see `TidyingEngine`."""
+        """Enlarge and clean up dictionaries, and compact large segments, in steps; see `TidyingEngine`."""
         while self.untidy:
             table_id = min(self.untidy)
             table = self._tables.get(table_id)
-            n_collections = 0 if table is None else table.n_collections
-            if table is None or not table.advance_upkeep():
+            n_replaced = 0 if table is None else table.n_collections + table.n_compactions
+            if table is None or not (table.advance_upkeep() or table.advance_compaction()):
                 self.untidy.remove(table_id)
-            elif table.n_collections > n_collections:
-                # Both would retain the old dictionary.
+            elif table.n_collections + table.n_compactions > n_replaced:
+                # Both would retain the old dictionary or segment.
                 self._programs.states.retire(table_id)
                 self._samples.pop(table_id, None)
             yield

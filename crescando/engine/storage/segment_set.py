@@ -27,6 +27,7 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.encoded_rows import EncodedValues
 from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
+from crescando.engine.storage.compaction import Compaction
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.splits import Split
 from crescando.schema import DataType
@@ -48,8 +49,8 @@ GROWTH = 4
 FEW_ROWS = 4
 """Up to this many rows per key range are appended row by row, which avoids NumPy's cost per call."""
 
-COMPACTED_ROWS = 1 << 19
-"""After moving this many rows, compaction leaves further segments to later operations."""
+COMPACTED_ROWS = 1 << 17
+"""An operation moves no further rows after this many, and leaves a segment with more to `compact_large`."""
 
 DRAIN_VALUES = 1 << 17
 """The values that one step of draining moves, which takes about 2 ms."""
@@ -79,6 +80,7 @@ class SegmentSet:
         self.segments: list[list[Segment]] = [[] for _ in ranges]
         self.n_compactions = 0
         self._split = Split()
+        self._compaction: Compaction | None = None
 
     @property
     def n_rows(self) -> int:
@@ -98,7 +100,8 @@ class SegmentSet:
     @property
     def segment_bytes(self) -> int:
         """Approximate size of the segments in bytes."""
-        return sum(segment.own_bytes for segments in self.segments for segment in segments)
+        n_bytes = sum(segment.own_bytes for segments in self.segments for segment in segments)
+        return n_bytes if (compaction := self._compaction) is None else n_bytes + compaction.target.n_bytes
 
     def segment_size(self, scope: Scope, *, may_sample: bool = False) -> tuple[int, int]:
         """Return the row count and approximate bytes in a scope, excluding dictionaries."""
@@ -125,6 +128,7 @@ class SegmentSet:
         Segments of an old range that lies within a new one are reused. The others are split, and drained one
         at a time, which bounds the extra memory. With `lazily`, that is left to the caller.
         """
+        self.cancel_compaction()
         before, self._ranges = zip(self._ranges, self.segments, strict=True), ranges
         self.segments = [[] for _ in ranges]
         for old, segments in before:
@@ -306,7 +310,7 @@ class SegmentSet:
         n_moved = 0
         for segments in self.segments:
             for segment in segments:
-                if segment.is_sparse and n_moved < COMPACTED_ROWS:
+                if segment.is_sparse and n_moved < COMPACTED_ROWS and not _is_large(segment):
                     segment.compact()
                     n_moved += segment.n_rows
                     self.n_compactions += 1
@@ -314,6 +318,40 @@ class SegmentSet:
             if len(segments) > 1 and n_moved < COMPACTED_ROWS and (moving := _next_merge(segments)):
                 n_moved += sum(each.n_rows for each in moving)
                 segments[:] = self._merge_segments(segments, moving)
+
+    def large_to_compact(self) -> Segment | None:
+        """Return a segment that is due for `compact_large`."""
+        for segments in self.segments:
+            for each in segments:
+                is_oversized = each is not segments[-1] and each.drain_rank is None and _is_oversized(each)
+                if (each.is_sparse or is_oversized) and _is_large(each):
+                    return each
+        return None
+
+    def compact_large(self, key_ids: tuple[int, ...]) -> bool:
+        """Take a step in the compaction of a large segment, or return False if none is due."""
+        source = self.large_to_compact() if self._compaction is None else self._compaction.source
+        if source is None:
+            return False
+        segments = self.segments[source.range_index]
+        if self._compaction is None:
+            n_rows = source.capacity if source is segments[-1] else source.n_rows - source.n_dead
+            capacity = min(_next_power_of_two(n_rows), source.capacity)
+            self._compaction = Compaction(source, self.new_segment(source.range_index, capacity), key_ids)
+        if source not in segments or self._compaction.is_void:
+            self.cancel_compaction()
+        elif self._compaction.step():
+            self._compaction.target.range_index = source.range_index
+            segments[segments.index(source)] = self._compaction.target
+            self.n_compactions += 1
+            self.cancel_compaction()
+        return True
+
+    def cancel_compaction(self) -> None:
+        """Abandon the steps of `compact_large` so far, which frees their memory."""
+        if self._compaction is not None:
+            self._compaction.close()
+            self._compaction = None
 
     def _merge_segments(self, segments: list[Segment], moving: list[Segment]) -> list[Segment]:
         """Return the segments of a range with some merged, but not the last, which takes appends."""
@@ -351,10 +389,18 @@ def _first_live_rows(segment: Segment, n_rows_max: int) -> I64:
     return live[first : first + n_searched].nonzero()[0][:n_rows_max] + first
 
 
+def _is_large(segment: Segment) -> bool:
+    return segment.n_rows - segment.n_dead > COMPACTED_ROWS
+
+
+def _is_oversized(segment: Segment) -> bool:
+    return 4 * segment.n_rows < segment.capacity > SEGMENT_ROWS_MIN
+
+
 def _mergeable(segments: list[Segment]) -> list[Segment]:
     """Return the segments of a range that are due for merging and not marked for draining."""
     full = [each for each in segments[:-1] if each.drain_rank is None]
-    sparse = [each for each in full if 4 * each.n_rows < each.capacity > SEGMENT_ROWS_MIN]
+    sparse = [each for each in full if _is_oversized(each)]
     small = [each for each in full if each.capacity < SMALL_ROWS and each not in sparse]
     return sparse + small if len(small) > 1 else sparse
 
@@ -365,7 +411,7 @@ def _next_merge(segments: list[Segment]) -> list[Segment]:
     Segments no larger than the merged rows are included, up to `COMPACTED_ROWS`. This keeps segments few, and
     moves a row only when its segment doubles.
     """
-    due = _mergeable(segments)
+    due = [each for each in _mergeable(segments) if not _is_large(each)]
     if not due:
         return []
     n_due = sum(each.n_rows for each in due)

@@ -90,7 +90,7 @@ class StringCleanup:
             yield from self._recode()
         finally:
             for column in self._columns.values():
-                column.close()
+                column.stale.close()
         # NULL rows hold code 0, which must exist.
         return self._new if len(self._new) else Dictionary(binary=old.binary)
 
@@ -149,7 +149,7 @@ class StringCleanup:
             for column in columns:
                 # Rows that keep changing must not keep it from the other segments.
                 for _ in range(column.n_pending // STEP_ROWS + 2):
-                    if column.n_pending and not column.has_moved:
+                    if column.n_pending and not column.stale.has_moved:
                         yield self._recode_some(column)
         columns = self._current_columns()
         for column in columns:
@@ -161,12 +161,12 @@ class StringCleanup:
     def _current_columns(self) -> list[RecodedColumn]:
         earlier, current = dict(self._columns), {}
         for segment in self._segments():
-            if segment in earlier and not earlier[segment].has_moved:
+            if segment in earlier and not earlier[segment].stale.has_moved:
                 current[segment] = earlier.pop(segment)
             else:
                 current[segment] = RecodedColumn(segment, self._column_id)
         for column in earlier.values():
-            column.close()
+            column.stale.close()
         self._columns = current
         return list(current.values())
 

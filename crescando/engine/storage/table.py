@@ -28,6 +28,7 @@ from crescando.engine.columns.system_columns import (
 )
 from crescando.engine.expressions.values import new_dictionary
 from crescando.engine.statement.partition import position_rule
+from crescando.engine.storage import segment_set
 from crescando.engine.storage.dictionary_upkeep import DictionaryUpkeep
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
 from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, NewColumns, SegmentSet
@@ -302,14 +303,16 @@ class ScanTable(SegmentSet):
         """Do an operation's share of the upkeep of segments and dictionaries. Call only between cycles."""
         if not self.n_branches:
             self.compact_segments()
+            if self.n_stored > segment_set.COMPACTED_ROWS and self.large_to_compact() is not None:
+                self.untidy.add(self.schema.id)
         if due := self._due_columns():
             self.upkeep.keep_pace(due)
             if self.upkeep.has_work:
                 self.untidy.add(self.schema.id)
 
     def request_upkeep(self) -> None:
-        """Have maintenance attend to the dictionaries if they need it, even if no operation follows."""
-        if self.upkeep.has_work or self._due_columns():
+        """Have maintenance attend to the table if it needs that, even if no operation follows."""
+        if self.upkeep.has_work or self._due_columns() or self.large_to_compact() is not None:
             self.untidy.add(self.schema.id)
 
     def advance_upkeep(self, n_unstarted: int = 0) -> bool:
@@ -325,6 +328,13 @@ class ScanTable(SegmentSet):
             return False
         self.upkeep.step()
         return True
+
+    def advance_compaction(self) -> bool:
+        """Take a step of `compact_large`, or return False if there is none or it must wait for a branch."""
+        if self.n_branches:
+            self.cancel_compaction()
+            return False
+        return self.compact_large(self.key_ids if self.schema.primary_key else ())
 
     def _due_columns(self, n_unstarted: int = 0) -> list[int]:
         """Return the columns whose dictionaries are due for `DictionaryUpkeep.plan`."""
@@ -376,6 +386,7 @@ class ScanTable(SegmentSet):
         Call between cycles only. It takes one step, since writes would be refused until the last.
         """
         self.upkeep.cancel_cleanups()
+        self.cancel_compaction()
         for segment in self.all_segments():
             segment.drop_spare_arrays()
         wasteful = [each for each in self.all_segments() if each.n_wasted > WASTE * each.n_rows]
@@ -408,7 +419,7 @@ class _FrozenTable(ScanTable):
         vars(self).update(vars(live))
         self.types, self.dictionaries = dict(live.types), dict(live.dictionaries)
         self.segments, self.staged = [[] for _ in live.ranges], {}
-        self.cleanup_sizes, self._is_shadow = {}, False
+        self.cleanup_sizes, self._is_shadow, self._compaction = {}, False, None
 
     def compact(self) -> None:
         """Do nothing."""

@@ -13,7 +13,7 @@ from crescando.engine.preparing import Statement
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage import dictionary_upkeep, segment_set, string_cleanup
 from crescando.engine.storage import table as tables
-from crescando.engine.storage.recoding import RecodedColumn
+from crescando.engine.storage.stale_rows import StaleRows
 from crescando.engine.storage.string_cleanup import StringCleanup
 from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange
@@ -155,7 +155,7 @@ def test_rows_and_pins_equal_a_model(seed, kernel_set):
 
 
 def test_a_cleanup_that_misses_updates_is_found(monkeypatch):
-    monkeypatch.setattr(RecodedColumn, "_on_update", lambda *_: None)
+    monkeypatch.setattr(StaleRows, "_on_update", lambda *_: None)
     with pytest.raises(AssertionError):
         play(1)
 

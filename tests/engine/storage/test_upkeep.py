@@ -72,7 +72,7 @@ def test_an_operation_merges_only_some_segments(monkeypatch):
 
 
 def test_an_operation_compacts_only_some_segments(monkeypatch, kernel_set):
-    monkeypatch.setattr(segment_set, "COMPACTED_ROWS", 100)
+    monkeypatch.setattr(segment_set, "COMPACTED_ROWS", 160)
     bench, stored = loaded(monkeypatch)
     delete_below(bench, 3)
     for turn in range(1, 17):

@@ -15,8 +15,8 @@ from itertools import count
 import pytest
 
 from crescando.engine.scan.branches.branch import Branch
-from crescando.engine.scan.branches.drafts import SegmentDraft
 from crescando.engine.statement.partition import position_of
+from crescando.engine.storage.stale_rows import StaleRows
 from crescando.errors import OperationError, SpecError, StatementError
 from crescando.testing.harness import blocking
 from crescando.testing.simulation.applications import PAUSE_S, TIMEOUT_S
@@ -150,7 +150,7 @@ def test_a_run_commits_branches(monkeypatch):
 
 
 def test_a_fault_in_the_catch_up_is_found(monkeypatch):
-    monkeypatch.setattr(SegmentDraft, "_on_update", lambda *_: None)
+    monkeypatch.setattr(StaleRows, "_on_update", lambda *_: None)
     with all_large():
         verdicts = (BranchRun(seed).verdict(None) for seed in range(10))
         assert any(each.startswith("rows:") for verdict in verdicts for each in verdict.violations)

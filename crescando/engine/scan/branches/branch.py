@@ -92,7 +92,7 @@ class Branch:
             self.table.n_branches -= 1
             self.table.request_upkeep()
         for draft in self._drafts.values():
-            draft.close()
+            draft.stale.close()
         self._drafts, self._growth, self.is_open = {}, None, False
 
     @property
@@ -110,9 +110,9 @@ class Branch:
         """See `engine.preparing.Branch.measure_only`."""
         self.keeps_rows, self.check = False, None
         for segment, draft in self._drafts.items():
-            draft.close()
+            draft.stale.close()
             self._drafts[segment] = self.draft_type(segment, self._used, self._assigned)
-            self._drafts[segment].n_seen = 0 if draft.has_moved else draft.n_seen
+            self._drafts[segment].n_seen = 0 if draft.stale.has_moved else draft.n_seen
 
     @property
     def share_done(self) -> float:
@@ -122,12 +122,12 @@ class Branch:
     def _current_drafts(self) -> list[SegmentDraft]:
         earlier, current = dict(self._drafts), {}
         for segment in self.table.all_segments():
-            if segment in earlier and not earlier[segment].has_moved:
+            if segment in earlier and not earlier[segment].stale.has_moved:
                 current[segment] = earlier.pop(segment)
             else:
                 current[segment] = self.draft_type(segment, self._used, self._assigned)
         for draft in earlier.values():
-            draft.close()
+            draft.stale.close()
         self._drafts = current
         return list(current.values())
 
@@ -150,9 +150,9 @@ class Branch:
             if any(each.n_seen < each.segment.n_rows - self._slack(each) for each in drafts):
                 self._plan_growth()
                 return False
-            if not self.keeps_rows or sum(each.n_stale for each in drafts) <= READY_ROWS:
+            if not self.keeps_rows or sum(each.stale.n_rows for each in drafts) <= READY_ROWS:
                 return True
-            self._redo(max(drafts, key=lambda each: each.n_stale))
+            self._redo(max(drafts, key=lambda each: each.stale.n_rows))
         return False
 
     def _prepare_dictionaries(self) -> bool:
@@ -246,7 +246,7 @@ class Branch:
         drafts = self._current_drafts()
         with np.errstate(all="ignore"):
             for draft in drafts:
-                while draft.n_stale:
+                while draft.stale.n_rows:
                     self._redo(draft)
                 while draft.n_seen < draft.segment.n_rows:
                     self._extend(draft)

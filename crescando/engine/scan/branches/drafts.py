@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import numpy as np
 
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -12,6 +10,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
+from crescando.engine.storage.stale_rows import StaleRows
 from crescando.schema import DataType
 
 CHECK_FAILED = 2
@@ -21,8 +20,8 @@ CHECK_FAILED = 2
 class SegmentDraft:
     """The outcome of a write for the first `n_seen` rows of a segment, apart from those that are stale.
 
-    It watches the segment until `close`. A row becomes stale when it is deleted, or a `used` column of it is
-    updated. The arrays of outcomes take memory only where they are written.
+    A row becomes `stale` when it is deleted, or a `used` column of it is updated. The arrays
+    of outcomes take memory only where they are written.
 
     Attributes
     ----------
@@ -35,34 +34,16 @@ class SegmentDraft:
     """
 
     def __init__(self, segment: Segment, used: frozenset[int], assigned: dict[int, DataType]) -> None:
-        self.segment, self._row_order = segment, segment.zones.row_order
-        self._watched, self._assigned = used | {zones.DELETIONS}, assigned
+        self.segment, self._assigned = segment, assigned
+        self.stale = StaleRows(segment, used | {zones.DELETIONS})
         self.n_seen = 0
         self.n_first = segment.n_rows
         """The rows that the segment had when the draft began."""
         self.is_applied: Mask = np.zeros(segment.capacity, np.bool_)
         self.causes = np.zeros(segment.capacity, np.uint8)
         self.checked = np.zeros(segment.capacity, np.uint8)
-        self._is_stale: Mask = np.zeros(segment.capacity, np.bool_)
-        self.n_stale = 0
-        """An upper bound."""
         self._columns: Segment | None = None
         """The assigned columns as the write leaves them, once it has updated a row."""
-        segment.watchers += (self._on_update,)
-
-    def close(self) -> None:
-        """Stop watching the segment."""
-        self.segment.watchers = tuple(each for each in self.segment.watchers if each != self._on_update)
-
-    def _on_update(self, column_ids: Iterable[int], rows: I64 | int) -> None:
-        if not self._watched.isdisjoint(column_ids):
-            self._is_stale[rows] = True
-            self.n_stale += np.size(rows)
-
-    @property
-    def has_moved(self) -> bool:
-        """Whether the segment's rows have been renumbered, which voids the draft."""
-        return self.segment.zones.row_order is not self._row_order
 
     @property
     def n_bytes(self) -> int:
@@ -74,11 +55,8 @@ class SegmentDraft:
 
     def take_stale(self, n_rows_max: int) -> I64:
         """Return some stale rows, and reset them as if the write did not match them."""
-        self._is_stale[self.n_seen : self.segment.n_rows] = False
-        stale = self._is_stale[: self.n_seen].nonzero()[0]
-        rows = stale[:n_rows_max]
-        self.n_stale = len(stale) - len(rows)
-        self._is_stale[rows] = self.is_applied[rows] = False
+        rows = self.stale.take(self.n_seen, n_rows_max)
+        self.is_applied[rows] = False
         self.causes[rows] = self.checked[rows] = 0
         if self._columns is not None:
             self._copy(self._columns, rows[rows < self._columns.n_rows])

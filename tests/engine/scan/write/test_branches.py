@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.engine.preparing import Statement
-from crescando.engine.scan.branches import branch, drafts, matching
+from crescando.engine.scan.branches import branch, matching
 from crescando.engine.scan.match import sampling
 from crescando.engine.statement.shape import Assignment, CopyShape, Kind
 from crescando.engine.storage import segment_set, zones
+from crescando.engine.storage.stale_rows import StaleRows
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.differential import Play, Shares, split
 from tests.engine.kv.test_kv import on_dictionaries
@@ -66,7 +67,7 @@ def test_random_writes_equal_the_oracle(chunk, kernels_in_turn):
 
 
 def test_a_branch_that_misses_changed_rows_is_detected(monkeypatch):
-    monkeypatch.setattr(drafts.SegmentDraft, "_on_update", lambda *_: None)
+    monkeypatch.setattr(StaleRows, "_on_update", lambda *_: None)
     with pytest.raises(AssertionError):
         sum(play(800_000 + n) for n in range(8))
 
