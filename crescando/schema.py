@@ -279,6 +279,18 @@ def select_partition(choice: Partition | Choice | None) -> Partition:
     return CustomPartition(plugin)
 
 
+class Fence(msgspec.Struct, frozen=True, array_like=True):
+    """Narrows a table's lock to deletes, the writes of some `columns`, by id, and possibly inserts.
+
+    `rows` can have the encoded shape and parameters of a read. Even those writes then pass if they prove
+    that none of their rows matches it, before or after.
+    """
+
+    columns: tuple[int, ...]
+    admits_inserts: bool = False
+    rows: tuple[bytes, bytes] | None = None
+
+
 class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     """A table's columns, keys and partitioning.
 
@@ -338,6 +350,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         do not meet in one partition, so clients enforce it. See `declared_key`.
     pending : tuple of Unique, Check or ForeignKey, or None
         If not None, the lock admits the writes that satisfy these constraints, which its holder validates.
+    fence : Fence or None
+        With `pending`, the writes that wait nevertheless, because the holder's statement depends on them.
     """
 
     name: str
@@ -366,6 +380,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     acls: tuple[tuple[str, str, tuple[tuple[int, str], ...]], ...] = ()
     global_key: tuple[str, ...] = ()
     pending: tuple[Constraint, ...] | None = None
+    fence: Fence | None = None
 
     @property
     def stable_id(self) -> int:
@@ -509,8 +524,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return self.locked_by is not None and self.pending is None
 
     def unlocked(self) -> TableSchema:
-        """Return the schema without its lock and its pending constraints."""
-        return msgspec.structs.replace(self, locked_by=None, pending=None)
+        """Return the schema without its lock, its pending constraints and its fence."""
+        return msgspec.structs.replace(self, locked_by=None, pending=None, fence=None)
 
     @property
     def is_hidden(self) -> bool:

@@ -125,5 +125,10 @@ def _conflict(begin: LoadBegin, config: StoreConfig) -> JobConflictError | None:
 def _is_relocked(old: TableSchema | None, new: TableSchema) -> bool:
     """Return whether two versions of a table differ at most in their lock."""
     return old is not None and old == replace(
-        new, version=old.version, locked_by=old.locked_by, pending=old.pending, has_rules=old.has_rules
+        new,
+        version=old.version,
+        locked_by=old.locked_by,
+        pending=old.pending,
+        fence=old.fence,
+        has_rules=old.has_rules,
     )

@@ -33,6 +33,7 @@ from crescando.engine.statement.shape import (
     ColumnRef,
     CopyShape,
     Kind,
+    MergeShape,
     Operation,
     Parameter,
     Row,
@@ -48,7 +49,7 @@ from crescando.types import ProcessId
 REPLAYER = ProcessId("client", "recovery")
 """The sender of replayed operations."""
 
-_COPY = "copy"
+_COPY, _MERGE = "copy", "merge"
 
 _LAZY_COALESCE = "lazy_coalesce"
 """In the log, ``coalesce`` evaluates all arguments, so that replay rejects the rows that an old write did."""
@@ -107,6 +108,8 @@ def statement_of(shape: Shape) -> stored.Statement:
     kind, columns = shape.kind.value, shape.columns
     if isinstance(shape, CopyShape):
         kind, columns = _COPY, (shape.source, *shape.required)
+    elif isinstance(shape, MergeShape):
+        kind, columns = _MERGE, (shape.source, shape.action, int(shape.inserts))
     return stored.Statement(
         kind,
         shape.table,
@@ -149,6 +152,17 @@ def _shape(statement: stored.Statement) -> Shape:
             assignments=assignments,
             required=statement.columns[1:],
             source=statement.columns[0],
+        )
+    if statement.kind == _MERGE:
+        source, action, inserts = statement.columns
+        return MergeShape(
+            Kind.UPDATE,
+            statement.table,
+            statement.version,
+            assignments=assignments,
+            source=source,
+            action=action,
+            inserts=bool(inserts),
         )
     return Shape(
         Kind(statement.kind),

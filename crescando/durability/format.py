@@ -343,6 +343,7 @@ class Statement(Struct, frozen=True, array_like=True):
     """An insert, upsert, update or delete without its constants.
 
     The kind ``copy`` is a `CopyShape`. Its `columns` are the id of the source, and then the required columns.
+    Those of the kind ``merge`` are the `source`, `action` and `inserts` of a `MergeShape`.
     """
 
     kind: str

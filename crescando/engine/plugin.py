@@ -32,8 +32,8 @@ from crescando.engine.parallel import Workers
 from crescando.engine.statement.load_steps import Commit, LoadStep, Stage
 from crescando.engine.statement.operations import Entry, is_join
 from crescando.engine.statement.relations import NO_JOINS
-from crescando.engine.statement.shape import CopyShape, JoinShape, Operation, Shape
-from crescando.engine.validate import NO_COPIES
+from crescando.engine.statement.shape import CopyShape, JoinShape, MergeShape, Operation, Shape
+from crescando.engine.validate import SCAN_ENGINE_ONLY
 from crescando.errors import PluginError, StatementError
 from crescando.registry import Plugin
 from crescando.types import ProcessId, Scope
@@ -160,8 +160,8 @@ class _EngineAdapter(_PluginProxy):
         if self.removals_refusal and any(map(_commits_removals, entries)):
             # Staging refuses such loads, so this is another engine's log. Skipping it would lose the load.
             raise PluginError(self.removals_refusal)
-        if any(isinstance(each, Operation) and type(each.shape) is CopyShape for each in entries):
-            raise PluginError(NO_COPIES)  # The engine would take it for an update, and lose the rows.
+        if any(isinstance(x, Operation) and type(x.shape) in (CopyShape, MergeShape) for x in entries):
+            raise PluginError(SCAN_ENGINE_ONLY)  # The engine would take it for an update, and lose the rows.
         if "bulk load" in self._capabilities:
             return list(self._call("execute", entries, cancelled))
         results: list[Results] = []

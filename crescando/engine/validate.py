@@ -42,6 +42,7 @@ from crescando.engine.statement.shape import (
     GroupFilter,
     JoinShape,
     Kind,
+    MergeShape,
     Parameter,
     Projection,
     Row,
@@ -72,9 +73,9 @@ NAMES_MAX = 64 * 1024
 PARAMETERS_MAX = NODES_MAX
 """Maximum parameters per operation; an IN list counts as one."""
 
-NO_COPIES = (
-    "the log has a change of columns that only the scan engine can replay; open the store with that engine, "
-    "and take a checkpoint"
+SCAN_ENGINE_ONLY = (
+    "the log has a change of columns or a merge that only the scan engine can replay; open the store with "
+    "that engine, and take a checkpoint"
 )
 
 
@@ -95,8 +96,8 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
     """
     if type(shape) is JoinShape:
         raise StatementError(NO_JOINS)
-    if type(shape) is CopyShape:
-        raise StatementError(NO_COPIES)
+    if type(shape) in (CopyShape, MergeShape):
+        raise StatementError(SCAN_ENGINE_ONLY)
     if shape.table != schema.id:
         raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
     _ShapeValidator(schema).shape(shape)
@@ -117,6 +118,24 @@ def validated_copy(shape: CopyShape, source: TableSchema) -> Shape:
         validator.term(each.term)
     outputs = tuple(Projection(str(each.column), each.term) for each in shape.assignments)
     return Shape(Kind.READ, source.id, source.version, projections=outputs)
+
+
+def validate_merge(shape: MergeShape, table: TableSchema, source: TableSchema) -> None:
+    """Raise `StatementError` unless the rows of `source` can be merged into a table."""
+    types = {each.id: each.type for each in source.columns}
+    if shape.where is not None or shape.returning or types.pop(shape.action, None) is not DataType.INT8:
+        raise StatementError("a merge needs a column of actions, and can have no clause but assignments")
+    keys = {table.column(name).id for name in (*table.declared_key, *table.key_columns)}
+    required = {each.id for each in table.columns if shape.inserts and not each.nullable}
+    has_columns = types.items() <= {(x.id, x.type) for x in table.columns} and types.keys() >= keys | required
+    if source.id == table.id or source.declared_key or not has_columns:
+        raise StatementError(f"the staged rows of a merge lack the columns of table {table.name!r}")
+    placements = [(x.partition, x.partition_key and [x.column(x.partition_key).id]) for x in (source, table)]
+    if placements[0] != placements[1]:
+        raise StatementError(f"the staged rows of a merge are not placed like table {table.name!r}")
+    copied = {ColumnRef(key, kind) for key, kind in types.items() if key not in keys}
+    if not all(x.term in copied and x.term == ColumnRef(x.column, x.term.type) for x in shape.assignments):
+        raise StatementError("a merge can only copy staged columns that are not keys")
 
 
 def group_schema(keys: Sequence[Term], aggregates: Sequence[Aggregate]) -> TableSchema:

@@ -91,7 +91,7 @@ class PreparationProgress(msgspec.Struct, frozen=True, array_like=True):
     token : bytes
         The same in all processes.
     kind : str
-        ``update``, ``delete`` or ``column change``.
+        ``update``, ``delete``, ``merge``, ``load`` or ``column change``.
     is_waiting : bool
         Whether another large write of the table has its turn.
     """

@@ -17,7 +17,7 @@ import msgspec
 
 from crescando.engine.base import Partials
 from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Kind, Shape, encode_parameters
+from crescando.engine.statement.shape import Kind, MergeShape, Shape, encode_parameters
 from crescando.errors import LOCKED, Refused, RefusedError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import Scope
@@ -38,13 +38,15 @@ HeldLock = tuple[int, int]
 class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
     """The sum of the checks' digests modulo 2**64, the key ranges of each step, and the row locks.
 
-    Only a commit that `is_mirror` can write to followed tables.
+    Only a commit that `is_mirror` can write to followed tables. The checks of one that `avoids_fence` prove
+    that it writes none of the `Fence.rows`.
     """
 
     expected: int
     ranges: tuple[Scope, ...]
     locks: tuple[HeldLock, ...] = ()
     is_mirror: bool = False
+    avoids_fence: bool = False
 
 
 encode_certificate = msgspec.msgpack.Encoder().encode
@@ -93,6 +95,8 @@ def digests_of(page: Partials) -> list[int]:
 
 def needs_commit(shape: Shape, schema: TableSchema) -> bool:
     """Return whether a write could violate a constraint or assigns a key, and so needs a commit."""
+    if type(shape) is MergeShape:
+        return True
     if shape.kind is Kind.DELETE:
         return bool(schema.referenced_by)
     if shape.columns and (schema.enforced or shape.kind is Kind.INSERT):
@@ -107,13 +111,23 @@ def needs_commit(shape: Shape, schema: TableSchema) -> bool:
     return any(map(names.intersection, (schema.key_columns, *constrained)))
 
 
-def unwritable(schema: TableSchema) -> str:
-    """Return why a table takes no writes at this version, or an empty string."""
+def must_wait(shape: Shape, schema: TableSchema) -> bool:
+    """Return whether a table's lock stops a write. The merge for which it has a fence may pass."""
+    if (fence := schema.fence) is None:
+        return schema.blocks_writes
+    if shape.kind is Kind.DELETE or (shape.columns and not fence.admits_inserts):
+        return True
+    written = shape.columns if shape.kind is Kind.UPSERT else [each.column for each in shape.assignments]
+    return type(shape) is not MergeShape and not set(fence.columns).isdisjoint(written)
+
+
+def unwritable(schema: TableSchema, shape: Shape | None = None) -> str:
+    """Return why a table does not take a write, by default any, at this version, or an empty string."""
     if schema.view:
         return f"{schema.name!r} is a view and cannot be written; write to its tables"
     if schema.followed:
         return Refused.FOLLOWED(table=schema.name)
-    if schema.blocks_writes:
+    if schema.blocks_writes if shape is None else must_wait(shape, schema):
         return f"{LOCKED}: {schema.name!r}; retry when that has ended"
     return ""
 

@@ -16,6 +16,7 @@ from crescando.client.execution.write_sizes import PIPELINED_MAX
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.survey import Survey
+from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.storage.locator import Locator
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
 from crescando.nodes.monitor.inspection import describe_processes
@@ -56,7 +57,7 @@ def eventually(condition):
 
 @pytest.fixture
 def commits():
-    with patch.object(Branch, "commit", autospec=True, side_effect=Branch.commit) as counted:
+    with patch.object(WriteBranch, "commit", autospec=True, side_effect=WriteBranch.commit) as counted:
         yield counted
 
 

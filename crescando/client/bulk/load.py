@@ -6,7 +6,7 @@ cannot publish partial or repeated data. This module is the client side of that 
 
 If the load can violate a constraint, the commit locks the tables involved and validates first. It then runs
 in the background, so that a caller who stops waiting does not leave them locked. So does a commit that has
-to settle its claims on identity counters.
+to settle its claims on identity counters, or that storage prepares.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
@@ -52,14 +52,16 @@ from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.execution.partitioners import require_unstored
+from crescando.client.execution.preparation import Preparation
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
+from crescando.engine import preparing
 from crescando.engine.digest import digest_columns
 from crescando.engine.statement.load_steps import ATTEMPT_MAX, PARTITION_MAX, REMOVALS, LoadCount
 from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.engine.statement.shape import Column, Kind, MergeShape, Shape
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import (
     LOAD_GONE,
@@ -233,7 +235,7 @@ class Load:
         steps = partial(self._commit_steps, winners, staged_at, self._locked_version, counters)
         if self._plan.needs_lock and not self._locked_version and not self.ticket.is_committed:
             steps = partial(_result_of, self._start(self._validated_steps(commit, evidence)))
-        elif counters.are_needed:
+        elif counters.are_needed or self._is_large(winners):
             steps = partial(_result_of, self._start(steps()))
         compared = partial(self._compared_steps, steps, may_differ)
         handle = StepsHandle(self._dispatcher, compared, self._label("commit"))
@@ -516,6 +518,38 @@ class Load:
             if self._rejected is not None:
                 raise self._rejected
             return self._outcome
+        with closing(Preparation(self._dispatcher.unordered)) as preparation:
+            if self._is_large(winners):
+                yield from self._prepare(preparation, winners)
+            return (yield from self._publish_steps(winners, staged_at, locked_version, counters, counts))
+
+    def _is_large(self, winners: Winners) -> bool:
+        """Return whether matching the keys at the commit's log position would delay other clients."""
+        is_long = self._schema.id in self._dispatcher.backend.long_tables
+        is_large = is_long or sum(n_rows for *_, n_rows in winners) >= preparing.LARGE_ROWS
+        return is_large and bool(self._schema.declared_key) and not self.ticket.is_committed
+
+    def _prepare(self, preparation: Preparation, winners: Winners) -> Steps[None]:
+        """Have storage match the keys on a branch, between the operations of other clients."""
+        ticket, dispatcher = self.ticket, self._dispatcher
+
+        def keep_alive() -> None:
+            if dispatcher.renewals.is_due(ticket.load, ticket.lease_s):
+                dispatcher.backend.renew_load(ticket.load)
+
+        attempts = tuple((x, attempt) for x, attempt, _, n_rows in winners if n_rows or x == REMOVALS)
+        shape = MergeShape(Kind.UPDATE, ticket.table_id, ticket.version)
+        request = Request(shape, (str(ticket.load), attempts), (FULL_RING,), schema=self._schema)
+        return preparation.steps([request], request, None, keep_alive)
+
+    def _publish_steps(
+        self,
+        winners: Winners,
+        staged_at: int,
+        locked_version: int,
+        counters: LoadCounters | None,
+        counts: tuple[Count, ...] | None,
+    ) -> Steps[LoadOutcome]:
         ticket, n_staged = self.ticket, sum(n_rows for *_, n_rows in winners)
         # To fail atomically on duplicates, first reserve the keys ("seal"), and publish only if all are free.
         if ticket.write == "insert" and ticket.rule == "fail":

@@ -16,7 +16,7 @@ from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Kind, encode_parameters
+from crescando.engine.statement.shape import Kind, MergeShape, encode_parameters
 from crescando.errors import MEMORY_FULL, ClosedError, MemoryFullError, QueryMemoryError
 from crescando.protocol.branches import BranchReply, EncodedStatement, EndPreparation, Estimate, Prepare
 from crescando.protocol.requests import BatchStep, Request
@@ -65,6 +65,11 @@ class SizeEstimate:
         """The `Prepare.turn` of a large write; None for a small one."""
         large = [each.position for each in self._round.replies.values() if each.state == "unprepared"]
         return max(large, default=0 if self._round.is_overdue else None)
+
+    @property
+    def is_large_everywhere(self) -> bool:
+        """Whether some process has answered, and all that have would prepare the write."""
+        return {each.state for each in self._round.replies.values()} == {"unprepared"}
 
 
 class Preparation:
@@ -125,7 +130,8 @@ def _encoded(statement: Request | BatchStep) -> EncodedStatement:
 
 def _raise_refusal(write: Request, process: ProcessId, reply: BranchReply) -> None:
     assert write.schema is not None
-    subject = f"the update of table {write.schema.name!r}"
+    is_merge = type(write.shape) is MergeShape
+    subject = f"the {'write to' if is_merge else 'update of'} table {write.schema.name!r}"
     if reply.state == "full":
         raise MemoryFullError(
             f"{MEMORY_FULL}: {subject} {reply.reason} ({process}); update fewer rows, assign shorter "

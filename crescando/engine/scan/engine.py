@@ -83,21 +83,30 @@ from crescando.engine.statement.operations import (
 from crescando.engine.statement.owned_ranges import WHOLE, check_owned, checked_ranges, coverage
 from crescando.engine.statement.relations import JoinRefusedError
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
-from crescando.engine.statement.shape import Column, CopyShape, JoinShape, Kind, Operation, Row, Shape
+from crescando.engine.statement.shape import (
+    Column,
+    CopyShape,
+    JoinShape,
+    Kind,
+    MergeShape,
+    Operation,
+    Row,
+    Shape,
+)
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersions
 from crescando.engine.validate import StaleShape, validate_parameters
-from crescando.engine.write_results import Written
+from crescando.engine.write_results import Count, Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.segment_format import Layout
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
 
 if TYPE_CHECKING:
-    from crescando.engine.scan.branches.branch import Branch
     from crescando.engine.scan.branches.registry import ScanBranches
+    from crescando.engine.scan.branches.writes import WriteBranch
     from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot
     from crescando.engine.scan.cycle import Cycle
 
@@ -124,7 +133,8 @@ _BRIEF_TABLE_ROWS = 1 << 20
 
 _SENDER, _SHAPE, _FIRST = attrgetter("sender"), attrgetter("shape"), itemgetter(0)
 
-_LoadOutcomes = list[tuple[LoadStep, Written | Failed]]
+_LoadOutcomes = list[tuple[LoadStep | Operation, Written | Failed]]
+"""The outcomes of load steps and merges, which run outside cycles."""
 
 _COUNTERS = (
     "cycles",
@@ -274,6 +284,7 @@ class ScanEngine(OldEngineMethods):
             from crescando.engine.scan.branches.registry import ScanBranches
 
             self.branches = ScanBranches(self._tables, self._shapes, self._evaluator, self._survey)
+            self._loads.branches = self.branches
         return self.branches
 
     def reservation(self) -> Reservation:
@@ -669,6 +680,7 @@ class ScanEngine(OldEngineMethods):
         """Execute operations that do not run as programs."""
         results: list[Results] = []
         are_single = {*map(type, operations)} == {Operation}
+        are_single = are_single and MergeShape not in map(type, map(_SHAPE, operations))
         if self._versions.current or self._versions.stamps:
             self._versions.before_executing(operations)
         if self._programs.states.current or self._programs.states.retired:
@@ -811,14 +823,20 @@ class ScanEngine(OldEngineMethods):
         return max(width, 32) * share * table.n_stored
 
     def _slices(self, operations: Sequence[Entry]) -> Iterator[tuple[list[DataEntry], _LoadOutcomes]]:
-        """Split a batch into slices that can share a cycle, and execute its load steps on the way.
+        """Split a batch into slices that can share a cycle, and execute its load steps and merges.
 
-        Each slice comes with the outcomes of its load steps. `Begin` and `Stage` do not end a slice, since no
-        visible row depends on them. The caller must execute each slice before taking the next.
+        Each slice comes with the outcomes of those before it. `Begin` and `Stage` do not end a slice, since
+        no visible row depends on them. The caller must execute each slice before taking the next.
         """
         plain: list[DataEntry] = []
         load_outcomes: _LoadOutcomes = []
         for entry in operations:
+            if isinstance(entry, Operation) and isinstance(entry.shape, MergeShape) and entry.step >= 0:
+                if plain:
+                    yield plain, load_outcomes
+                    plain, load_outcomes = [], []
+                load_outcomes.append((entry, self._merge(entry, entry.shape)))
+                continue
             if not isinstance(entry, LoadStep):
                 plain += entry.split() if isinstance(entry, Interleaved) else (entry,)
                 continue
@@ -831,6 +849,23 @@ class ScanEngine(OldEngineMethods):
         if plain or load_outcomes:
             yield plain, load_outcomes
 
+    def _merge(self, merge: Operation, shape: MergeShape) -> Written | Failed:
+        """Execute a merge, from its branch if it has one."""
+        try:
+            branch = self.use_branches().merge_branch(shape)
+        except StatementError as error:
+            return Failed(merge.number, merge.position, merge.scope, "invalid", (), str(error))
+        self._before_change(shape.table)
+        self._samples.pop(shape.table, None)
+        self._survey.forget(shape.table)
+        recorder = ChangeRecorder(branch.table) if shape.table in self._captured else None
+        self._counters["branch_commits"] += branch.is_prepared
+        counts = branch.apply(merge.position, merge.step, recorder).tolist()
+        self._counters["dirty_rows"] += sum(counts)
+        self._changes += recorder.captured() if recorder is not None else ()
+        by_range = zip(self._ranges, counts, strict=True)
+        return Written.of(merge.number, merge.position, [Count(x, n, 0) for x, n in by_range], merge.step)
+
     def _execute_slice(
         self, operations: Sequence[DataEntry], load_outcomes: _LoadOutcomes, cancelled: Cancelled | None
     ) -> ResultBuilder:
@@ -838,7 +873,7 @@ class ScanEngine(OldEngineMethods):
         builder = ResultBuilder(map(_SENDER, chain(operations, map(_FIRST, load_outcomes))))
         for step, outcome in load_outcomes:
             builder.add_load_step(step.sender, outcome)
-            if isinstance(step.work, Commit):
+            if isinstance(step, LoadStep) and isinstance(step.work, Commit):
                 self._survey.expire_samples()
         rest, n_operations, n_dirty = self._key_executor.execute(
             operations, self._tables, builder, self._captured
@@ -1084,7 +1119,7 @@ class ScanEngine(OldEngineMethods):
         n_operations: int,
         builder: ResultBuilder,
         recorder: ChangeRecorder | None,
-        branch: Branch | None,
+        branch: WriteBranch | None,
     ) -> int:
         """Apply a large write, from its branch if it has one; return about how many rows it changes."""
         from crescando.engine.scan.write.blocks import BlockWriter, WriteReport

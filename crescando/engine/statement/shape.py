@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Iterator, Sequence
-from enum import Enum
+from enum import Enum, IntEnum
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -333,6 +333,43 @@ class CopyShape(Shape, frozen=True, array_like=True):
         return self.may_grow
 
 
+class Action(IntEnum):
+    """What a staged row of a merge does."""
+
+    UPDATE = 1
+    DELETE = 2
+    INSERT = 3
+
+
+class MergeShape(Shape, frozen=True, array_like=True):
+    """A step of a commit that applies the rows of the table `source`, which is placed like `table`.
+
+    The source has some of the table's columns under the same ids, including its declared key, and the column
+    `action`. An update sets the assigned columns of the row with the same key to those of the staged row. An
+    insert replaces any such row, and is ignored unless the merge `inserts`.
+
+    The client validates the staged rows. So that replicas agree in any case, a row is ignored if the table
+    cannot store its values, or if a second one changes or inserts the same key.
+
+    Without a source, it only asks storage to prepare the commit of a bulk load. Its parameters are then the
+    load's id and `Commit.winners`.
+    """
+
+    source: int = -1
+    action: int = -1
+    inserts: bool = False
+
+    @property
+    def is_of_load(self) -> bool:
+        """Whether it has no source."""
+        return self.source < 0
+
+    @property
+    def may_grow(self) -> bool:
+        """See `Shape.may_grow`."""
+        return self.inserts or any(each.term.type.is_textual for each in self.assignments)
+
+
 def with_options(shape: Shape, **options: Any) -> Shape:
     """Return a read with other values in some of the fields that only subclasses encode."""
     if type(shape) is Shape:
@@ -585,6 +622,7 @@ _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array, order="deterministic"
 _SHAPE_DECODER = msgspec.msgpack.Decoder(Shape)
 _READ_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(ReadShape)
 _COPY_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(CopyShape)
+_MERGE_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(MergeShape)
 _JOIN_DECODER: msgspec.msgpack.Decoder[Shape] = msgspec.msgpack.Decoder(JoinShape)
 _FIELDS_DECODER = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _N_FIELDS = len(Shape.__struct_fields__)
@@ -599,8 +637,11 @@ def _decoder_of(data: bytes) -> msgspec.msgpack.Decoder[Shape]:
     """Recognize a subclass by its first own field, so that stored shapes keep their meaning."""
     if data[:1] not in _LONGER_ARRAYS or len(fields := _FIELDS_DECODER.decode(data)) <= _N_FIELDS:
         return _SHAPE_DECODER
-    if len(fields) == len(CopyShape.__struct_fields__) and bytes(fields[0]) == _ENCODER.encode(Kind.UPDATE):
-        return _COPY_DECODER
+    if bytes(fields[0]) == _ENCODER.encode(Kind.UPDATE):
+        if len(fields) == len(CopyShape.__struct_fields__):
+            return _COPY_DECODER
+        if len(fields) == len(MergeShape.__struct_fields__):
+            return _MERGE_DECODER
     return _READ_DECODER if bytes(fields[_N_FIELDS]) in _BOOLEANS else _JOIN_DECODER
 
 

@@ -221,6 +221,24 @@ class SegmentSet:
                 segment.range_index = index
         other._ranges, other.segments = (), []
 
+    def without_rows(self) -> SegmentSet:
+        """Return an empty set with the same key ranges, columns and dictionaries."""
+        return SegmentSet(self._ranges, dict(self.types), self.dictionaries, self._position_rule)
+
+    def absorb(self, other: SegmentSet) -> None:
+        """Take the rows of such a set: attach large segments, and copy the rows of small ones."""
+        for range_index, (own, segments) in enumerate(zip(self.segments, other.segments, strict=True)):
+            for segment in segments:
+                if segment.n_rows - segment.n_dead < SMALL_ROWS:
+                    rows = segment.live_rows().nonzero()[0]
+                    while len(rows):
+                        rows = rows[self.writable_segment(range_index, len(rows)).copy_rows(segment, rows) :]
+                    continue
+                # Appended rows go to the last segment, which should thus have the most room.
+                is_last = not own or _room(segment) >= _room(own[-1])
+                own.insert(len(own) if is_last else -1, segment)
+            segments.clear()
+
     def drop_column(self, column_id: int) -> None:
         """Drop a column from all segments."""
         del self.types[column_id]
@@ -387,6 +405,10 @@ def _first_live_rows(segment: Segment, n_rows_max: int) -> I64:
     first = int(live.argmax()) if len(live) else 0
     n_searched = max(n_rows_max, SMALL_ROWS)
     return live[first : first + n_searched].nonzero()[0][:n_rows_max] + first
+
+
+def _room(segment: Segment) -> int:
+    return segment.capacity - segment.n_rows
 
 
 def _is_large(segment: Segment) -> bool:

@@ -27,6 +27,7 @@ from crescando.engine.columns.system_columns import (
     STAGED_ROW,
 )
 from crescando.engine.expressions.values import new_dictionary
+from crescando.engine.statement.load_steps import REMOVALS, Begin, LoadWrite
 from crescando.engine.statement.partition import position_rule
 from crescando.engine.storage import segment_set
 from crescando.engine.storage.dictionary_upkeep import DictionaryUpkeep
@@ -50,7 +51,7 @@ RESERVED_ROWS = 1 << 18
 
 
 class StagedRows(SegmentSet):
-    """The rows that one bulk load has staged for `table`, with the supplied columns `column_ids`.
+    """The rows that one bulk load has staged for `table`, with those of its columns that still exist.
 
     Attributes
     ----------
@@ -60,8 +61,9 @@ class StagedRows(SegmentSet):
         A superset of the (packed attempt, chunk number) pairs that have staged rows.
     """
 
-    def __init__(self, table: ScanTable, column_ids: Iterable[int]) -> None:
-        types = {column_id: table.types[column_id] for column_id in column_ids}
+    def __init__(self, table: ScanTable, begin: Begin) -> None:
+        self.begin = begin
+        types = {column_id: table.types[column_id] for column_id in begin.columns if column_id in table.types}
         if not table.schema.primary_key:
             types |= dict.fromkeys(table.key_ids, DataType.INT64)
         types |= dict.fromkeys((STAGED_ATTEMPT, STAGED_ROW), DataType.INT64)
@@ -74,6 +76,11 @@ class StagedRows(SegmentSet):
         super().add_rows(range_indexes, columns, positions)
         if len(range_indexes):
             self._note_chunks(columns[STAGED_ATTEMPT].data[:], columns[STAGED_ROW].data[:])
+
+    def is_by_key(self, schema: TableSchema, winners: Iterable[tuple[int, int]]) -> bool:
+        """Return whether the keys of these rows decide what a commit of some attempts does with them."""
+        is_whole_rows = self.begin.write in (LoadWrite.INSERT, LoadWrite.OVERWRITE)
+        return bool(schema.primary_key) or not is_whole_rows or REMOVALS in dict(winners)
 
     def note_segment(self, segment: Segment) -> None:
         """Record the chunks of a segment that is added as a whole."""

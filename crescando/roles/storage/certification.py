@@ -21,9 +21,10 @@ from operator import gt
 from typing import Any
 
 from crescando.engine.base import Failed, Results
-from crescando.engine.statement.shape import Kind, Operation, Parameter, Shape
+from crescando.engine.statement.shape import Kind, MergeShape, Operation, Parameter, Shape
+from crescando.engine.validate import validate_merge
 from crescando.engine.write_results import Count, Written
-from crescando.errors import LOCKED
+from crescando.errors import LOCKED, StatementError
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.lock_history import LockHistory
@@ -34,6 +35,7 @@ from crescando.routing.base import Multicast
 from crescando.routing.control import CommitVote, Votes
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 from crescando.routing.store import StoreConfig
+from crescando.schema import TableSchema
 from crescando.scopes import common, covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
@@ -103,7 +105,7 @@ class Certifier:
         """Queue a delivered commit, whose steps `is_commit` has accepted."""
         first = steps[0]
         layout, is_divided = self._layout_of(config)
-        if failed := _refusal(steps, config, self._accepted, certificate.is_mirror):
+        if failed := _refusal(steps, config, self._accepted, certificate):
             self.n_aborts += 1
             self._reporter.refuse(first.sender, failed)
             return
@@ -277,8 +279,24 @@ def transaction_refusal(config: StoreConfig, shapes: Sequence[Shape]) -> str:
     return config.transaction_refusal([each.table for each in shapes if each.kind is not Kind.READ])
 
 
+def _merge_refusal(merge: Operation, table: TableSchema, config: StoreConfig) -> str:
+    """Return why a merge is invalid. The engine would find that only after the commit's earlier steps."""
+    assert isinstance(merge.shape, MergeShape)
+    source = config.catalog.by_id(merge.shape.source)
+    if source is None or not source.is_hidden or table.locked_by != merge.sender:
+        return f"a merge into table {table.name!r} needs its lock, and a table of staged rows"
+    try:
+        validate_merge(merge.shape, table, source)
+    except StatementError as error:
+        return str(error)
+    return ""
+
+
 def _refusal(
-    steps: Sequence[Operation], config: StoreConfig, accepted: dict[int, Shape], is_mirror: bool
+    steps: Sequence[Operation],
+    config: StoreConfig,
+    accepted: dict[int, Shape],
+    certificate: CommitCertificate,
 ) -> Failed | None:
     """Return the failure of a commit that the Config alone rules out.
 
@@ -291,22 +309,26 @@ def _refusal(
         schema = config.catalog.by_id(step.shape.table)
         if schema is None or schema.version != step.shape.schema_version:
             return Failed(first.number, first.position, (), "schema", (), "a table was altered or dropped")
-        if is_mirror and schema.followed:
+        if certificate.is_mirror and schema.followed:
             # Other sessions lock a followed table only for DDL that does not depend on its rows.
             if schema.locked_by and schema.kind == "mirror":
                 return Failed(first.number, first.position, (), CONFLICT, (), LOCKED)
             continue
         # A transaction that only validates its reads ends in a write that matches no row.
         is_void = type(step.shape.where) is Parameter and step.parameters == (False,)
-        if step.shape.kind is not Kind.READ and not is_void and schema.has_rules and unwritable(schema):
+        is_write = step.shape.kind is not Kind.READ and not is_void
+        is_exempt = certificate.avoids_fence and schema.fence is not None
+        if is_write and schema.has_rules and not is_exempt and (reason := unwritable(schema, step.shape)):
             kind = "invalid" if schema.view or schema.followed else CONFLICT
-            return Failed(first.number, first.position, (), kind, (), unwritable(schema))
+            return Failed(first.number, first.position, (), kind, (), reason)
+        if isinstance(step.shape, MergeShape) and (reason := _merge_refusal(step, schema, config)):
+            return Failed(first.number, first.position, (), "invalid", (), reason)
         # Keys reserved by a load would reject rows, which no read could foresee.
-        loads = config.loads.open if step.shape.columns else ()
+        loads = config.loads.open if step.shape.columns or type(step.shape) is MergeShape else ()
         if loads and any(x.is_sealed and x.table == schema.id for x in loads):
             reason = f"a bulk load into table {schema.name!r} is being committed; run the transaction again"
             return Failed(first.number, first.position, (), CONFLICT, (), reason)
-        if not is_void:
+        if not (is_void or is_exempt) and type(step.shape) is not MergeShape:
             if len(accepted) >= ACCEPTED_MAX:
                 accepted.clear()
             accepted[id(step.shape)] = step.shape

@@ -136,7 +136,7 @@ class DeliveryDecoder:
             return None
         if shape.schema_version != schema.version:
             return "schema", f"table {schema.name!r} was altered"
-        if reason := unwritable(schema):
+        if reason := unwritable(schema, shape):
             return "invalid" if schema.view or schema.followed else "schema", reason
         if needs_commit(shape, schema):
             return "invalid", f"a write to table {schema.name!r} must verify its constraints in a commit"

@@ -1,4 +1,4 @@
-"""A *branch*: the effects of one update or delete, computed ahead of its log position.
+"""A *branch*: the effects of one large write, computed ahead of its log position.
 
 A write's effect on a row depends only on that row. A branch therefore needs no snapshot: it reads the live
 segments between cycles, and computes a row again if another write changes it. Its commit does the same for
@@ -13,6 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from typing import ClassVar
 
@@ -21,17 +22,10 @@ import numpy as np
 from crescando.engine import guard
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.frame import Selection
-from crescando.engine.expressions.values import Errors
-from crescando.engine.scan.branches.drafts import CHECK_FAILED, SegmentDraft
-from crescando.engine.scan.branches.matching import BoundStatement
-from crescando.engine.scan.write.blocks import WriteReport
-from crescando.engine.scan.write.writer import assigned_values
-from crescando.engine.statement.owned_ranges import in_scope
+from crescando.engine.scan.branches.drafts import SegmentDraft
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
-from crescando.types import Scope
 
 SCANNED_ROWS = 1 << 16
 """The rows that one step tests."""
@@ -47,25 +41,20 @@ PASSES_MAX = 2
 """It is also ready after this many times the table's rows, since other writes may outpace it."""
 
 
-class Branch:
+class Branch(ABC):
     """Implements `engine.preparing.Branch`.
 
-    `write` selects the rows of `table`, and `check` counts those that would abort the commit. The
-    assignments of `shape` compute columns of `target`, which is `table` unless the write fills a copy.
+    A row of `table` becomes stale when one of the `used` columns changes. The assignments of `shape` compute
+    columns of `target`, which is `table` unless the write fills a copy.
     """
 
     draft_type: ClassVar[type[SegmentDraft]] = SegmentDraft
 
-    def __init__(
-        self,
-        table: ScanTable,
-        write: BoundStatement,
-        check: BoundStatement | None,
-        shape: Shape,
-        target: ScanTable,
-    ) -> None:
-        self.table, self.write, self.check, self.shape, self._target = table, write, check, shape, target
-        self._used = write.plan.used | (check.plan.used if check else frozenset())
+    input_strings: ClassVar[int] = 0
+    """The strings that a step of `_prepare_input` can add to a dictionary."""
+
+    def __init__(self, table: ScanTable, shape: Shape, target: ScanTable, used: frozenset[int]) -> None:
+        self.table, self.shape, self._target, self._used = table, shape, target, used
         self._assigned = {each.column: target.types[each.column] for each in shape.assignments}
         self._drafts: dict[Segment, SegmentDraft] = {}
         self._has_strings = shape.may_grow or any(table.types[each].is_textual for each in self._used)
@@ -81,6 +70,11 @@ class Branch:
         """Those of the assigned columns. A cleanup can replace them until there is a draft."""
         return {x: self._target.dictionaries[x] for x in self._assigned if x in self._target.dictionaries}
 
+    @property
+    def is_begun(self) -> bool:
+        """Whether it has computed anything, and so may hold codes."""
+        return bool(self._drafts)
+
     def close(self) -> None:
         """Free the drafts, and have the table look for the strings that no row has received."""
         if self.is_open and self.string_bytes:
@@ -91,9 +85,13 @@ class Branch:
         if self.is_open:
             self.table.n_branches -= 1
             self.table.request_upkeep()
+        self._discard_drafts()
+        self._growth, self.is_open = None, False
+
+    def _discard_drafts(self) -> None:
         for draft in self._drafts.values():
             draft.stale.close()
-        self._drafts, self._growth, self.is_open = {}, None, False
+        self._drafts, self._n_allowed = {}, PASSES_MAX * self.table.n_stored + READY_ROWS
 
     @property
     def n_bytes(self) -> int:
@@ -108,7 +106,7 @@ class Branch:
 
     def measure_only(self) -> None:
         """See `engine.preparing.Branch.measure_only`."""
-        self.keeps_rows, self.check = False, None
+        self.keeps_rows = False
         for segment, draft in self._drafts.items():
             draft.stale.close()
             self._drafts[segment] = self.draft_type(segment, self._used, self._assigned)
@@ -133,11 +131,14 @@ class Branch:
 
     def step(self) -> bool:
         """See `engine.preparing.Branch.step`."""
-        if not self._drafts and self._growth is None and self._prepare_dictionaries():
+        if not self.is_begun and self._growth is None and self._prepare_dictionaries():
             return False
         if self._growth is not None:
             if next(self._growth, True):
                 self._growth = None
+            return False
+        if self._prepare_input():
+            self._plan_growth()
             return False
         if self._n_allowed <= 0:
             return True
@@ -167,13 +168,17 @@ class Branch:
                 return True
         return False
 
+    def _prepare_input(self) -> bool:
+        """Take a step that must precede those on the table's rows, or return False if none is needed."""
+        return False
+
     def _slack(self, draft: SegmentDraft) -> int:
         """Return how many rows of a segment may be left to the commit: only some that arrived meanwhile."""
         return min(draft.segment.n_rows - draft.n_first, READY_ROWS)
 
     def _plan_growth(self) -> None:
         """Enlarge a dictionary in steps of its own before the next rows fill it."""
-        wanted = self._step_rows, 2 * self.step_bytes
+        wanted = max(self._step_rows, self.input_strings), 2 * self.step_bytes
         for dictionary in self._dictionaries.values() if self.step_bytes else ():
             if not dictionary.has_room(*wanted):
                 guard.claim_whole(dictionary.n_bytes)
@@ -184,57 +189,29 @@ class Branch:
         return Block(segment, start, stop, self.table.types, self.table.dictionaries)
 
     def _extend(self, draft: SegmentDraft) -> None:
-        """Compute the next unseen rows."""
-        segment, start = draft.segment, draft.n_seen
-        block = self._block(segment, start, min(start + SCANNED_ROWS, segment.n_rows))
-        rows = self.write.candidates(block)
-        if len(rows) > self._step_rows:
-            block = self._block(segment, start, start + rows.item(self._step_rows))
-            rows = rows[: self._step_rows]
-        if self.check is not None:
-            self._check(self.check, draft, self.check.candidates(block) + start)
-        self._write(draft, rows + start)
-        draft.n_seen = block.stop
-        self._n_allowed -= block.n_rows
+        start = draft.n_seen
+        draft.n_seen = self._compute_next(draft, min(start + SCANNED_ROWS, draft.segment.n_rows))
+        self._n_allowed -= draft.n_seen - start
 
     def _redo(self, draft: SegmentDraft) -> None:
-        """Compute some stale rows again."""
-        if not len(rows := draft.take_stale(self._step_rows)):
-            return
-        self._n_allowed -= len(rows)
-        source = Selection(self._block(draft.segment, 0, draft.segment.n_rows), rows)
-        if self.check is not None:
-            self._check(self.check, draft, rows[self.check.candidates(source)])
-        self._write(draft, rows[self.write.candidates(source)])
+        if len(rows := draft.take_stale(self._step_rows)):
+            self._n_allowed -= len(rows)
+            self._compute_again(draft, rows)
 
-    def _check(self, check: BoundStatement, draft: SegmentDraft, candidates: I64) -> None:
-        candidates = _live(draft.segment, candidates)
-        rows, errors = check.matches(self._block(draft.segment, 0, draft.segment.n_rows), candidates)
-        draft.checked[rows] = 1
-        if errors is not None:
-            draft.checked[candidates[errors != 0]] = CHECK_FAILED
+    @abstractmethod
+    def _compute_next(self, draft: SegmentDraft, stop: int) -> int:
+        """Compute unseen rows up to `stop`, but write at most `_step_rows`; return where that has ended."""
 
-    def _write(self, draft: SegmentDraft, candidates: I64) -> None:
-        block, is_full = (
-            self._block(draft.segment, 0, draft.segment.n_rows),
-            len(candidates) == self._step_rows,
-        )
-        self._n_computed = len(candidates)
-        candidates, n_bytes = _live(draft.segment, candidates), self._dictionary_bytes()
-        rows, errors = self.write.matches(block, candidates)
-        _reject(draft, candidates, errors)
-        if self._assigned and len(rows):
-            values, errors = assigned_values(self._target, self.shape, self.write.frame(block, rows))
-            if (kept := _reject(draft, rows, errors)) is not None:
-                rows, values = rows[kept], {column: value.take(kept) for column, value in values.items()}
-            if self.keeps_rows and len(rows):
-                draft.store(rows, values)
-        if self.keeps_rows:
-            draft.is_applied[rows] = True
-        self.step_bytes = self._dictionary_bytes() - n_bytes
-        self.string_bytes += self.step_bytes
-        if self._has_strings and (is_full or self.step_bytes > STRING_BYTES):
-            fitting = self._step_rows * STRING_BYTES // max(self.step_bytes, 1)
+    @abstractmethod
+    def _compute_again(self, draft: SegmentDraft, rows: I64) -> None:
+        """Compute some rows that were stale."""
+
+    def _note_strings(self, n_bytes: int, *, is_full: bool) -> None:
+        """Record the size of the strings that a step has added, and whether it has written `_step_rows`."""
+        self.step_bytes = n_bytes
+        self.string_bytes += n_bytes
+        if self._has_strings and (is_full or n_bytes > STRING_BYTES):
+            fitting = self._step_rows * STRING_BYTES // max(n_bytes, 1)
             self._step_rows = max(min(fitting, 8 * self._step_rows, STRING_ROWS_MAX), 1)
 
     def _dictionary_bytes(self) -> int:
@@ -243,52 +220,12 @@ class Branch:
     # At the log position.
 
     def _catch_up(self) -> list[SegmentDraft]:
-        drafts = self._current_drafts()
         with np.errstate(all="ignore"):
-            for draft in drafts:
+            while self._prepare_input():
+                pass
+            for draft in (drafts := self._current_drafts()):
                 while draft.stale.n_rows:
                     self._redo(draft)
                 while draft.n_seen < draft.segment.n_rows:
                     self._extend(draft)
         return drafts
-
-    def count_checked(self, scope: Scope) -> int | None:
-        """Return how many rows in a scope match the check now, or None if it fails on one."""
-        n_rows = 0
-        for draft in self._catch_up():
-            if np.count_nonzero(checked := draft.checked[: draft.n_seen]):
-                rows = checked.nonzero()[0]
-                rows = rows[in_scope(draft.segment.position[rows], scope)]
-                if (checked[rows] == CHECK_FAILED).any():
-                    return None
-                n_rows += len(rows)
-        return n_rows
-
-    def commit(self, report: WriteReport) -> int:
-        """Apply the write to the table and close the branch; return the number of changed rows."""
-        drafts = self._catch_up()
-        self._release()
-        counts = [int(np.count_nonzero(each.is_applied[: each.n_seen])) for each in drafts]
-        for draft, n_rows in zip(drafts, counts, strict=True):
-            block = self._block(draft.segment, 0, draft.n_seen)
-            if np.count_nonzero(causes := draft.causes[: draft.n_seen]):
-                report.reject(block, np.arange(draft.n_seen), causes)
-            if n_rows and report.needs_rows:
-                report.apply(block, draft.is_applied[: draft.n_seen].nonzero()[0], draft.install)
-            elif n_rows:
-                draft.install()
-                report.count(block, n_rows)
-        return sum(counts)
-
-
-def _live(segment: Segment, rows: I64) -> I64:
-    return rows if segment.alive is None else rows[segment.alive[rows]]
-
-
-def _reject(draft: SegmentDraft, rows: I64, errors: Errors | None) -> I64 | None:
-    """Record the errors of some rows. Return the indices of those without one, or None if none has one."""
-    if errors is None or not errors.any():
-        return None
-    draft.causes[rows] = errors
-    kept: I64 = (errors == 0).nonzero()[0]
-    return kept

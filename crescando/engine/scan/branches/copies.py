@@ -17,9 +17,9 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value
 from crescando.engine.plan import make_plan
-from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.drafts import SegmentDraft
 from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.shape import Assignment, ColumnRef, CopyShape
 from crescando.engine.storage.segment import Segment
@@ -48,7 +48,7 @@ class _CopyDraft(SegmentDraft):
             columns.store(key, rows, np.zeros(n_rows, PHYSICAL[kind]), np.zeros(n_rows, np.bool_))
 
 
-class CopyBranch(Branch):
+class CopyBranch(WriteBranch):
     """The computed columns of a copy, which need not exist yet. `dictionaries` are by column index.
 
     Raises `StaleShape` or `StatementError` if the statement does not suit the source.

@@ -85,8 +85,12 @@ class SegmentDraft:
 
     def install(self) -> None:
         """Change the segment. Every row must have been seen, and none may be stale."""
-        is_applied = self.is_applied[: self.n_seen]
+        if self._assigned:
+            self.install_columns()
+        else:
+            self.segment.delete_where(self.is_applied[: self.n_seen])
+
+    def install_columns(self) -> None:
+        """Like `install`, for a write that updates its rows."""
         if self._columns is not None:
-            self.segment.replace_columns(self.columns_upto(self.n_seen), is_applied)
-        elif not self._assigned:
-            self.segment.delete_where(is_applied)
+            self.segment.replace_columns(self.columns_upto(self.n_seen), self.is_applied[: self.n_seen])

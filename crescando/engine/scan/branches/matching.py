@@ -33,11 +33,12 @@ class _LocalRows:
 
     def column(self, column_id: int) -> Value:
         if column_id not in self._columns:
-            self._columns[column_id] = _localised(gather(self._source, column_id, self._rows))
+            self._columns[column_id] = localised(gather(self._source, column_id, self._rows))
         return self._columns[column_id]
 
 
-def _localised(value: Value) -> Value:
+def localised(value: Value) -> Value:
+    """Return some values without a reference to a large dictionary."""
     if value.dictionary is None or len(value.dictionary) <= SHARED_STRINGS_MAX:
         return value
     used, codes = distinct_codes(value.data, len(value.dictionary))

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Any
 
+import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.engine import preparing
 from crescando.engine.expressions.constants import Constants
@@ -14,20 +16,28 @@ from crescando.engine.plan import ShapePlan
 from crescando.engine.preparing import Statement
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.copies import CopyBranch, anonymous, for_shadow, require_same_layout
+from crescando.engine.scan.branches.loads import LoadBranch, Winners
 from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.branches.merges import MergeBranch
 from crescando.engine.scan.branches.sample import ScatteredSample
 from crescando.engine.scan.branches.survey import Survey
+from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.writer import WriteTally
+from crescando.engine.statement.load_steps import ATTEMPT_MAX, REMOVALS, LoadWrite
 from crescando.engine.statement.operations import OperationArrays
-from crescando.engine.statement.shape import CopyShape, Kind, Parameter, Shape, encode_parameters
-from crescando.engine.storage.table import ScanTable
+from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Parameter, Shape, encode_parameters
+from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.engine.validate import StaleShape, columns_of, validate_parameters
 from crescando.errors import StatementError
 from crescando.schema import DataType
 from crescando.types import Scope
+
+_Partition = Annotated[int, msgspec.Meta(ge=0, le=REMOVALS)]
+_Attempt = Annotated[int, msgspec.Meta(ge=0, le=ATTEMPT_MAX)]
+_LOAD_PARAMETERS: Any = tuple[str, tuple[tuple[_Partition, _Attempt], ...]]
 
 
 class ScanBranches:
@@ -64,7 +74,12 @@ class ScanBranches:
 
     def estimate(self, write: Statement) -> int:
         """See `Branches.estimate`."""
-        if (bound := self._bound(write, Kind.UPDATE, Kind.DELETE)) is None:
+        if type(write.shape) is MergeShape:
+            return preparing.LARGE_ROWS
+        if write.shape.kind is Kind.UPDATE:  # Only the predicate matters, and it may assign keys.
+            shape = replace(write.shape, kind=Kind.DELETE, assignments=(), returning=(), names=0)
+            write = Statement(shape, write.parameters)
+        if (bound := self._bound(write, Kind.DELETE)) is None:
             return 0
         table = self._tables[write.shape.table]
         if not (sample := ScatteredSample(table)).n_rows:
@@ -84,6 +99,13 @@ class ScanBranches:
 
     def _new_branch(self, write: Statement, check: Statement | None) -> Branch | None:
         shape, parameters = write
+        if isinstance(shape, MergeShape) and shape.is_of_load:
+            return self._new_load(shape.table, parameters)
+        if isinstance(shape, MergeShape):
+            try:
+                return self._new_merge(shape, is_prepared=True)
+            except StatementError:
+                return None
         if isinstance(shape, CopyShape) and shape.source in self._tables:
             try:
                 return CopyBranch(self._tables[shape.source], shape, parameters, self._evaluator, {})
@@ -94,7 +116,48 @@ class ScanBranches:
         counted = self._bound(check, Kind.READ) if check and check.shape.table == shape.table else None
         if counted is not None and not _is_count(counted):
             counted = None
-        return Branch(self._tables[shape.table], bound, counted, shape, self._tables[shape.table])
+        return WriteBranch(self._tables[shape.table], bound, counted, shape, self._tables[shape.table])
+
+    def _new_merge(self, shape: MergeShape, *, is_prepared: bool) -> MergeBranch:
+        if not {shape.source, shape.table} <= self._tables.keys():
+            raise StatementError("a merge needs two tables")
+        return MergeBranch(
+            self._tables[shape.table], self._tables[shape.source], shape, is_prepared=is_prepared
+        )
+
+    def merge_branch(self, shape: MergeShape) -> MergeBranch:
+        """Return the branch of a merge, or else a new one. Raises `StatementError` if that is invalid."""
+        for each in self._branches:
+            if each.is_open and isinstance(each, MergeBranch) and each.shape == shape:
+                return each
+        return self._new_merge(shape, is_prepared=False)
+
+    def _new_load(self, table_id: int, parameters: tuple[Any, ...]) -> LoadBranch | None:
+        try:
+            load, winners = msgspec.convert(parameters, _LOAD_PARAMETERS)
+        except msgspec.ValidationError:
+            return None
+        table = self._tables.get(table_id)
+        if table is None or (staged := table.staged.get(load)) is None or staged.is_sealed:
+            return None
+        # Where no stored row remains, sorting the keys is enough to find that none is repeated.
+        write = staged.begin.write
+        is_first_load = write is LoadWrite.OVERWRITE or (write is LoadWrite.INSERT and not table.n_rows)
+        if is_first_load or not staged.is_by_key(table.schema, winners):
+            return None
+        return LoadBranch(table, staged, winners, is_prepared=True)
+
+    def load_branch(self, staged: StagedRows, winners: Winners) -> LoadBranch | None:
+        """Return the branch on which the seal or the commit of a load has been prepared, if any."""
+        for each in self._branches:
+            is_usable = each.is_open and each.keeps_rows
+            if (
+                is_usable
+                and isinstance(each, LoadBranch)
+                and (each.staged, each.winners) == (staged, winners)
+            ):
+                return each
+        return None
 
     def fill_copy(
         self, shape: CopyShape, members: OperationArrays, main: ScanTable | None, builder: ResultBuilder
@@ -127,12 +190,14 @@ class ScanBranches:
     def close_table(self, table: int) -> None:
         """Close the branches of a table that is dropped, or whose columns change."""
         for each in self._branches:
-            if each.table.schema.id == table:
+            if table == each.table.schema.id or (
+                isinstance(each, MergeBranch) and table == each.source.schema.id
+            ):
                 each.close()
         self._branches = [each for each in self._branches if each.is_open]
 
-    def _usable(self) -> list[Branch]:
-        return [each for each in self._branches if each.is_open and each.keeps_rows]
+    def _usable(self) -> list[WriteBranch]:
+        return [x for x in self._branches if x.is_open and x.keeps_rows and isinstance(x, WriteBranch)]
 
     def digest(self, check: Statement, scope: Scope) -> int | None:
         """See `Branches.digest`."""
@@ -145,9 +210,9 @@ class ScanBranches:
                 return each.count_checked(scope)
         return None
 
-    def find(self, groups: Sequence[ShapeGroup]) -> dict[int, Branch]:
+    def find(self, groups: Sequence[ShapeGroup]) -> dict[int, WriteBranch]:
         """Return the branches of a batch's writes, by batch index."""
-        found: dict[int, Branch] = {}
+        found: dict[int, WriteBranch] = {}
         for branch in self._usable():
             for group in (each for each in groups if each.plan.shape == branch.shape):
                 for index, parameters in zip(group.order.tolist(), group.members.rows(), strict=True):

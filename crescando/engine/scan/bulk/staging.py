@@ -7,6 +7,7 @@ module makes them visible.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -22,7 +23,8 @@ from crescando.engine.columns.system_columns import (
 from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.load_executor import LoadExecutor
 from crescando.engine.load_state import pack_attempt, pack_row
-from crescando.engine.scan.bulk.publish import ScanStepCounts, commit, drop_losers, publish, seal
+from crescando.engine.scan.branches.load_counts import ScanStepCounts
+from crescando.engine.scan.bulk.publish import commit, publish, seal
 from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.statement.load_steps import (
     Begin,
@@ -45,12 +47,17 @@ from crescando.engine.storage.table import (
 from crescando.schema import ColumnDef, DataType
 from crescando.types import KeyRange
 
+if TYPE_CHECKING:
+    from crescando.engine.scan.branches.loads import LoadBranch, Winners
+    from crescando.engine.scan.branches.registry import ScanBranches
+
 
 class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
     """The open loads of one scan engine. `LoadExecutor` tracks their state and calls these methods."""
 
     def __init__(self, tables: dict[int, ScanTable]) -> None:
         super().__init__(tables, ScanStepCounts)
+        self.branches: ScanBranches | None = None
 
     def _clear_staged(self) -> None:
         for table in self._tables.values():
@@ -59,8 +66,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
     def _open(self, load: OpenLoad) -> None:
         table = self._tables.get(load.begin.table)
         if table is not None:
-            supplied = [column_id for column_id in load.begin.columns if column_id in table.types]
-            staged = table.staged[load.begin.load] = StagedRows(table, supplied)
+            staged = table.staged[load.begin.load] = StagedRows(table, load.begin)
             staged.is_sealed = load.sealed_at >= 0
 
     def _count_staged(self, begin: Begin, count: LoadCount, counts: ScanStepCounts) -> None:
@@ -73,8 +79,11 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
 
     def _seal(self, begin: Begin, work: Seal, counts: ScanStepCounts) -> None:
         table = self._tables[begin.table]
-        drop_losers(table.staged[begin.load], work.winners)
-        seal(table, table.staged[begin.load], counts)
+        staged = table.staged[begin.load]
+        seal(table, staged, work.winners, self._prepared(staged, work.winners), counts)
+
+    def _prepared(self, staged: StagedRows, winners: Winners) -> LoadBranch | None:
+        return None if self.branches is None else self.branches.load_branch(staged, winners)
 
     def _commit(self, begin: Begin, work: Commit | Publish, counts: ScanStepCounts) -> None:
         table = self._tables[begin.table]
@@ -83,8 +92,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         if isinstance(work, Publish):
             publish(table, staged, counts)
         else:
-            drop_losers(staged, work.winners)
-            commit(table, staged, begin, counts, has_removals=work.has_removals)
+            commit(table, staged, work.winners, self._prepared(staged, work.winners), counts)
         del table.staged[begin.load]
         table.note_load(has_only_added=table.n_rows == n_rows_max)
 

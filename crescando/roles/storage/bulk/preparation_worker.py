@@ -10,7 +10,7 @@ from crescando.engine import guard, preparing
 from crescando.engine.base import Engine
 from crescando.engine.memory import Reservation
 from crescando.engine.preparing import Branch, PreparingEngine, Statement, can_prepare
-from crescando.engine.statement.shape import CopyShape
+from crescando.engine.statement.shape import CopyShape, MergeShape
 from crescando.errors import QueryMemoryError
 from crescando.protocol.branches import State
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
@@ -21,6 +21,8 @@ STEP_S_MAX = 0.05
 
 UNCHECKED_BYTES = 1 << 20
 """Less growth is left to the limit of ordinary writes."""
+
+_KINDS: dict[type, str] = {CopyShape: "column change", MergeShape: "merge"}
 
 
 @dataclass(slots=True)
@@ -63,9 +65,13 @@ class PreparationJob:
         self._n_writes = len(writes)
         self._waiting, self._check = list(reversed(writes)), check
         self._keeps_rows = len(writes) == 1
-        self._is_copy = type(writes[0].shape) is CopyShape
-        self.kind = "column change" if self._is_copy else writes[0].shape.kind.name.lower()
-        self._grows_table = self._is_copy or any(each.shape.computes_strings for each in writes)
+        shape = writes[0].shape
+        self.kind = _KINDS.get(type(shape), shape.kind.name.lower())
+        self._needs_branch = type(shape) in _KINDS
+        """Whether the write builds the arrays of its branch at its log position, if it has none."""
+        if isinstance(shape, MergeShape) and shape.is_of_load:
+            self.kind, self._needs_branch = "load", False
+        self._grows_table = self._needs_branch or any(each.shape.computes_strings for each in writes)
         self._branch: Branch | None = None
         self._earlier_bytes = 0
         self._first_room: int | None = None
@@ -111,7 +117,7 @@ class PreparationJob:
         from crescando.engine.string_growth import StringGrowth
 
         writes, self._waiting, self.state = self._waiting, [], "ready"
-        if work.room is None or not work.scope or self._is_copy:
+        if work.room is None or not work.scope or self._needs_branch:
             return
         growth, limit = StringGrowth(engine, work.scope, work.executed), max(work.room, UNCHECKED_BYTES)
         if growth.n_bytes(writes, is_distinct=False) <= limit:
@@ -133,13 +139,13 @@ class PreparationJob:
         self.share_done = (n_earlier + branch.share_done) / self._n_writes
         string_bytes = self._earlier_bytes + branch.string_bytes
         expected = string_bytes + (0 if is_ready else branch.step_bytes)
-        if self._is_copy:
+        if self._needs_branch:
             expected += branch.n_bytes
         if room is not None and expected > max(room, UNCHECKED_BYTES):
             total = max(expected, int(branch.string_bytes / max(branch.share_done, 1e-9)))
             self._refuse(total, room)
             guard.unguarded(engine.reclaim)  # Its strings would leave no room for other writes.
-        elif self._keeps_rows and not self._is_copy and room is not None and expected + branch.n_bytes > room:
+        elif self._keeps_rows and not self._needs_branch and _exceeds(expected + branch.n_bytes, room):
             self._keeps_rows = False
             branch.measure_only()
         elif not self._keeps_rows and (is_ready or not self._grows_table):
@@ -155,6 +161,10 @@ class PreparationJob:
         self._branch = engine.use_branches().open(self._waiting.pop(), self._check)
         if self._branch is not None and not self._keeps_rows:
             self._branch.measure_only()
+
+
+def _exceeds(n_bytes: int, room: int | None) -> bool:
+    return room is not None and n_bytes > room
 
 
 @dataclass(frozen=True, slots=True)

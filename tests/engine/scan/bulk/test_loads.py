@@ -14,17 +14,22 @@ from crescando.engine import load_state as records
 from crescando.engine.kv import KvEngine
 from crescando.engine.kv import loads as kv_loads
 from crescando.engine.kv import range_snapshot as kv_pieces
+from crescando.engine.preparing import Statement
+from crescando.engine.scan.branches.loads import LoadBranch
+from crescando.engine.scan.branches.staged_keys import StagedKeys
 from crescando.engine.scan.bulk import publish as showing
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.bulk import staging
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.load_steps import Begin, LoadCount, LoadRule, LoadWrite
+from crescando.engine.statement.load_steps import Commit, LoadCount, LoadRule, LoadWrite, Seal
+from crescando.engine.statement.shape import Kind, MergeShape
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.errors import InvariantError
+from tests.branches import all_large
 from tests.engine.evolving import KINDS
 from tests.engine.loading import load
 from tests.engine.scan.bulk import test_loads_steps as steps
@@ -81,19 +86,19 @@ def visible_before_commit(patch: pytest.MonkeyPatch) -> None:
 
 
 def losers_are_shown(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(staging, "drop_losers", lambda _hidden, _winners: None)
+    patch.setattr(showing, "drop_losers", lambda _hidden, _winners: None)
 
 
 def first_come_first_served(patch: pytest.MonkeyPatch) -> None:
-    column = showing._StagedView.column
+    column = StagedKeys.take
 
-    def planted(self: Any, column_id: int) -> Any:
-        found = column(self, column_id)
+    def planted(self: Any, column_id: int, rows: Any) -> Any:
+        found = column(self, column_id, rows)
         if column_id in (tables.STAGED_ATTEMPT, tables.STAGED_ROW):
             found.data = np.zeros_like(found.data)
         return found
 
-    patch.setattr(showing._StagedView, "column", planted)
+    patch.setattr(StagedKeys, "take", planted)
 
 
 def nothing_is_reserved(patch: pytest.MonkeyPatch) -> None:
@@ -101,7 +106,7 @@ def nothing_is_reserved(patch: pytest.MonkeyPatch) -> None:
 
 
 def loads_ignore_reservations(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(showing, "_reserved", lambda _table, _index: np.zeros(0, np.int64))
+    patch.setattr(LoadBranch, "_causes", lambda _self, exists: np.zeros(len(exists), np.uint8))
 
 
 def rows_lost_in_a_move(patch: pytest.MonkeyPatch) -> None:
@@ -140,10 +145,10 @@ def rows_stay_behind(patch: pytest.MonkeyPatch) -> None:
 def overwritten_by_nothing(patch: pytest.MonkeyPatch) -> None:
     show = showing.commit
 
-    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any, **options: Any) -> None:
-        if begin.write is LoadWrite.OVERWRITE:
+    def planted(table: ScanTable, hidden: StagedRows, *arguments: Any) -> None:
+        if hidden.begin.write is LoadWrite.OVERWRITE:
             hidden.segments = [[] for _ in hidden.segments]
-        show(table, hidden, begin, shares, **options)
+        show(table, hidden, *arguments)
 
     patch.setattr(staging, "commit", planted)
 
@@ -151,10 +156,10 @@ def overwritten_by_nothing(patch: pytest.MonkeyPatch) -> None:
 def overwritten_in_part(patch: pytest.MonkeyPatch) -> None:
     show = showing.commit
 
-    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any, **options: Any) -> None:
+    def planted(table: ScanTable, hidden: StagedRows, *arguments: Any) -> None:
         last = [list(segments[-1:]) for segments in table.segments]
-        show(table, hidden, begin, shares, **options)
-        if begin.write is LoadWrite.OVERWRITE:
+        show(table, hidden, *arguments)
+        if hidden.begin.write is LoadWrite.OVERWRITE:
             table.segments = [[*old, *new] for old, new in zip(last, table.segments, strict=True)]
 
     patch.setattr(staging, "commit", planted)
@@ -177,8 +182,9 @@ def repeated_chunks_doubled(patch: pytest.MonkeyPatch) -> None:
 def kept_is_replaced(patch: pytest.MonkeyPatch) -> None:
     show = showing.commit
 
-    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any, **options: Any) -> None:
-        show(table, hidden, msgspec.structs.replace(begin, rule=LoadRule.REPLACE), shares, **options)
+    def planted(table: ScanTable, hidden: StagedRows, *arguments: Any) -> None:
+        hidden.begin = msgspec.structs.replace(hidden.begin, rule=LoadRule.REPLACE)
+        show(table, hidden, *arguments)
 
     patch.setattr(staging, "commit", planted)
 
@@ -224,6 +230,32 @@ def test_a_planted_fault_is_found(plant: Plant, kind: str, monkeypatch: pytest.M
     with pytest.raises((AssertionError, InvariantError)) as found:
         load_some(kind)
     print(f"{type(found.value).__name__}: {str(found.value)[:200]}", *getattr(found.value, "__notes__", ()))
+
+
+@pytest.mark.usefixtures("small")
+def test_prepared_commits_have_the_same_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    execute, n_used = ScanEngine.execute, Counter[bool]()
+
+    def after_preparation(engine: ScanEngine, entries: Any, *arguments: Any) -> Any:
+        ends = [x.work for x in entries if isinstance(getattr(x, "work", None), Commit | Seal)]
+        asked = [
+            Statement(MergeShape(Kind.UPDATE, table, 0), (each.load, each.winners))
+            for each in ends
+            for table in engine._tables
+        ]
+        branches = [branch for each in asked if (branch := engine.use_branches().open(each, None))]
+        for number, branch in enumerate(branches, sum(n_used.values())):
+            any(branch.step() for _ in range(3 if number % 3 == 0 else 1_000))
+        results = execute(engine, entries, *arguments)
+        for branch in branches:
+            n_used[not branch.is_open] += 1
+            branch.close()
+        return results
+
+    monkeypatch.setattr(ScanEngine, "execute", after_preparation)
+    with all_large():
+        load_some("scan")
+    assert n_used[True] > 20
 
 
 CHECKS: tuple[Callable[[str], None], ...] = (

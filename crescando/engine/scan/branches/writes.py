@@ -1,0 +1,126 @@
+"""The branch of an update or delete, which evaluates the statement on each row."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.frame import Selection
+from crescando.engine.expressions.values import Errors
+from crescando.engine.scan.branches.branch import Branch
+from crescando.engine.scan.branches.drafts import CHECK_FAILED, SegmentDraft
+from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.write.blocks import WriteReport
+from crescando.engine.scan.write.writer import assigned_values
+from crescando.engine.statement.owned_ranges import in_scope
+from crescando.engine.statement.shape import Shape
+from crescando.engine.storage.segment import Segment
+from crescando.engine.storage.table import ScanTable
+from crescando.types import Scope
+
+
+class WriteBranch(Branch):
+    """`write` selects the rows of `table`, and `check` counts those that would abort the commit."""
+
+    def __init__(
+        self,
+        table: ScanTable,
+        write: BoundStatement,
+        check: BoundStatement | None,
+        shape: Shape,
+        target: ScanTable,
+    ) -> None:
+        self.write, self.check = write, check
+        super().__init__(table, shape, target, write.plan.used | (check.plan.used if check else frozenset()))
+
+    def measure_only(self) -> None:
+        """See `engine.preparing.Branch.measure_only`."""
+        self.check = None
+        super().measure_only()
+
+    def _compute_next(self, draft: SegmentDraft, stop: int) -> int:
+        start = draft.n_seen
+        block = self._block(draft.segment, start, stop)
+        rows = self.write.candidates(block)
+        if len(rows) > self._step_rows:
+            block = self._block(draft.segment, start, start + rows.item(self._step_rows))
+            rows = rows[: self._step_rows]
+        if self.check is not None:
+            self._check(self.check, draft, self.check.candidates(block) + start)
+        self._write(draft, rows + start)
+        return block.stop
+
+    def _compute_again(self, draft: SegmentDraft, rows: I64) -> None:
+        source = Selection(self._block(draft.segment, 0, draft.segment.n_rows), rows)
+        if self.check is not None:
+            self._check(self.check, draft, rows[self.check.candidates(source)])
+        self._write(draft, rows[self.write.candidates(source)])
+
+    def _check(self, check: BoundStatement, draft: SegmentDraft, candidates: I64) -> None:
+        candidates = _live(draft.segment, candidates)
+        rows, errors = check.matches(self._block(draft.segment, 0, draft.segment.n_rows), candidates)
+        draft.checked[rows] = 1
+        if errors is not None:
+            draft.checked[candidates[errors != 0]] = CHECK_FAILED
+
+    def _write(self, draft: SegmentDraft, candidates: I64) -> None:
+        block, is_full = (
+            self._block(draft.segment, 0, draft.segment.n_rows),
+            len(candidates) == self._step_rows,
+        )
+        self._n_computed = len(candidates)
+        candidates, n_bytes = _live(draft.segment, candidates), self._dictionary_bytes()
+        rows, errors = self.write.matches(block, candidates)
+        _reject(draft, candidates, errors)
+        if self._assigned and len(rows):
+            values, errors = assigned_values(self._target, self.shape, self.write.frame(block, rows))
+            if (kept := _reject(draft, rows, errors)) is not None:
+                rows, values = rows[kept], {column: value.take(kept) for column, value in values.items()}
+            if self.keeps_rows and len(rows):
+                draft.store(rows, values)
+        if self.keeps_rows:
+            draft.is_applied[rows] = True
+        self._note_strings(self._dictionary_bytes() - n_bytes, is_full=is_full)
+
+    # At the log position.
+
+    def count_checked(self, scope: Scope) -> int | None:
+        """Return how many rows in a scope match the check now, or None if it fails on one."""
+        n_rows = 0
+        for draft in self._catch_up():
+            if np.count_nonzero(checked := draft.checked[: draft.n_seen]):
+                rows = checked.nonzero()[0]
+                rows = rows[in_scope(draft.segment.position[rows], scope)]
+                if (checked[rows] == CHECK_FAILED).any():
+                    return None
+                n_rows += len(rows)
+        return n_rows
+
+    def commit(self, report: WriteReport) -> int:
+        """Apply the write to the table and close the branch; return the number of changed rows."""
+        drafts = self._catch_up()
+        self._release()
+        counts = [int(np.count_nonzero(each.is_applied[: each.n_seen])) for each in drafts]
+        for draft, n_rows in zip(drafts, counts, strict=True):
+            block = self._block(draft.segment, 0, draft.n_seen)
+            if np.count_nonzero(causes := draft.causes[: draft.n_seen]):
+                report.reject(block, np.arange(draft.n_seen), causes)
+            if n_rows and report.needs_rows:
+                report.apply(block, draft.is_applied[: draft.n_seen].nonzero()[0], draft.install)
+            elif n_rows:
+                draft.install()
+                report.count(block, n_rows)
+        return sum(counts)
+
+
+def _live(segment: Segment, rows: I64) -> I64:
+    return rows if segment.alive is None else rows[segment.alive[rows]]
+
+
+def _reject(draft: SegmentDraft, rows: I64, errors: Errors | None) -> I64 | None:
+    """Record the errors of some rows. Return the indices of those without one, or None if none has one."""
+    if errors is None or not errors.any():
+        return None
+    draft.causes[rows] = errors
+    kept: I64 = (errors == 0).nonzero()[0]
+    return kept
