@@ -29,6 +29,9 @@ class CrescandoError(Exception):
 
     sqlstate: str = "XX000"
 
+    _is_confirmed = False
+    """Whether its statement has used the current catalog, so that planning it again would not help."""
+
     def __init__(self, *args: object, sqlstate: str | None = None) -> None:
         super().__init__(*args)
         if sqlstate is not None:

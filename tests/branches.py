@@ -1,4 +1,4 @@
-"""Treats every update and delete as large, so that it is prepared on a branch, a few rows at a time.
+"""Treats every write as large, so that it is prepared on a branch or merged, a few rows at a time.
 
 ``python -m pytest -p tests.branches`` does so for the stores in this process, in each test that is not marked
 ``real_thresholds``. With ``--drop-branches``, each replica also loses half of its branches.
@@ -12,7 +12,8 @@ from unittest.mock import patch
 import pytest
 
 from crescando.engine import preparing
-from crescando.engine.scan.branches import branch, matching
+from crescando.engine.scan.branches import branch, matching, staged, staged_keys
+from crescando.transactions.merging import merge
 
 
 @contextmanager
@@ -28,6 +29,9 @@ def all_large(*, drops=False):
 
     with ExitStack() as stack:
         stack.enter_context(patch.object(preparing, "LARGE_ROWS", 0))
+        stack.enter_context(patch.object(merge, "LARGE_ROWS", -1))
+        stack.enter_context(patch.multiple(staged_keys, STEP_ROWS=50, STRING_STEP_ROWS=20))
+        stack.enter_context(patch.object(staged, "IN_PLACE_VALUES", 8))
         stack.enter_context(patch.object(matching, "SHARED_STRINGS_MAX", 2))
         stack.enter_context(patch.multiple(branch, SCANNED_ROWS=200, STRING_ROWS_MIN=2, READY_ROWS=4))
         if drops:

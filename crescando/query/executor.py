@@ -1097,6 +1097,8 @@ def _key(text: Source, is_exact: bool) -> Hashable:
 
 def _may_be_stale(error: StatementError) -> bool:
     """Return whether an outdated catalog can cause an error."""
+    if error._is_confirmed:
+        return False
     return type(error) not in (PredicateError, NotSupportedError) or error.sqlstate == UNKNOWN_SCHEMA
 
 

@@ -18,6 +18,7 @@ from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import WORD
+from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     LOCKED,
     ConflictError,
@@ -28,7 +29,13 @@ from crescando.errors import (
     TransactionTooLargeError,
 )
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, HeldLock, encode_certificate
+from crescando.protocol.commits import (
+    CONFLICT_MESSAGE,
+    CommitCertificate,
+    HeldLock,
+    encode_certificate,
+    must_wait,
+)
 from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.scopes import merged
@@ -124,7 +131,9 @@ def _resend(sender: Sender, request: Request, pending: Pending) -> Steps[Pending
         sender.check_running()
         yield sender.home.backend.refresh_catalog()
         tables = current_tables(sender, request.steps)
-        if any(each.blocks_writes for each in tables):
+        by_id = {each.id: each for each in tables}
+        writes = [each.shape for each in request.steps if each.shape.kind is not Kind.READ]
+        if any(each.blocks_writes for each in tables) or any(must_wait(x, by_id[x.table]) for x in writes):
             yield next(waits)
         else:
             pending = sender.send_commit(for_versions(request, tables))

@@ -51,7 +51,9 @@ class Guard:
         return self.read(-1 if self.n_rows else 1, aggregates=(Aggregate("sum", weight, "digest"),))
 
 
-def guarded_write(guards: Sequence[Guard], writes: Sequence[Request], *, is_mirror: bool = False) -> Request:
+def guarded_write(
+    guards: Sequence[Guard], writes: Sequence[Request], *, is_mirror: bool = False, avoids_fence: bool = False
+) -> Request:
     """Return the commit that applies all `writes` if all guards hold."""
     steps = [*(guard.check() for guard in guards), *writes]
     ranges = tuple(each.ranges for each in steps)
@@ -61,5 +63,5 @@ def guarded_write(guards: Sequence[Guard], writes: Sequence[Request], *, is_mirr
         (),
         merged(chain.from_iterable(ranges)),
         steps=tuple(BatchStep(each.shape, each.parameters, each.schema) for each in steps),
-        entry=encode_certificate(CommitCertificate(expected, ranges, (), is_mirror)),
+        entry=encode_certificate(CommitCertificate(expected, ranges, (), is_mirror, avoids_fence)),
     )

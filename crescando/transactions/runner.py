@@ -118,7 +118,7 @@ class StatementRunner:
         assert request.schema is not None
         if request.schema.options and request.schema.followed:
             return request
-        if request.schema.blocks_writes:
+        if request.schema.blocks_writes or request.schema.fence:
             return request
         if request.shape.kind is not Kind.READ or strength is not None:
             mode = LockMode.ROW_EXCLUSIVE if strength is None else LockMode.LOCKED_ROWS
@@ -186,7 +186,9 @@ class StatementRunner:
         follows_changes = self._locker is not None and self._sender.snapshot is None
         while True:
             while follows_changes and parts[0][0].shape.kind is not Kind.READ:
-                if (current := catalog.get(schema.name)) is None or not current.blocks_writes:
+                if (current := catalog.get(schema.name)) is None or not (
+                    current.blocks_writes or current.fence
+                ):
                     break
                 yield from self._work.table_locks.await_writable(current)
                 catalog = self._work.catalog()

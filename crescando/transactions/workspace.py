@@ -151,9 +151,10 @@ class Workspace:
         has_waited = yield from self.locker.lock_table(schema.id, mode)
         if self.rounds.locks.loads:
             has_waited |= yield from self.locker.await_load(schema.id)
-        if schema.blocks_writes:
+        # Later statements could need what a fence protects, and the commit must not find their rows changed.
+        if is_locked := schema.blocks_writes or schema.fence is not None:
             yield from self.table_locks.await_writable(schema)
-        if (has_waited or schema.blocks_writes) and self.catalog().get(schema.name) != schema:
+        if (has_waited or is_locked) and self.catalog().get(schema.name) != schema:
             raise SchemaChanged
 
     def await_validation(self, schema: TableSchema) -> Steps[None]:

@@ -54,6 +54,8 @@ class SchemaChange:
     Its requests bypass the session's held writes, which may be waiting for its lock.
     """
 
+    validates_existing_rows = True
+
     def __init__(self, dispatcher: Dispatcher, timeout_s: float | None, what: str) -> None:
         dispatcher.check_entry()
         self.dispatcher = dispatcher.unordered
@@ -85,7 +87,7 @@ class SchemaChange:
                 try:
                     return attempt(self.result(self.backend.refresh_catalog()))
                 except ConstraintError as error:
-                    error.is_existing = True
+                    error.is_existing = self.validates_existing_rows
                     raise
                 except RefusedError as error:
                     if not is_contention(error):
@@ -156,6 +158,17 @@ class SchemaChange:
 
     def send(self, request: Request) -> Any:
         """Return the outcome of a read or write."""
+        sent = self._completed(request)
+        if isinstance(sent.exception(), SchemaChanged) and request.shape.kind is Kind.READ:
+            raise RefusedError(OUTDATED)
+        return sent.result()
+
+    def submit(self, request: Request) -> Pending:
+        """Send the write with which the change takes effect, and wait for its outcome."""
+        self._is_submitted = bool(self.left_s)
+        return self._completed(request)
+
+    def _completed(self, request: Request) -> Pending:
         sent = Pending(sessions=self.dispatcher.sessions)
 
         def steps() -> Steps[None]:
@@ -163,9 +176,7 @@ class SchemaChange:
 
         self.backend.submit_batch([request], [sent])
         self.wait(steps())
-        if isinstance(sent.exception(), SchemaChanged) and request.shape.kind is Kind.READ:
-            raise RefusedError(OUTDATED)
-        return sent.result()
+        return sent
 
     def commit(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Catalog:
         """Submit the `Redefine` with which the change takes effect."""

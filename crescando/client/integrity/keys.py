@@ -10,6 +10,7 @@ import numpy as np
 from crescando.catalog.constraints import Unique
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.local_rows import hashable
+from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.expressions.values import to_column
@@ -70,15 +71,23 @@ class ComputedKey:
 
     def of_columns(self, columns: Mapping[str, Column]) -> list[Column]:
         """Return the key's values for those rows that are not exempt."""
+        return self.with_rows(columns)[0]
+
+    def with_rows(self, columns: Mapping[str, Column]) -> tuple[list[Column], I64]:
+        """Like `of_columns`, with the numbers of those rows."""
         inputs = [columns[name] for name in self.unique.columns]
         n_rows = len(next(iter(columns.values())))
         rows = ColumnRows(dict(zip(self._ids, inputs, strict=True)), n_rows)
+        kept = np.arange(n_rows)
         if self._where is not None:
             kept = matches(rows.evaluated(self._where, self._parameters), n_rows)[0].nonzero()[0]
             rows = ColumnRows({key: take(each, kept) for key, each in rows.columns.items()}, len(kept))
         parts = [to_column(rows.evaluated(each, self._parameters)) for each in self._terms]
         masks = [each.valid for each in parts if each.valid is not None and self.unique.are_nulls_distinct]
-        return [each.keep(np.all(masks, axis=0)) for each in parts] if masks else parts
+        if not masks:
+            return parts, kept
+        is_complete = np.all(masks, axis=0)
+        return [each.keep(is_complete) for each in parts], kept[is_complete]
 
     def among(self, columns: Sequence[Sequence[Any]], seed: int) -> tuple[Term, tuple[Any, ...]]:
         """Like `TableLayout.among`. Only the parameters of the predicate depend on the values."""

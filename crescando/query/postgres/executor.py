@@ -258,7 +258,8 @@ class PostgresExecutor:
             except StatementError as error:
                 with confirming(error):
                     run.catalog()
-                if run.dispatcher.catalog() != catalog and next(attempts) < RESENDS_MAX:
+                is_outdated = not error._is_confirmed and run.dispatcher.catalog() != catalog
+                if is_outdated and next(attempts) < RESENDS_MAX:
                     continue
                 if isinstance(error, PredicateError):
                     raise PostgresError.of(error) from None

@@ -48,8 +48,10 @@ from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
+from crescando.sql.bound import parsed_from
 from crescando.transactions.infallible import is_total
 from crescando.transactions.retry import retrying
+from crescando.transactions.versions import is_equivalent
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
 """The inputs of `rebind`, the request, and what turns its returned rows into the result."""
@@ -136,6 +138,21 @@ class WritePlan(RequestPlan):
         context = self.context_for(catalog)
         return type(self)(context, bind_write(context.parsed, catalog), self._results)
 
+    def rebound_write(self, run: StatementRun, catalog: Catalog) -> tuple[PlanContext, Write]:
+        """Bind the statement again. Even an exact plan follows versions that differ only in their locks."""
+        if run.planned_for:
+            current = {name: catalog.get(name) for name in run.planned_for}
+            for old, new in zip(run.planned_for.values(), current.values(), strict=True):
+                if old != new and not (old and new and is_equivalent(old.unlocked(), new.unlocked())):
+                    raise TableChangedError
+            run.planned_for = current
+        context = PlanContext(self._home, parsed_from(self._statement), catalog, self.is_exact)
+        return context, bind_write(context.parsed, catalog)
+
+    def rebound(self, run: StatementRun, catalog: Catalog) -> Self:
+        """Like `replanned`, by `rebound_write`."""
+        return type(self)(*self.rebound_write(run, catalog), self._results)
+
     def run(self, run: StatementRun, params: Any) -> Any:
         """Lock the table, run the subqueries and then the write."""
         if self.subqueries is None:
@@ -146,6 +163,10 @@ class WritePlan(RequestPlan):
     def _run_after(self, subqueries: Subqueries, run: StatementRun, params: Any) -> Any:
         values = self.values(params)
         values.update(subqueries.results(run, params))
+        return self.run_with_results(run, params, values)
+
+    def run_with_results(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
+        """Write, given the parameters and, in `values`, also the results of the subqueries."""
         plan = type(self)(*self._unspecialized, values) if self._unspecialized else self
         if plan._failure is None:
             return plan.send(run, values)

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from crescando.client.data.answer import Answer
+from crescando.engine import preparing
 from crescando.errors import (
+    MemoryFullError,
+    NotSupportedError,
+    ReadFailedError,
+    RowsRejectedError,
     TypeMismatchError,
 )
 from crescando.expressions.binder.template import Params, Template
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import (
+    ParamValues,
     PlanContext,
     access_paths,
 )
@@ -18,6 +26,7 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.terms import RequestTerms
+from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 
 
 class UpdateOrDelete(WritePlan):
@@ -41,6 +50,34 @@ class UpdateOrDelete(WritePlan):
             if not self._stored:
                 raise
         return self.bound(self._coercing).request(self.with_coerced(params))
+
+    def run_with_results(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
+        """See `WritePlan.run_with_results`. A list of very many constants is slower than a merge."""
+        is_large = any(isinstance(x, Answer) and len(x) >= preparing.LARGE_ROWS for x in values.values())
+        is_repeatable = self.subqueries is not None and self.subqueries.only_read
+        if not (
+            is_large and is_repeatable and self.schema.declared_key and run.dispatcher.home is run.dispatcher
+        ):
+            return super().run_with_results(run, params, values)
+        with confirmed_errors():
+            return self._merged(run, params, values)
+
+    def _merged(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
+        from crescando.query.writes.joined import JoinedWrite
+        from crescando.query.writes.merged import run_merged
+
+        joined = JoinedWrite(*self.rebound_write(run, run.dispatcher.catalog()))
+        # The list needs no room for staged rows, evaluates subqueries lazily, and can reject single rows.
+        with suppress(
+            UnmergeableError,
+            MemoryFullError,
+            NotSupportedError,
+            ReadFailedError,
+            RowsRejectedError,
+            TypeMismatchError,
+        ):
+            return run_merged(joined, run, params, True, is_serializable=False)
+        return WritePlan.run_with_results(self.rebound(run, run.dispatcher.catalog()), run, params, values)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""

@@ -1,4 +1,4 @@
-"""Plans INSERT. All rows take effect at one log position: as one request, or else as a bulk load."""
+"""Plans INSERT. All rows take effect at one log position: as one request, a bulk load or a merge."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
     DeadlineError,
+    MemoryFullError,
     NotSupportedError,
+    ReadFailedError,
+    RowsRejectedError,
     SqlError,
     TableChangedError,
     TransactionTooLargeError,
@@ -69,6 +72,7 @@ from crescando.schema import TableSchema
 from crescando.sql.clock import current_time
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.load_locks import LoadLocks
+from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.types import NAMELESS
 
 BUFFERED_ROWS_MAX = 256
@@ -79,6 +83,12 @@ LEASE_S = 300.0
 
 _NUMBERED = "\0numbered"
 """The key of the result of `sequence_defaults` among the parameters."""
+
+
+def _is_few(n_rows: int, _: int) -> bool:
+    from crescando.transactions.merging import merge
+
+    return n_rows <= merge.LARGE_ROWS
 
 
 class InsertPlan(WritePlan):
@@ -338,21 +348,17 @@ class InsertPlan(WritePlan):
                 return self._load(
                     run, self._batches(run, values, query), LoadLocks(loader, run.check), private
                 )
+        if not is_plain and run.dispatcher.home is run.dispatcher and not fits(_is_few):
+            return self._send_merged(run, values, query, is_small=is_small)
         if is_small:
-            if query is not None:
-                values[ROWS] = query.answer()
-            self._number(run, values, len(self._rows if query is None else values[ROWS]))
-            return super().send(run, values)
+            return self._send_request(run, values, query)
         if run.dispatcher.home is not run.dispatcher:
             raise TransactionTooLargeError(
                 f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
                 f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
             )
         if not is_plain:
-            raise NotSupportedError(
-                f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more "
-                f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
-            )
+            return self._send_merged(run, values, query, is_small=False)
         with closing(LoadLocks(run.dispatcher, run.check)) as locks:
             locks.lock_table(self.schema.name)
             # A load is bound to one schema version and is not resent. A lock changes only the version.
@@ -360,6 +366,41 @@ class InsertPlan(WritePlan):
             if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
                 raise TableChangedError
             return self._load(run, self._batches(run, values, query), locks, self.schema)
+
+    def _send_request(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
+        if query is not None:
+            values[ROWS] = query.answer()
+        self._number(run, values, len(self._rows if query is None else values[ROWS]))
+        return super().send(run, values)
+
+    @confirmed_errors()
+    def _send_merged(
+        self, run: StatementRun, values: ParamValues, query: QueryRows | None, *, is_small: bool
+    ) -> Any:
+        """Write the rows as a merge or, if that is impossible and they fit, as one request."""
+        from crescando.query.writes.merged_insert import RepeatedKeyError, run_merged_insert
+
+        # A request applies repeated keys in turn, can reject single rows, and needs no room to stage them.
+        declined = RepeatedKeyError, MemoryFullError, NotSupportedError, ReadFailedError, RowsRejectedError
+        batches = self._batches(run, values, query.copy() if query is not None and is_small else query)
+        try:
+            return run_merged_insert(self, run, values, batches, has_alternative=is_small)
+        except declined:
+            if not is_small:
+                raise
+        except UnmergeableError:
+            if not is_small:
+                raise NotSupportedError(
+                    f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more than "
+                    f"{BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB of table {self.schema.name!r}; "
+                    "insert the rows in parts"
+                ) from None
+        return self.rebound(run, run.dispatcher.catalog())._send_request(run, values, query)
+
+    @property
+    def column_names(self) -> list[str]:
+        """The columns of its rows, including those that it fills with defaults."""
+        return [column.name for column in self._columns]
 
     def _fits_request(self, n_rows: int, n_bytes: int) -> bool:
         return n_rows <= BATCH_ROWS_MAX and 2 * n_bytes <= self._bytes_max
@@ -398,7 +439,7 @@ class InsertPlan(WritePlan):
         dispatcher = locks.dispatcher
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
         rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
-        job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", [column.name for column in self._columns]
+        job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", self.column_names
         begin, names = make_begin(
             schema, job=job, epoch=None, write=write, rule=rule, columns=given, lease_s=LEASE_S
         )

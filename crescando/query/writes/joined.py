@@ -1,13 +1,14 @@
 """UPDATE ... FROM, DELETE ... USING, and writes with correlated subqueries or function plug-ins.
 
 One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
-again and takes the values from lists, with the operator ``lookup``. Both run in one transaction.
+again and takes the values from lists, with the operator ``lookup``. Both run in one transaction. Outside a
+transaction, a statement with many rows is `merged` instead.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, NoReturn
 
@@ -55,6 +56,7 @@ from crescando.query.writes.failures import Failure, depends_on_rows, reporting,
 from crescando.query.writes.handles import undone_on_failure
 from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
+from crescando.query.writes.merged import matches_many, merged_or, run_merged
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
@@ -63,6 +65,8 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.equal_rows import OCCURRENCE, occurrences
 from crescando.transactions.layout import TableLayout, condition, shifted
+from crescando.transactions.merging import merge as merging
+from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.transactions.overlay import CHANGED_MAX
 from crescando.transactions.retry import retrying
 from crescando.types import FULL_RING
@@ -99,17 +103,17 @@ class JoinedWrite(WritePlan):
     def prepare(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
         """See `WritePlan.prepare`."""
         assert isinstance(write, Change)
-        self._context, self._change, self._kind, self._target = context, write, write.kind, write.target
+        self.context, self.change, self._kind, self._target = context, write, write.kind, write.target
         constants = terms.assignments([each for each in write.assignments if _is_constant(each.value)])
         selected = [each for each in write.assignments if not _is_constant(each.value)]
-        self._returned_terms = returned = ReturnedTerms(write.returning)
-        self._input = JoinedInput(
+        self.returned_terms = returned = ReturnedTerms(write.returning)
+        self.input = JoinedInput(
             write,
             selected,
             list(returned.foreign.values()),
             draws_values=any(map(has_draws, constants.values())),
         )
-        self._identity, query = self._input.identity, self._input.query
+        self._identity, query = self.input.identity, self.input.query
         # Sequence functions run after the rows are locked.
         self._calls = EffectSteps.of_outputs(query)
         query = self._calls.input if self._calls else query
@@ -127,19 +131,48 @@ class JoinedWrite(WritePlan):
         )
         self._binding = RequestBuilder(context.dispatcher, template, self.schema)
 
+    def constants_request(self, values: ParamValues) -> Request:
+        """Return the write of all rows, with the assignments that need no query."""
+        return self._binding.request(values)
+
     def run(self, run: StatementRun, params: Any) -> Any:
-        """Run the query and the write in the caller's transaction, or else in their own."""
+        """Run the query and the write in the caller's transaction, or else in their own or as a merge."""
+        if run.dispatcher.home is not run.dispatcher:
+            return self._execute(run, params, CHANGED_MAX, has_own_transaction=False)
+        small = partial(self._run_in_transaction, run, params)
+        if not self.can_merge:
+            return small(CHANGED_MAX)
+        if not matches_many(self, run, params):
+            with suppress(TransactionTooLargeError):
+                return small(merging.LARGE_ROWS)
+        with confirmed_errors():
+            return merged_or(partial(self._run_merged, run, params), partial(small, CHANGED_MAX))
+
+    @property
+    def can_merge(self) -> bool:
+        """Whether staged rows can name the written ones, and the query takes no locks."""
+        return bool(self.schema.declared_key) and not self._clauses.has_nested
+
+    def _run_merged(self, run: StatementRun, params: Any, has_alternative: bool) -> WriteResult:
+        is_serializable = not run.dispatcher.locking.is_default
+        try:
+            return run_merged(self, run, params, has_alternative, is_serializable=is_serializable)
+        except ReadFailedError as error:
+            current = self.rebound(run, run.dispatcher.catalog())
+            if depends_on_rows(error) and current._failed_subqueries(run, params):
+                raise UnmergeableError from None
+            raise
+
+    def _run_in_transaction(self, run: StatementRun, params: Any, n_rows_max: int) -> WriteResult:
         home = run.dispatcher
-        if home.home is not home:
-            return self._execute(run, params, has_own_transaction=False)
 
         def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
             catalog = dispatcher.catalog()
-            plan = self if catalog.get(self.schema.name) == self.schema else self.replanned(catalog)
+            plan = self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
             run.dispatcher = dispatcher
             try:
                 with dispatcher.writing():
-                    result = plan._execute(run, params, has_own_transaction=True)
+                    result = plan._execute(run, params, n_rows_max, has_own_transaction=True)
             finally:
                 run.dispatcher = home
             run.check()
@@ -153,7 +186,7 @@ class JoinedWrite(WritePlan):
         strength = LockStrength.UPDATE if self._kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
 
         def locked(query: RestrictedQuery) -> Answer:
-            read, columns = partial(query.run, run, params), self._input.old_columns
+            read, columns = partial(query.run, run, params), self.input.old_columns
             return rows_to_write(run, self.schema, strength, read, columns, is_repeatable=query.is_repeatable)
 
         if isinstance(run.dispatcher, TransactionDispatcher):
@@ -162,19 +195,21 @@ class JoinedWrite(WritePlan):
             if self._clauses.can_lock(run.dispatcher):
                 with locked_for_write(run, self.schema):
                     return self._clauses.run_nested(
-                        run, params, lambda query: locked(RestrictedQuery(self._context, query, self._target))
+                        run, params, lambda query: locked(RestrictedQuery(self.context, query, self._target))
                     )
         return self._query.run(run, params)  # The commit validates it.
 
     def _failed_subqueries(self, run: StatementRun, params: Params) -> dict[Query, Failure]:
         """Find the uncorrelated subqueries that fail, which the query may have run without need."""
-        subqueries = Subqueries(self._context, self._change)
-        if not subqueries.only_read or has_effect(self._input.query):
+        subqueries = Subqueries(self.context, self.change)
+        if not subqueries.only_read or has_effect(self.input.query):
             return {}
-        results, keys = subqueries.results(run, params), subquery_keys(self._change)
+        results, keys = subqueries.results(run, params), subquery_keys(self.change)
         return {query: x for query, key in keys.items() if isinstance(x := results[key], Failure)}
 
-    def _execute(self, run: StatementRun, params: Params, *, has_own_transaction: bool) -> WriteResult:
+    def _execute(
+        self, run: StatementRun, params: Params, n_rows_max: int, *, has_own_transaction: bool
+    ) -> WriteResult:
         dispatcher: Dispatcher = run.dispatcher
         values = self.with_coerced(params)
         try:
@@ -182,21 +217,22 @@ class JoinedWrite(WritePlan):
         except ReadFailedError as error:
             if not (depends_on_rows(error) and (failures := self._failed_subqueries(run, params))):
                 raise
-            plan = JoinedWrite(self._context, without_failed(self._change, failures))
+            plan = JoinedWrite(self.context, without_failed(self.change, failures))
             with reporting(next(iter(failures.values()))):
-                return plan._execute(run, params, has_own_transaction=has_own_transaction)
+                return plan._execute(run, params, n_rows_max, has_own_transaction=has_own_transaction)
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
-        if len(answer) > CHANGED_MAX:
+        if len(answer) > n_rows_max:
             raise TransactionTooLargeError(
-                "a write with a join, a correlated subquery or a function plug-in can change at most "
-                f"{CHANGED_MAX:,} rows of table {self.schema.name!r}; change them in parts"
+                "in a transaction or without a primary key, a write with a join, a correlated subquery or a "
+                f"function plug-in can change at most {CHANGED_MAX:,} rows of table {self.schema.name!r}; "
+                "change them in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
-        identity, new, foreign = self._input.rows(answer)
+        identity, new, foreign = self.input.rows(answer)
         seed = int.from_bytes(dispatcher.nonce()[:7])
         refs = [ColumnRef(each.id, each.type) for each in map(self.schema.column, self._identity)]
-        if self._input.numbers_rows:
+        if self.input.numbers_rows:
             identity = _with_occurrences(seed, identity)
             first = np.flatnonzero(identity[-1].values == 0)
             request = replace(
@@ -233,7 +269,7 @@ class JoinedWrite(WritePlan):
     ) -> Request:
         """Return the write of the rows whose columns `refs` have the values of `identity`."""
         schema, hashes = self.schema, _hashes(seed, identity)
-        request = self._binding.request(values)
+        request = self.constants_request(values)
         parameters = list(request.parameters)
 
         def parameter(value: Any, kind: DataType) -> Parameter:
@@ -287,13 +323,13 @@ class JoinedWrite(WritePlan):
             hashes = _hashes(seed, identity)
             order = np.argsort(hashes)
             written = columns[: len(self._identity)]
-            if self._input.numbers_rows:
+            if self.input.numbers_rows:
                 written = _with_occurrences(seed, written)
             rows = order[np.searchsorted(hashes[order], _hashes(seed, written))]
-            names += self._returned_terms.foreign
+            names += self.returned_terms.foreign
             columns += (take(column, rows) for column in foreign)
         evaluator = RowEvaluator(names, columns, "RETURNING", values)
-        labels, terms = zip(*self._returned_terms.outputs, strict=True)
+        labels, terms = zip(*self.returned_terms.outputs, strict=True)
         return Answer.of(returned.position, labels, list(map(evaluator.compute, terms)))
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:

@@ -17,7 +17,6 @@ number among equal rows; see `transactions.equal_rows`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -51,6 +50,8 @@ class JoinedInput:
     ----------
     query : Query
         Returns the `old_columns` of the target first. They begin with the `identity`.
+    read, assigned_names : sequence of str
+        The columns of the target that the query uses, and those whose values it selects.
     numbers_rows : bool
         Whether equal rows can have different outcomes, as they do if storage `draws_values`.
     """
@@ -77,19 +78,27 @@ class JoinedInput:
         self.numbers_rows = not key and (draws_values or not is_stable)
         self.identity = target.schema.column_names if self.numbers_rows else key or read
         self.old_columns = self.identity if is_stable else tuple(dict.fromkeys(self.identity + read))
-        old = {name: plan.Reference(fields[name], location) for name in self.old_columns}
-        self.query = selecting(source, [*old.values(), *values, *foreign], location)
-        if change.source is target:
-            return
+        self.read, self.assigned_names = read, [x.name for each in assignments for x in each.columns]
+        self._change, self._source, self._outputs = change, source, [*values, *foreign]
+        self.query = self.query_of(self.old_columns, (), is_distinct=True)
+
+    def query_of(self, old_columns: Sequence[str], extra: Sequence[Expr], *, is_distinct: bool) -> plan.Query:
+        """Return `query` with other old columns and further outputs, and possibly with repeated rows."""
+        target, location = self._change.target, self._change.location
+        old = {name: plan.Reference(x, location) for name, x in zip(target.names, target.fields, strict=True)}
+        query = selecting(self._source, [*(old[x] for x in old_columns), *self._outputs, *extra], location)
+        if self._change.source is target or not is_distinct:
+            return query
         # A row with several partners is written once.
-        root, keys = self.query.root, [self._exact(name, old[name]) for name in self.identity]
+        root, keys = query.root, [self._exact(name, old[name]) for name in self.identity]
         if self.numbers_rows:
             numbered = _with_window(
                 replace(target, fields=list(map(replace, target.fields))), "row_number", location
             )
             scan = plan.SubqueryScan.of(numbered, [plan.Field("row number", "", 0), *target.fields])
             root, keys = walk.replaced(root, target, scan), [plan.Reference(scan.fields[0], location)]
-        self.query.rewrite(plan.Distinct(root, keys))
+        query.rewrite(plan.Distinct(root, keys))
+        return query
 
     def _exact(self, name: str, column: Expr) -> Expr:
         """Return a key that differs whenever the stored values of a column do, as for 5 and 5.0."""
@@ -97,8 +106,12 @@ class JoinedInput:
 
     def rows(self, answer: Answer) -> SelectedRows:
         """Divide the result of `query`."""
-        columns, assigned = iter(answer._columns), []
-        old = list(islice(columns, len(self.old_columns)))
+        identity = list(answer._columns[: len(self.identity)])
+        return SelectedRows(identity, *self.values(answer._columns[len(self.old_columns) :]))
+
+    def values(self, outputs: Sequence[Column]) -> tuple[list[Column], list[Column]]:
+        """Divide the outputs that follow the old columns into the assigned values and all others."""
+        columns, assigned = iter(outputs), []
         for assignment in self._assignments:
             if len(assignment.columns) > 1:
                 _require_one_row(next(columns))
@@ -107,7 +120,7 @@ class JoinedInput:
                 assigned.append(
                     fitted_column(self._schema.name, target, coerced_column(next(columns), target))
                 )
-        return SelectedRows(old[: len(self.identity)], assigned, list(columns))
+        return assigned, list(columns)
 
 
 def _with_values(

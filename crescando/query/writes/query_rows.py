@@ -43,6 +43,10 @@ class QueryRows:
         parts = zip(*(page._columns for page in self._ahead), strict=True)
         return Answer.of(first.position, first.names, list(map(concatenate, parts)))
 
+    def copy(self) -> QueryRows:
+        """Return another reader of the whole result, after `fits` has accepted it."""
+        return QueryRows(iter(self._ahead.copy()))
+
     def pages(self) -> Iterator[Answer]:
         """Yield all pages, and retain none."""
         while self._ahead:

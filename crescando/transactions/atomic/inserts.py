@@ -101,7 +101,7 @@ def replacements(dispatcher: Dispatcher, writes: Sequence[Request]) -> list[Requ
     """Return upserts by a global key as a delete and an insert; nothing if they depend on the stored rows."""
     schema = writes[0].schema
     assert schema is not None
-    if schema.is_constrained or schema.blocks_writes:
+    if schema.is_constrained or schema.blocks_writes or schema.fence:
         return []
     layout = layout_of(dispatcher, schema)
     for each in writes:

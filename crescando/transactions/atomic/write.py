@@ -11,7 +11,7 @@ for a global key; see `_is_partial`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from msgspec.structs import replace
 
 from crescando._clock import time
+from crescando._threads import Future
 from crescando.catalog.constraints import Check, Unique
 from crescando.client.execution.batches import (
     BatchSource,
@@ -34,28 +35,33 @@ from crescando.client.execution.generation import Generation
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import Steps
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
+from crescando.client.futures.workers import WorkerPool
 from crescando.client.integrity.violations import PendingViolationError, still_pending
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
     CountUnknownError,
+    MemoryFullError,
     OperationError,
     ReadCancelledError,
+    ReadFailedError,
     ReadLostError,
     RefusedError,
     RowsRejectedError,
+    TableChangedError,
     TransactionTooLargeError,
 )
 from crescando.expressions.binder.sizes import checked_size
-from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, require_writable, unwritable
+from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions import growth, returned_size
 from crescando.transactions.conflicts import depends_on_rows
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import is_all_or_nothing, may_reject
+from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
 from crescando.types import FULL_RING, Position
@@ -80,7 +86,7 @@ _VALIDATED_ROWS_MAX = 1_024
 """Up to this size, a write is validated in a transaction before its keys move a counter in the catalog."""
 
 
-def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
+def is_plain(dispatcher: Dispatcher, request: Request, *, avoids_fence: bool = False) -> bool:
     """Return whether a write satisfies the rules of its tables, and is atomic enough, if sent as it is."""
     is_atomic = request.is_atomic
     for each in writes_of(request):
@@ -90,6 +96,8 @@ def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
             found = needs_more, schema.is_constrained or each.shape.checks_length, each.shape, schema
             dispatcher.cache(key, found)
         if found[0] or depends_on_rows(each):
+            return False
+        if schema.fence is not None and not avoids_fence and must_wait(each.shape, schema):
             return False
         is_atomic = is_atomic or found[1]
     if not is_atomic:
@@ -131,7 +139,7 @@ def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
     from crescando.transactions.locks import LockTable
     from crescando.transactions.row_statements import row_statement
 
-    if session.party is None or not session.locking.is_default:
+    if session.party is None or not session.locking.is_default or _schema(request).fence is not None:
         return False
     if session.has_replica and row_statement(layout_of(session, _schema(request)), request):
         return True
@@ -202,7 +210,11 @@ class AtomicWrite:
         dispatcher, writes = self._dispatcher, self._writes
         keys = supplied_keys(writes) if self._generation.has_keys else ()
         self._claims = Claims(dispatcher.backend, keys, self._generation.current)
-        self.is_plain = is_plain(dispatcher, request)
+        self._is_stopped = _is_fenced(writes)
+        """Whether a lock makes it wait."""
+        avoiding = self._fence_guards() if self._is_stopped else None
+        self._is_stopped &= avoiding is None
+        self.is_plain = is_plain(dispatcher, request, avoids_fence=avoiding is not None)
         self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
         self._estimate: SizeEstimate | None = None
@@ -214,16 +226,23 @@ class AtomicWrite:
         if self.has_claims and (self.is_plain or self._skips_duplicates):
             writes = self._claims.reporting(writes)
         self._sent_writes = writes
-        if self.is_plain:
+        if self.is_plain and avoiding is None:
             self._direct: Request | None = completed(request, writes)
             return
         prefers_guards = self._estimate is not None or not _prefers_transaction(dispatcher, request)
-        if prefers_guards and (guards := self._guards()) is not None:
-            self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
+        if prefers_guards and (guards := [] if self.is_plain else self._guards()) is not None:
+            commit = guarded_write([*guards, *(avoiding or ())], writes, avoids_fence=avoiding is not None)
+            self.commit = checked_size(commit, dispatcher.backend.request_bytes_max)
         elif _schema(request).global_key and (replacing := replacements(dispatcher, self._writes)):
             self.commit = checked_size(guarded_write((), replacing), dispatcher.backend.request_bytes_max)
             self._replaces = True
         self._direct = self.commit
+
+    def _fence_guards(self) -> list[Guard] | None:
+        from crescando.transactions.atomic.fences import fence_guards
+        from crescando.transactions.layout import layout_of
+
+        return fence_guards(layout_of(self._dispatcher, _schema(self._request)), self._writes)
 
     @property
     def _skips_duplicates(self) -> bool:
@@ -273,7 +292,7 @@ class AtomicWrite:
         """Record that the returned rows fit; return the request if it now only needs to be sent."""
         self._may_return_much = False
         is_complete = self.is_plain and not (
-            self._generation.is_needed or self.has_claims or self.is_withdrawn
+            self.commit or self._generation.is_needed or self.has_claims or self.is_withdrawn
         )
         return self._direct if is_complete and not self._dispatcher.locking.is_default else None
 
@@ -327,7 +346,7 @@ class AtomicWrite:
         skips_duplicates = self._skips_duplicates
         is_insert = not skips_duplicates and all(each.shape.kind is Kind.INSERT for each in writes)
         if (
-            schema.blocks_writes
+            self._is_stopped
             or any(each.schema != schema for each in writes[1:])
             or any(map(depends_on_rows, writes))
         ):
@@ -407,7 +426,7 @@ class AtomicWrite:
         end_s, reason = time.monotonic() + dispatcher.timeout_s, ""
         for n_failures in count():
             try:
-                if reason == CONFLICT_MESSAGE and self.commit is not None:
+                if reason == CONFLICT_MESSAGE and self.commit is not None and not self.is_plain:
                     if not self._is_partial:
                         yield from self._raise_cause()
                     elif is_overtaken:
@@ -434,7 +453,9 @@ class AtomicWrite:
                     raise
                 # As for any write, a schema change may cost it its place in the order.
                 reason, is_overtaken = _ALTERED, False
-            except RowsRejectedError:
+            except RowsRejectedError as error:
+                if error._is_confirmed:
+                    raise
                 # The client evaluates checks, which another session may have dropped.
                 planned = list(map(_schema, self._writes))
                 with suppress(OperationError):
@@ -451,18 +472,19 @@ class AtomicWrite:
         raise ConflictError(f"the write to table {_schema(self._request).name!r} had no effect: {reason}")
 
     def _attempt(self) -> Steps[WriteOutcome]:
-        for schema in map(_schema, self._writes):
-            if schema.blocks_writes and self._dispatcher.locking.is_default:
-                self._direct = self.commit = None  # A transaction waits, with lock_timeout.
-            elif schema.blocks_writes:
-                raise ConflictError(unwritable(schema))
+        if self._is_stopped or (self._direct is None and _is_fenced(self._writes)):
+            if not self._dispatcher.locking.is_default:
+                raise ConflictError(
+                    next(filter(None, (unwritable(_schema(x), x.shape) for x in self._writes)))
+                )
+            self._direct = self.commit = None  # A transaction waits, with lock_timeout.
         request = self._direct
         if (estimating := self.estimating) is not None:
             yield estimating
         if request is None and self.is_large and self._has_pending_rules:
             raise still_pending(_schema(self._request).name)  # Without them, it may need no transaction.
         if request is None or self._needs_validation():
-            return (yield from self._in_transaction(commits=True))
+            return (yield from self._by_size(is_large=request is None and self.is_large))
         if self._may_return_much and not (yield from returned_size.fits(self._dispatcher, self._writes)):
             return (yield from self._reading_first())
         turn = None if self._estimate is None else self._estimate.turn
@@ -498,7 +520,7 @@ class AtomicWrite:
                 _schema(x).is_constrained or x.shape.checks_length for x in self._writes
             )
         try:
-            return (yield from self._in_transaction(commits=True))
+            return (yield from self._by_size(is_large=True))
         except TransactionTooLargeError as error:
             raise TransactionTooLargeError(
                 f"the write to table {_schema(self._request).name!r} would return too much data, and was "
@@ -523,7 +545,7 @@ class AtomicWrite:
         try:
             outcome: WriteOutcome = sent.result()
         except CountUnknownError as error:
-            if self.is_plain:
+            if self.is_plain and self.commit is None:
                 raise
             # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
             raise OperationError(f"it is unknown whether the statement took effect: {error}") from None
@@ -562,6 +584,62 @@ class AtomicWrite:
         else:
             yield from self._in_transaction(commits=False)
 
+    def _by_size(self, *, is_large: bool) -> Steps[WriteOutcome]:
+        """Run a write that needs its rows in the client: as a merge or in a transaction."""
+        with confirmed_errors() if is_large else nullcontext():
+            if is_large and (outcome := (yield from self._merged(has_alternative=True))) is not None:
+                return outcome
+            try:
+                return (yield from self._in_transaction(commits=True))
+            except TransactionTooLargeError:
+                with confirmed_errors():
+                    if (outcome := (yield from self._merged(has_alternative=False))) is None:
+                        raise
+                return outcome
+
+    def _merged(self, *, has_alternative: bool) -> Steps[WriteOutcome | None]:
+        """Run the write as a merge, or return None if it cannot be one."""
+        from crescando.transactions.merging.merge import LargeChange
+        from crescando.transactions.merging.requests import merge_request
+
+        write, dispatcher, done = self._request, self._dispatcher, Pending()
+        if write.steps or write.shape.columns or write.numbered is not None:
+            return None
+
+        def run() -> None:
+            try:
+                change = LargeChange(dispatcher, _schema(write), TIMEOUT_S_MAX - 1, self._check_wanted)
+                outcome = merge_request(change, write, has_alternative=has_alternative)
+            except Exception as error:  # noqa: BLE001  # The steps receive it.
+                done.set_exception(error)
+            else:
+                Pending.notify_all(Pending.fulfil_all([done], [outcome]))
+
+        WorkerPool(1, "crescando-merge").submit(Future(), run)  # It blocks, and these steps must not.
+        yield done
+        try:
+            outcome: WriteOutcome = done.result()
+        except TableChangedError:
+            raise SchemaChanged from None
+        except (UnmergeableError, MemoryFullError, RowsRejectedError, ReadFailedError) as error:
+            # A transaction needs no room for staged rows, and can reject single rows.
+            is_final = not has_alternative and not isinstance(error, UnmergeableError)
+            if is_final or (isinstance(error, RowsRejectedError) and not self._is_partial):
+                raise
+            yield from self._follow_lock()
+            return None
+        return outcome
+
+    def _follow_lock(self) -> Steps[None]:
+        """Bind the write to the version that its table has after the fence of a merge."""
+        from crescando.transactions.versions import bound_to, is_equivalent
+
+        yield (refreshed := self._dispatcher.backend.refresh_catalog())
+        old = _schema(self._request)
+        if (new := refreshed.result().get(old.name)) is not None and is_equivalent(old, new):
+            self._request = bound_to(self._request, new)
+            self._writes = [self._request]
+
     def _in_transaction(self, *, commits: bool) -> Steps[WriteOutcome]:
         from crescando.transactions.dispatcher import TransactionDispatcher
 
@@ -591,6 +669,10 @@ def _combined(outcomes: Sequence[WriteOutcome], position: int | None) -> WriteOu
 def completed(request: Request, writes: Sequence[Request]) -> Request:
     """Return a request with its writes replaced by those that `Generation` has completed."""
     return combine_writes(writes) if request.steps else writes[0]
+
+
+def _is_fenced(writes: Sequence[Request]) -> bool:
+    return any(must_wait(each.shape, _schema(each)) for each in writes)
 
 
 def _wake(woken: Promise[None], _: object) -> None:

@@ -1,4 +1,4 @@
-"""Prepared writes and column changes beside small writes to the same rows, under seeded faults and moves.
+"""Prepared writes, merges and column changes beside small writes to the same rows, under faults and moves.
 
 Each write appends its number to the ``trail`` of its rows, and mixes it into ``n``. Every replica must have
 the rows that running their trails serially gives, with each acknowledged write exactly once. Further
@@ -14,7 +14,7 @@ from itertools import count
 
 import pytest
 
-from crescando.engine.scan.branches.branch import Branch
+from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.statement.partition import position_of
 from crescando.engine.storage.stale_rows import StaleRows
 from crescando.errors import OperationError, SpecError, StatementError
@@ -29,6 +29,11 @@ pytestmark = pytest.mark.simulation
 
 N_ROWS, MODULUS = 12, 1_000_003
 UPDATE = f"UPDATE t SET n = (3 * n + ?) % {MODULUS}, trail = trail || ? WHERE id < {N_ROWS}"
+MERGES = (
+    f"UPDATE t SET n = (3 * t.n + ?) % {MODULUS}, trail = t.trail || ? FROM u WHERE u.id = t.id",
+    f"""INSERT INTO t SELECT id, 0, '' FROM u
+        ON CONFLICT (id) DO UPDATE SET n = (3 * t.n + ?) % {MODULUS}, trail = t.trail || ?""",
+)
 
 
 class BranchRun(SessionRun):
@@ -37,7 +42,12 @@ class BranchRun(SessionRun):
         self._numbers, self._is_filled, self._is_ending = count(1), False, False
         self._keys, self._acknowledged = {}, set()
         self._inserted, self._deleted, self._deleted_below = set(), set(), 0
-        for name in "query.executor", "query.ddl.statements", "client.alteration.changes":
+        for name in (
+            "query.executor",
+            "query.ddl.statements",
+            "client.alteration.changes",
+            "query.writes.merged_insert",
+        ):
             import_module(f"crescando.{name}")  # The simulated clock covers only imported modules.
 
     def _launch(self, name):
@@ -56,21 +66,25 @@ class BranchRun(SessionRun):
                     session.sql("CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, n INTEGER, trail TEXT)")
                     rows = ", ".join(f"({key}, 0, '')" for key in range(N_ROWS))
                     session.sql(f"INSERT INTO t VALUES {rows} ON CONFLICT DO NOTHING")
+                    session.sql("CREATE TABLE IF NOT EXISTS u (id INT PRIMARY KEY)")
+                    keys = ", ".join(f"({key})" for key in range(N_ROWS))
+                    session.sql(f"INSERT INTO u VALUES {keys} ON CONFLICT DO NOTHING")
                     self._is_filled = True
                 elif random.random() < 0.1:
                     session.sql(f"ALTER TABLE t ALTER n TYPE {random.choice(['BIGINT', 'INTEGER'])}")
                 elif random.random() < 0.3:
                     random.choice([self._insert, self._insert, self._delete])(session)
                 else:
-                    self._update(session, random.choice([None, random.randrange(N_ROWS)]))
+                    self._update(session, random.choice([None, random.randrange(N_ROWS)]), random)
             except (OperationError, SpecError, StatementError):
                 pass
             blocking.sleep(time.sleep, PAUSE_S * random.random())
 
-    def _update(self, session, key):
+    def _update(self, session, key, random):
         number = next(self._numbers)
         self._keys[number] = key
-        result = session.sql(UPDATE if key is None else f"{UPDATE} AND id = {key}", [number, f" {number}"])
+        statement = random.choice([UPDATE, UPDATE, *MERGES]) if key is None else f"{UPDATE} AND id = {key}"
+        result = session.sql(statement, [number, f" {number}"])
         assert result.affected == (N_ROWS if key is None else 1)
         self._acknowledged.add(number)
 
@@ -142,8 +156,8 @@ def test_every_replica_has_the_serial_rows(seed):
 
 
 def test_a_run_commits_branches(monkeypatch):
-    commits, commit = [], Branch.commit
-    monkeypatch.setattr(Branch, "commit", lambda *arguments: commits.append(1) or commit(*arguments))
+    commits, commit = [], WriteBranch.commit
+    monkeypatch.setattr(WriteBranch, "commit", lambda *arguments: commits.append(1) or commit(*arguments))
     with all_large():
         BranchRun(0).verdict(None)
     assert commits

@@ -1,0 +1,157 @@
+"""Complete, check and stage the changes that a statement makes to the rows of one table."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import numpy as np
+
+from crescando.catalog.constraints import Key
+from crescando.client.alteration.validation import Hashes
+from crescando.client.bulk.rows import Rows
+from crescando.client.execution.claims import furthest_in, furthest_keys
+from crescando.client.execution.generated import formulas_of, generated_columns, nulls
+from crescando.client.execution.outcome import key_of, rank_of
+from crescando.client.integrity.checks import BoundCheck
+from crescando.engine.columns.sort_keys import Mask
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.ranges import ranges_of_table
+from crescando.engine.statement.row_errors import rows_rejected
+from crescando.engine.statement.shape import Action, Assignment, Column, ColumnRef, Kind, MergeShape, Shape
+from crescando.engine.write_results import Rejection
+from crescando.errors import RowsRejectedError
+from crescando.protocol.requests import Request
+from crescando.schema import DataType, TableSchema
+from crescando.transactions.merging.effects import Footprint, columns_of
+from crescando.transactions.merging.keys import Columns, HashBag, KeyChanges, hashes_of
+from crescando.transactions.merging.staging import StagingArea, StagingTable
+
+
+class TableChanges:
+    """The changes of one fenced table. Each method takes a page of one or more rows.
+
+    Attributes
+    ----------
+    old_columns : tuple of str
+        What `update` and `delete` need of the stored rows.
+    deleted_rows, updated_rows : HashBag
+        The `row_hashes` of those rows.
+    moved_values : dict
+        For each referenced key whose updates cascade, the pages of its old and new values.
+    identity_keys : dict
+        By column id, the furthest inserted value of each identity column.
+    """
+
+    def __init__(self, footprint: Footprint, table: TableSchema, area: StagingArea, seed: int) -> None:
+        self.table, self._effects, self._seed = table, footprint.effects[table.name], seed
+        self.old_columns = footprint.old_columns(table.name)
+        self._moves = footprint.moves_rows(table.name)
+        self._inserts = self._effects.inserts or self._moves
+        self._checks = [BoundCheck(each, table) for each in footprint.checks(table.name)]
+        self._formulas = [each for each in formulas_of(table) if each.column.name in self._effects.assigned]
+        self.keys = {each: KeyChanges(table, each, seed) for each in footprint.keys(table.name)}
+        self.deleted_rows, self.updated_rows = HashBag(), HashBag()
+        self.moved_values: dict[Key, list[tuple[Rows, Rows]]] = {
+            key.references: []
+            for _, key in footprint.referenced
+            if key.table == table.name and key.on_update == "cascade"
+        }
+        self.identity_keys: dict[int, int] = {}
+        # Keys are staged even where they do not change, so that an error can report their values.
+        staged = {*table.declared_key, *table.key_columns, *self._effects.assigned}
+        staged = staged.union(*map(columns_of, self.keys)) if self._effects.assigned else staged
+        self.staged: StagingTable = area.create(
+            table, table.column_names if self._inserts else staged, DataType.INT8
+        )
+
+    def row_hashes(self, rows: Columns) -> Hashes:
+        """Return a hash of each row's declared key."""
+        return hashes_of([rows[name] for name in self.table.declared_key], self._seed)
+
+    @property
+    def has_repeats(self) -> bool:
+        """Whether a row may have been updated twice, or deleted twice."""
+        return self.updated_rows.has_repeats or self.deleted_rows.has_repeats
+
+    def update(self, old: Columns, values: Columns) -> Columns:
+        """Stage new values in the types of their columns; return the `old` columns as they become."""
+        n_rows, new = len(Rows(old)), {**old, **values}
+        new |= generated_columns(self._formulas, new, n_rows)
+        self._verify(new, self._effects.assigned, old)
+        self.updated_rows.add(self.row_hashes(old))
+        self._note(old, new)
+        if self._moves:
+            self._stage(self._only_key(old), Action.DELETE)
+            self._stage(new, Action.INSERT)
+        else:
+            staged = {*self.old_columns, *self._effects.assigned}
+            self._stage({name: new[name] for name in staged}, Action.UPDATE)
+        return new
+
+    def delete(self, old: Columns) -> None:
+        """Stage the removal of stored rows."""
+        self.deleted_rows.add(self.row_hashes(old))
+        self._note(old, None)
+        self._stage(self._only_key(old), Action.DELETE)
+
+    def insert(self, values: Columns) -> Columns:
+        """Stage new rows, which have their defaults and generated values; return all their columns."""
+        n_rows, columns = len(Rows(values)), self.table.columns
+        new = {x.name: values[x.name] if x.name in values else nulls(x, n_rows) for x in columns}
+        self._verify(new, new.keys(), new)
+        self._note(None, new)
+        furthest = {each.id: furthest_in(each, new[each.name]) for each in columns if each.identity}
+        self.identity_keys = furthest_keys(self.table, self.identity_keys, furthest)
+        self._stage(new, Action.INSERT)
+        return new
+
+    def _only_key(self, rows: Columns) -> Columns:
+        return {name: rows[name] for name in (*self.table.declared_key, *self.table.key_columns)}
+
+    def _verify(self, new: Columns, written: Collection[str], identified: Columns) -> None:
+        table = self.table
+        for column in (each for each in table.columns if each.name in written):
+            if not column.nullable and (valid := new[column.name].valid) is not None and not valid.all():
+                raise rejection(table, None, identified, ~valid, Cause.NULL_VALUE)
+        for check in self._checks:
+            if written and not (check.check.columns and set(check.check.columns).isdisjoint(written)):
+                columns = {table.column(name).id: new[name] for name in check.check.columns}
+                check.verify_columns(columns, len(Rows(new)))
+
+    def _note(self, old: Columns | None, new: Columns | None) -> None:
+        for key, changes in self.keys.items():
+            if old is None or new is None or not self._effects.assigned.isdisjoint(columns_of(key)):
+                changes.note(old, new)
+                if old is not None and new is not None and key in self.moved_values:
+                    names = columns_of(key)
+                    self.moved_values[key].append((Rows(old).only(names), Rows(new).only(names)))
+
+    def _stage(self, rows: Columns, action: Action) -> None:
+        self.staged.write(rows, Column(DataType.INT8, np.full(len(Rows(rows)), action, np.int8)))
+
+    def request(self) -> Request:
+        """Return the write that applies the staged rows."""
+        table, source = self.table, self.staged.schema
+        assigned = [x for x in table.columns if x.name in self._effects.assigned and not self._moves]
+        shape = MergeShape(
+            Kind.UPDATE,
+            table.id,
+            table.version,
+            assignments=tuple(Assignment(each.id, ColumnRef(each.id, each.type)) for each in assigned),
+            source=source.id,
+            action=source.columns[-1].id,
+            inserts=self._inserts,
+        )
+        return Request(shape, (), ranges_of_table(table), schema=table)
+
+
+def rejection(
+    table: TableSchema, shape: Shape | None, rows: Columns, is_bad: Mask, cause: Cause
+) -> RowsRejectedError:
+    """Return the error for the smallest key among some rows."""
+    keys = Rows(rows).only(table.declared_key or table.column_names[:1]).keep(is_bad)
+    listed = zip(*(each.to_list() for each in keys.columns.values()), strict=True)
+    smallest = min((Rejection(key, cause.message) for key in listed), key=rank_of)
+    error = rows_rejected(table, shape, 0, len(keys), key_of(table, smallest), cause.message)
+    error.applied = "no"
+    return error

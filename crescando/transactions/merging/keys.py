@@ -1,0 +1,138 @@
+"""Verify unique and foreign keys on the state that a merge would leave.
+
+As in the validation of a new constraint, values are compared as seeded 64-bit hashes. The client keeps those
+that the statement adds and removes, and storage computes those of the fenced rows, page by page.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.catalog.constraints import Key, Unique
+from crescando.client.alteration.validation import Hashes
+from crescando.client.integrity.keys import ComputedKey
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.values import Value, from_column
+from crescando.engine.statement.shape import Column
+from crescando.schema import DataType, TableSchema
+from crescando.transactions.merging.effects import columns_of
+
+Columns = Mapping[str, Column]
+
+_COUNTED = 1 << 20
+"""The hashes that are searched at a time."""
+
+
+def hashes_of(columns: Iterable[Column], seed: int) -> Hashes:
+    """Return what ``hash_row`` gives for each of one or more rows."""
+    values = [Value(DataType.INT64, np.array([seed], np.int64)), *map(from_column, columns)]
+    hashes: Hashes = hash_rows(values).broadcast(len(values[1].data)).data.view(np.uint64)
+    return hashes
+
+
+def without_nulls(columns: Iterable[Column], n_rows: int) -> Mask:
+    """Return which rows have a value in all of some columns."""
+    is_complete = np.ones(n_rows, np.bool_)
+    for each in columns:
+        if each.valid is not None:
+            is_complete &= each.valid
+    return is_complete
+
+
+def positions_in(ascending: NDArray[Any], hashes: NDArray[Any]) -> I64:
+    """Return the index of each hash or number among some others, or -1."""
+    if not len(ascending):
+        return np.full(len(hashes), -1)
+    at = ascending.searchsorted(hashes).clip(max=len(ascending) - 1)
+    return np.where(ascending[at] == hashes, at, -1)
+
+
+class HashBag:
+    """Hashes that arrive in parts."""
+
+    def __init__(self) -> None:
+        self._joined, self._is_sorted = bytearray(), True  # Concatenating would need twice the memory.
+
+    def __len__(self) -> int:
+        return len(self._joined) // 8
+
+    def add(self, hashes: Hashes) -> None:
+        """Add some."""
+        try:
+            self._joined += hashes.tobytes()
+        except BufferError:  # A caller still has the result of `ascending`.
+            self._joined = self._joined + hashes.tobytes()
+        self._is_sorted &= not len(hashes)
+
+    def ascending(self) -> Hashes:
+        """Return all, without a copy."""
+        hashes = np.frombuffer(self._joined, np.uint64)
+        if not self._is_sorted:
+            hashes.sort()
+            self._is_sorted = True
+        return hashes
+
+    def distinct(self) -> Hashes:
+        """Like `ascending`, with each hash once."""
+        hashes = self.ascending()
+        is_new = hashes[1:] != hashes[:-1]
+        return hashes if is_new.all() else hashes[np.append(True, is_new)]
+
+    @property
+    def has_repeats(self) -> bool:
+        """Whether a hash has been added twice."""
+        hashes = self.ascending()
+        return bool((hashes[1:] == hashes[:-1]).any())
+
+
+class KeyChanges:
+    """The values that one key of a table gains, and those that it loses by deletes and by updates."""
+
+    def __init__(self, table: TableSchema, key: Key, seed: int) -> None:
+        self.key, self._seed = key, seed
+        self._computed = ComputedKey(key, table) if isinstance(key, Unique) else None
+        self.gained, self.deleted, self.updated = HashBag(), HashBag(), HashBag()
+
+    def note(self, old: Columns | None, new: Columns | None) -> None:
+        """Record a change of some rows. An insert has no `old` values, and a delete no `new` ones."""
+        lost = self.deleted if new is None else self.updated
+        if self._computed is not None:
+            for bag, rows in ((lost, old), (self.gained, new)):
+                if rows is not None and len((parts := self._computed.of_columns(rows))[0]):
+                    bag.add(hashes_of(parts, self._seed))
+            return
+        before, after = (None if each is None else self.of_rows(each) for each in (old, new))
+        is_changed = True if before is None or after is None else before[0] != after[0]
+        for bag, found in ((lost, before), (self.gained, after)):
+            if found is not None:
+                hashes, is_complete = found
+                bag.add(hashes[is_complete & is_changed])
+
+    def of_rows(self, rows: Columns) -> tuple[Hashes, Mask]:
+        """Return the hash of a plain key in each row, and whether it has no NULL there."""
+        parts = [rows[name] for name in columns_of(self.key)]
+        return hashes_of(parts, self._seed), without_nulls(parts, len(parts[0]))
+
+
+def counts_after(stored: Iterable[Hashes], changes: KeyChanges | None, wanted: Hashes) -> NDArray[np.int32]:
+    """Return in how many rows each of some ascending, distinct hashes would occur after the changes."""
+    counts = np.zeros(len(wanted), np.int32)
+
+    def count(hashes: Hashes, sign: int) -> None:
+        for start in range(0, len(hashes), _COUNTED):
+            at = positions_in(wanted, hashes[start : start + _COUNTED])
+            found, n_rows = np.unique(at[at >= 0], return_counts=True)
+            counts[found] += (sign * n_rows).astype(np.int32)
+
+    for page in stored if len(wanted) else ():
+        count(np.sort(page), 1)  # Searches in ascending order avoid most cache misses.
+    if changes is not None:
+        count(changes.gained.ascending(), 1)
+        count(changes.deleted.ascending(), -1)
+        count(changes.updated.ascending(), -1)
+    return counts

@@ -1,0 +1,230 @@
+"""Large joined writes, upserts and changes of keys are merged beside other clients, with real thresholds."""
+
+import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import numpy as np
+import pytest
+
+import crescando
+from crescando.engine.preparing import LARGE_ROWS
+from crescando.errors import (
+    ConstraintError,
+    MemoryFullError,
+    NotSupportedError,
+    ReadCancelledError,
+    RowsRejectedError,
+    StatementError,
+)
+from crescando.roles.limits import StorageLimits
+from crescando.spec import ClusterSpec
+from crescando.transactions.merging.merge import Merge
+from tests.branches import all_large
+from tests.cluster.test_large_writes import eventually
+
+pytestmark = pytest.mark.real_thresholds
+
+N_ROWS = 3 * LARGE_ROWS
+JOINED = "UPDATE t SET n = t.n + b.n FROM bonus b WHERE b.kind = t.kind"
+
+
+def filled(store, n_rows=N_ROWS):
+    store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, kind BIGINT, n BIGINT, visits BIGINT, name TEXT)")
+    ids, zeros = np.arange(n_rows), np.zeros(n_rows, np.int64)
+    rows = {"id": ids, "kind": ids % 2, "n": zeros, "visits": zeros, "name": ids.astype(str)}
+    store.table("t").insert(rows).result()
+    store.sql("CREATE TABLE bonus AS SELECT 1 AS kind, 10 AS n")
+    store.sql("SELECT count(*) FROM t")
+    return store
+
+
+@pytest.fixture(params=[(1, 1), (3, 2)], ids=["one", "three"])
+def store(request):
+    spec = ClusterSpec(storages=request.param[0], replication=request.param[1])
+    with crescando.open(spec=spec, timeout_s=120) as opened:
+        yield filled(opened)
+
+
+@pytest.fixture
+def merges():
+    with patch.object(Merge, "commit", autospec=True, side_effect=Merge.commit) as counted:
+        yield counted
+
+
+@contextmanager
+def paused():
+    """Hold merges before their commit; yield an event that is set when one has got there."""
+    reached, released, commit = threading.Event(), threading.Event(), Merge.commit
+
+    def held(merge):
+        reached.set()
+        assert released.wait(15)
+        return commit(merge)
+
+    with patch.object(Merge, "commit", held):
+        try:
+            yield reached
+        finally:
+            released.set()
+
+
+def one(store, query):
+    return store.sql(query).rows()[0]
+
+
+def is_tidy(store):
+    catalog = store._dispatcher.backend.refresh_catalog().result()
+    return not any(each.is_hidden or each.locked_by for each in catalog.values())
+
+
+def test_only_conflicting_writes_wait(store):
+    other, late = store.session("other"), store.session("late")
+    with ThreadPoolExecutor(2) as pool:
+        with paused() as reached:
+            large = pool.submit(store.sql, JOINED)
+            assert reached.wait(15)
+            other.sql("UPDATE t SET visits = 1, name = 'seen' WHERE id = 1")
+            assert one(store, "SELECT sum(n) FROM t") == (0,)
+            conflicting = pool.submit(late.sql, "UPDATE t SET n = 2 * n + 1 WHERE id = 1")
+            assert not wait([conflicting], 0.3).done
+        assert (large.result().affected, conflicting.result().affected) == (N_ROWS // 2, 1)
+    assert one(store, "SELECT n, visits, name FROM t WHERE id = 1") == (21, 1, "seen")
+    assert one(store, "SELECT sum(n) FROM t") == (5 * N_ROWS + 11,)
+    assert is_tidy(store)
+
+
+@pytest.mark.parametrize(
+    ("statement", "waits"),
+    [
+        ("UPDATE t SET n = 1 WHERE id = 5", False),
+        ("DELETE FROM t WHERE id < 9", False),
+        ("INSERT INTO t (id, kind, n) VALUES (-1, 1, 0)", False),
+        ("INSERT INTO t (id, kind, n, visits) VALUES (-1, 1, 0, 1)", True),
+        ("UPDATE t SET visits = 1 WHERE id = 5", True),
+        ("UPDATE t SET visits = 0 WHERE id = 101", True),
+        ("DELETE FROM t WHERE id = 101", True),
+        ("UPDATE bonus SET n = 3", True),
+    ],
+)
+def test_a_fence_covers_only_the_rows_of_its_conditions(statement, waits):
+    with crescando.open() as store, ThreadPoolExecutor(2) as pool:
+        filled(store).sql("UPDATE t SET visits = 1 WHERE id >= 100")
+        with paused() as reached:
+            large = pool.submit(store.sql, f"{JOINED} AND visits > 0")
+            assert reached.wait(15)
+            small = pool.submit(store.session("other").sql, statement)
+            assert bool(wait([small], 0.3 if waits else 15).done) != waits
+        assert (large.result().affected, small.result().rejected) == (N_ROWS // 2 - 50, 0)
+
+
+def test_a_transaction_cannot_pass_a_fence(store):
+    def double(transaction):
+        transaction.sql("UPDATE t SET n = 2 * n + 1 WHERE id = 1")
+
+    with ThreadPoolExecutor(2) as pool:
+        with paused() as reached:
+            large = pool.submit(store.sql, JOINED)
+            assert reached.wait(15)
+            small = pool.submit(store.session("other").run_transaction, double)
+            assert not wait([small], 0.3).done
+        large.result(), small.result()
+    assert one(store, "SELECT n FROM t WHERE id = 1") == (21,)
+
+
+def test_concurrent_merges_take_turns(store):
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda name: store.session(name).sql(JOINED), "abc"))
+    assert one(store, "SELECT sum(n), max(n) FROM t") == (15 * N_ROWS, 30)
+
+
+def test_a_cancelled_merge_leaves_nothing(store):
+    with paused() as reached:
+        handle = store.sql_nowait(JOINED)
+        assert reached.wait(15)
+        handle.cancel()
+    with pytest.raises(ReadCancelledError):
+        handle.result()
+    assert one(store, "SELECT sum(n) FROM t") == (0,)
+    assert is_tidy(store)
+
+
+def test_an_upsert_returns_its_rows_in_order(store, merges):
+    result = store.sql(f"""
+        INSERT INTO t (id, n) SELECT id + {N_ROWS // 2}, kind + 1 FROM t ORDER BY id DESC
+        ON CONFLICT (id) DO UPDATE SET n = t.n + excluded.n WHERE excluded.n > 1 RETURNING id, n, name""")
+    keys = [key for key in range(N_ROWS // 2, 3 * N_ROWS // 2)[::-1] if key % 2 or key >= N_ROWS]
+    assert result.rows() == [(key, key % 2 + 1, str(key) if key < N_ROWS else None) for key in keys]
+    assert one(store, "SELECT count(*), sum(n) FROM t") == (3 * N_ROWS // 2, 5 * N_ROWS // 4)
+    with pytest.raises(StatementError, match="second time") as error:
+        store.sql("INSERT INTO t (id) SELECT id / 2 FROM t ON CONFLICT (id) DO UPDATE SET n = t.n + 1")
+    assert (error.value.sqlstate, merges.call_count) == ("21000", 1)
+
+
+def test_inserted_rows_get_identity_values_and_move_the_counter(store):
+    store.sql("CREATE TABLE u (id BIGINT GENERATED BY DEFAULT AS IDENTITY PRIMARY KEY, n BIGINT)")
+    returned = store.sql("INSERT INTO u (n) SELECT id FROM t ORDER BY id RETURNING id - n").rows()
+    assert returned == [(1,)] * N_ROWS
+    store.sql(f"INSERT INTO u SELECT id + {5 * N_ROWS}, 0 FROM t RETURNING id")
+    assert one(store, "INSERT INTO u (n) VALUES (0) RETURNING id") == (6 * N_ROWS,)
+    store.sql("CREATE TABLE keyless (n BIGINT)")
+    assert len(store.sql("INSERT INTO keyless SELECT kind FROM t RETURNING n").rows()) == N_ROWS
+    assert one(store, "SELECT count(*), sum(n) FROM keyless") == (N_ROWS, N_ROWS // 2)
+
+
+def test_keys_change_and_cascade_through_the_table_api(store, merges):
+    store.sql("CREATE UNIQUE INDEX names ON t (name)")
+    store.sql(
+        "CREATE TABLE c (id BIGINT PRIMARY KEY, t BIGINT REFERENCES t ON UPDATE CASCADE ON DELETE CASCADE)"
+    )
+    store.sql("INSERT INTO c SELECT id, id FROM t")
+    table = store.table("t")
+    assert table.update("id >= 0", {"id": crescando.col("id") + 1}).result().affected == N_ROWS
+    assert one(store, "SELECT count(*) FROM c WHERE t = id + 1") == (N_ROWS,)
+    with pytest.raises(ConstraintError, match="'names'") as error:
+        store.sql("UPDATE t SET name = CASE WHEN id = 7 THEN '0' ELSE name || 'x' END WHERE id > 1")
+    assert (error.value.sqlstate, error.value.key) == ("23505", ("0",))
+    with pytest.raises(RowsRejectedError, match="division"):
+        store.sql("UPDATE t SET id = id + 1 / (id - 9)")
+    assert table.delete(where="id > 10").result().affected == N_ROWS - 10
+    assert one(store, "SELECT count(*), max(t) FROM c") == (10, 10)
+    assert merges.call_count == 2
+    assert is_tidy(store)
+
+
+def test_a_long_list_is_merged(store, merges):
+    assert (
+        store.sql("DELETE FROM t WHERE id IN (SELECT id + 1 FROM t WHERE kind = 0)").affected == N_ROWS // 2
+    )
+    assert (one(store, "SELECT max(kind) FROM t"), merges.call_count) == ((0,), 1)
+
+
+def test_merges_are_replayed(tmp_path):
+    with crescando.open(tmp_path) as store, all_large():
+        filled(store, 100).sql(JOINED)
+        store.sql("UPDATE t SET id = -id WHERE id < 10")
+        store.sql("INSERT INTO t (id) SELECT id + 50 FROM t ON CONFLICT (id) DO UPDATE SET name = 'again'")
+        expected = store.sql("SELECT * FROM t ORDER BY id").rows()
+        copy = shutil.copytree(tmp_path, tmp_path.with_name(f"{tmp_path.name}-crashed"))
+    with crescando.open(copy) as store:
+        assert store.sql("SELECT * FROM t ORDER BY id").rows() == expected
+        assert is_tidy(store)
+
+
+def test_another_engine_uses_transactions():
+    with crescando.open(spec=ClusterSpec(engine="kv")) as store, all_large():
+        assert filled(store, 100).sql(JOINED).affected == 50
+        with pytest.raises(NotSupportedError, match="in parts"):
+            store.sql("INSERT INTO t (id) SELECT i FROM generate_series(100, 70000) AS i RETURNING id")
+
+
+def test_a_merge_that_does_not_fit_changes_nothing():
+    with crescando.open(spec=ClusterSpec(storage=StorageLimits(memory_bytes=48 << 20))) as store:
+        filled(store)
+        with pytest.raises(MemoryFullError):
+            store.sql("UPDATE t SET name = repeat(name, 200) FROM bonus WHERE bonus.kind = t.kind")
+        assert one(store, "SELECT max(length(name)) FROM t") == (len(str(N_ROWS)),)
+        assert is_tidy(store)
+        eventually(lambda: store.sql(JOINED).affected)
