@@ -318,7 +318,7 @@ def test_steps_that_take_too_long_get_fewer_rows(monkeypatch):
     monkeypatch.setattr("crescando.roles.storage.bulk.preparation_worker.STEP_S_MAX", 0.0)
     with crescando.open(timeout_s=120) as store:
         filled(store)
-        with patch.object(Branch, "_write", autospec=True, side_effect=Branch._write) as steps:
+        with patch.object(WriteBranch, "_write", autospec=True, side_effect=WriteBranch._write) as steps:
             assert store.sql("UPDATE t SET name = name || id WHERE id % 50 = 0").affected == N_ROWS // 50 + 1
         assert max(len(each.args[2]) for each in steps.call_args_list) == 128
 

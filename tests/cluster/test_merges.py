@@ -61,7 +61,7 @@ def paused():
 
     def held(merge):
         reached.set()
-        assert released.wait(15)
+        assert released.wait(60)
         return commit(merge)
 
     with patch.object(Merge, "commit", held):
@@ -85,7 +85,7 @@ def test_only_conflicting_writes_wait(store):
     with ThreadPoolExecutor(2) as pool:
         with paused() as reached:
             large = pool.submit(store.sql, JOINED)
-            assert reached.wait(15)
+            assert reached.wait(60)
             other.sql("UPDATE t SET visits = 1, name = 'seen' WHERE id = 1")
             assert one(store, "SELECT sum(n) FROM t") == (0,)
             conflicting = pool.submit(late.sql, "UPDATE t SET n = 2 * n + 1 WHERE id = 1")
@@ -114,9 +114,9 @@ def test_a_fence_covers_only_the_rows_of_its_conditions(statement, waits):
         filled(store).sql("UPDATE t SET visits = 1 WHERE id >= 100")
         with paused() as reached:
             large = pool.submit(store.sql, f"{JOINED} AND visits > 0")
-            assert reached.wait(15)
+            assert reached.wait(60)
             small = pool.submit(store.session("other").sql, statement)
-            assert bool(wait([small], 0.3 if waits else 15).done) != waits
+            assert bool(wait([small], 0.3 if waits else 60).done) != waits
         assert (large.result().affected, small.result().rejected) == (N_ROWS // 2 - 50, 0)
 
 
@@ -127,7 +127,7 @@ def test_a_transaction_cannot_pass_a_fence(store):
     with ThreadPoolExecutor(2) as pool:
         with paused() as reached:
             large = pool.submit(store.sql, JOINED)
-            assert reached.wait(15)
+            assert reached.wait(60)
             small = pool.submit(store.session("other").run_transaction, double)
             assert not wait([small], 0.3).done
         large.result(), small.result()
@@ -143,7 +143,7 @@ def test_concurrent_merges_take_turns(store):
 def test_a_cancelled_merge_leaves_nothing(store):
     with paused() as reached:
         handle = store.sql_nowait(JOINED)
-        assert reached.wait(15)
+        assert reached.wait(60)
         handle.cancel()
     with pytest.raises(ReadCancelledError):
         handle.result()

@@ -298,10 +298,10 @@ def test_a_write_is_sent_again_if_the_cause_has_disappeared(store, monkeypatch):
 def test_a_write_survives_schema_changes(store, monkeypatch):
     send, added = write.guarded_write, ["x", "y", "z"]
 
-    def after_change(*args):
+    def after_change(*args, **options):
         if added:
             store.session("other").sql(f"ALTER TABLE t ADD COLUMN {added.pop()} INTEGER")
-        return send(*args)
+        return send(*args, **options)
 
     monkeypatch.setattr(write, "guarded_write", after_change)
     assert store.sql("UPDATE t SET n = n + 1").affected == 20

@@ -164,6 +164,7 @@ def test_in_a_transaction_and_after_a_schema_change(store):
     assert store.sql("SELECT n FROM t WHERE id = 4").rows() == [(44,)]
 
 
+@pytest.mark.real_thresholds
 def test_a_change_between_the_query_and_the_write_is_not_lost(store, monkeypatch):
     request, changes = JoinedWrite._request, ["UPDATE t SET n = 100", "UPDATE u SET m = 7"]
 

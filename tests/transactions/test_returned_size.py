@@ -1,6 +1,7 @@
 """A write returns all of its rows, or changes nothing."""
 
 import asyncio
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -10,6 +11,8 @@ from crescando.errors import TransactionTooLargeError
 from crescando.roles.limits import ClientLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions import overlay, returned_size
+from crescando.transactions.merging.errors import UnmergeableError
+from crescando.transactions.merging.merge import LargeChange
 
 N = 600
 ROWS = [(n, n, str(n).zfill(4000)) for n in range(N)]
@@ -77,6 +80,7 @@ WRITES = {
 def test_a_large_result_is_returned_or_nothing_changes(store, monkeypatch, verdicts, write):
     with monkeypatch.context() as patched:
         patched.setattr(overlay, "CHANGED_MAX", 100)
+        patched.setattr(LargeChange, "require_support", Mock(side_effect=UnmergeableError))
         with pytest.raises(TransactionTooLargeError, match=r"table 't'.*was refused; write fewer"):
             write(store)
     assert sorted(store.sql("SELECT * FROM t").rows()) == ROWS
@@ -126,7 +130,7 @@ def test_pipelined_writes_are_measured_together(store, verdicts, returning):
 
 
 @pytest.mark.parametrize("is_insert", [False, True])
-def test_a_measurement_allows_for_the_writes_queued_before(store, monkeypatch, is_insert):
+def test_a_measurement_allows_for_the_writes_queued_before(store, monkeypatch, verdicts, is_insert):
     monkeypatch.setattr(overlay, "CHANGED_MAX", 100)
     table = store.table("t")
     table.prepare_delete("n = ?", returning="body").many([[-1]] * 50)
@@ -134,9 +138,8 @@ def test_a_measurement_allows_for_the_writes_queued_before(store, monkeypatch, i
         table.insert([(N + n, -1, body) for n, _, body in ROWS])
     else:
         table.update(None, {"n": -1})
-    with pytest.raises(TransactionTooLargeError):
-        table.delete("n = -1", returning="body").result()
-    assert table.count("n = -1") == N
+    assert sorted(table.delete("n = -1", returning="body").result().rows()) == [row[2:] for row in ROWS]
+    assert (table.count("n = -1"), verdicts[-1]) == (0, False)
 
 
 def test_a_measured_write_still_rejects_single_rows(store, verdicts):

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol, Self
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import nulls
 from crescando.client.execution.outcome import WriteResult
 from crescando.engine.columns.sort_keys import I64
@@ -20,6 +21,7 @@ from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.values.columns import concatenate, take
 from crescando.memory.guard import ClientGuard
+from crescando.protocol.requests import Request
 from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder
@@ -27,6 +29,8 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.volatility import has_effect
+from crescando.query.logical.writes import Change
+from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
@@ -39,8 +43,24 @@ from crescando.transactions.merging.merge import LargeChange, Merge, MergedState
 from crescando.transactions.merging.requests import assigned_values
 from crescando.types import Position
 
-if TYPE_CHECKING:
-    from crescando.query.writes.joined import JoinedWrite
+
+class QueriedWrite(Protocol):
+    """What a merge needs of a `joined.JoinedWrite`."""
+
+    context: PlanContext
+    change: Change
+    schema: TableSchema
+    input: JoinedInput
+    returned_terms: ReturnedTerms
+
+    def with_coerced(self, params: Any) -> ParamValues:
+        """Return the values of its parameters."""
+
+    def constants_request(self, values: ParamValues) -> Request:
+        """Return the write of all rows, with the assignments that need no query."""
+
+    def rebound(self, run: StatementRun, catalog: Catalog) -> Self:
+        """Return it for another version of the catalog."""
 
 
 class _RepeatedRowError(Exception):
@@ -124,9 +144,9 @@ class ReturnedRows:
 
 
 class MergedChange:
-    """One execution of a `JoinedWrite` as a merge."""
+    """One execution of a `QueriedWrite` as a merge."""
 
-    def __init__(self, write: JoinedWrite, params: Any) -> None:
+    def __init__(self, write: QueriedWrite, params: Any) -> None:
         self._write, self._values = write, write.with_coerced(params)
         self._constants = write.constants_request(self._values)
         table, change = write.schema, write.change
@@ -186,13 +206,13 @@ class MergedChange:
             yield len(page), others[n_foreign:]
 
 
-def other_tables(write: JoinedWrite) -> list[TableSchema]:
+def other_tables(write: QueriedWrite) -> list[TableSchema]:
     """Return the stored tables that a write reads, apart from the row that it changes."""
     scans = (each for each in walk.scans(write.input.query) if each.fields is not write.change.target.fields)
     return [x.schema for x in scans if not (x.is_served or x.rows or is_system_table(x.schema))]
 
 
-def matches_many(write: JoinedWrite, run: StatementRun, params: Any) -> bool:
+def matches_many(write: QueriedWrite, run: StatementRun, params: Any) -> bool:
     """Return whether a write to a long table has more rows than a transaction should hold."""
     change = write.change
     if write.schema.id not in run.dispatcher.backend.long_tables:
@@ -210,7 +230,7 @@ def matches_many(write: JoinedWrite, run: StatementRun, params: Any) -> bool:
 
 
 def run_merged(
-    write: JoinedWrite, run: StatementRun, params: Any, has_alternative: bool, *, is_serializable: bool
+    write: QueriedWrite, run: StatementRun, params: Any, has_alternative: bool, *, is_serializable: bool
 ) -> WriteResult:
     """Run a write as a merge. Unless it `is_serializable`, other tables may change after it has read them."""
     sources = [x for x in other_tables(write) if is_serializable or x.id == write.schema.id]

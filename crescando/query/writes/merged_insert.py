@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import numpy as np
 
@@ -17,6 +17,7 @@ from crescando.client.bulk.defaults import completed_rows, supplied_by
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.validation import LoadPlan, with_nulls
 from crescando.client.data.intake import TypedRows
+from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.checks import BoundCheck
 from crescando.client.integrity.keys import ComputedKey
@@ -29,7 +30,7 @@ from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
-from crescando.query.logical.writes import Assignment, Change, Insert
+from crescando.query.logical.writes import Assignment, Change, Insert, Write
 from crescando.query.writes.joined import JoinedWrite
 from crescando.query.writes.merged import MergedChange, ReturnedRows, large_change, query_pages
 from crescando.query.writes.terms import ReturnedTerms
@@ -40,9 +41,6 @@ from crescando.transactions.merging.keys import KeyChanges, positions_in, withou
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.transactions.merging.staging import TAG, StagingArea, StagingTable
 
-if TYPE_CHECKING:
-    from crescando.query.writes.insert import InsertPlan
-
 _FIRST_ITEM = 1 << 20
 """The number of the first scan that is added to a bound statement; see `plan.Field`."""
 
@@ -51,8 +49,22 @@ class RepeatedKeyError(StatementError):
     """An upsert has proposed a key again after it had written its row."""
 
 
+class PlannedInsert(Protocol):
+    """What a merge needs of an `insert.InsertPlan`."""
+
+    schema: TableSchema
+    checks_skipped_rows: bool
+
+    @property
+    def column_names(self) -> list[str]:
+        """The columns that its rows supply."""
+
+    def rebound_write(self, run: StatementRun, catalog: Catalog) -> tuple[PlanContext, Write]:
+        """Bind it to another version of the catalog."""
+
+
 def run_merged_insert(
-    insert: InsertPlan,
+    insert: PlannedInsert,
     run: StatementRun,
     values: ParamValues,
     batches: Iterable[TypedRows],

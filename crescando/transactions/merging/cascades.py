@@ -17,6 +17,7 @@ from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import null_column
 from crescando.expressions.values.fitting import fitted_column
 from crescando.schema import ColumnDef
+from crescando.transactions import enforcement
 from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import WRITING_ACTIONS, Link
 from crescando.transactions.merging.errors import UnmergeableError
@@ -29,7 +30,7 @@ def run_actions(
     """Stage what the actions of some foreign keys change.
 
     All deletes come first, so that no deleted row is also updated. Raises `UnmergeableError` if two actions
-    update one row, since the second would not see the result of the first.
+    update one row, since the second would not see the result of the first, or if they have too many levels.
     """
     deleting, updating = list[_Action](), list[_Action]()
     for table, key in (each for each in links if each.table in changes):
@@ -38,7 +39,11 @@ def run_actions(
                 actions = deleting if is_delete and action == "cascade" else updating
                 actions.append(_Action(key, changes[key.table], changes[table], is_delete, seed))
     for actions in (deleting, updating):
+        depth = 0
         while due := [each for each in actions if each.is_due]:
+            depth += 1
+            if depth > enforcement.CASCADE_DEPTH_MAX:
+                raise UnmergeableError
             for each in due:
                 each.run(stored(each.child.table.name))
                 if each.child.updated_rows.has_repeats:

@@ -28,6 +28,8 @@ from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Kind, MergeShape
 from crescando.errors import (
     OUTDATED,
@@ -178,7 +180,12 @@ class Merge:
             has_forms = any(table.column(name).type.descriptor.canonical for name in unique.columns)
             if len(forms) > 1 and not has_forms:  # Unlike 5 and 5.0, these only share a hash.
                 raise RefusedError(OUTDATED)
-            raise duplicate(table, unique, values[0])
+            error = duplicate(table, unique, values[0])
+            if table.is_constrained:
+                raise error
+            rejected = rows_rejected(table, None, 0, 1, error.key, Cause.DUPLICATE_KEY.message)
+            rejected.applied = "no"
+            raise rejected
 
     def _verify_referencing(self, link: Link) -> None:
         table, key = link
@@ -260,7 +267,10 @@ def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[
             results.append((merge.commit(), result))
 
     with ddl_waits(DdlWaits(change.check)), outside_pool():
-        change.run(attempt)
+        try:
+            change.run(attempt)
+        except SchemaChanged:  # A client that is taken for dead also loses what it staged before the fences.
+            raise TableChangedError from None
     return results[0]
 
 

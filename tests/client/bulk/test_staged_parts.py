@@ -45,6 +45,7 @@ class Slow:
 
     def __init__(self) -> None:
         self.sent: list[tuple[Request, Pending]] = []
+        self.long_tables = {}
         self.controls: list[tuple[str, Future[None]]] = []
 
     def submit_batch(self, requests, pendings) -> None:

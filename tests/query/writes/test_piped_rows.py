@@ -189,11 +189,15 @@ def test_the_lease_is_renewed_during_the_wait_for_a_page(store, pipe, monkeypatc
     assert len(renewed) == 1
 
 
-@pytest.mark.parametrize("clause", ["RETURNING id", "ON CONFLICT (id) DO UPDATE SET word = 'again'"])
-def test_a_refusal_reads_only_the_first_pages(store, pipe, clause):
-    with pytest.raises(errors.StatementError, match="insert the rows in parts"):
-        store.sql(f"INSERT INTO source SELECT * FROM source WHERE id >= 0 {clause}")
-    assert pipe.n_read < 3 * SMALL_ROWS
+def test_an_upsert_of_many_pages_returns_its_rows(store, pipe):
+    half = N_ROWS // 2
+    result = store.sql(
+        f"INSERT INTO source SELECT id + {half}, 'new' FROM source "
+        "ON CONFLICT (id) DO UPDATE SET word = 'again' RETURNING id, word"
+    )
+    written = [(n, "again" if n < N_ROWS else "new") for n in range(half, half + N_ROWS)]
+    assert sorted(result.rows()) == written
+    assert rows_of(store, "SELECT * FROM source") == SOURCE[:half] + written
 
 
 @pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])

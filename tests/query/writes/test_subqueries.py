@@ -64,6 +64,7 @@ def test_queries_of_writes_use_shared_joins_and_the_cut(store, statement, line):
     assert any(line in each for (each,) in store.sql(f"EXPLAIN {statement}").rows())
 
 
+@pytest.mark.real_thresholds
 def test_several_joins_read_one_state(store, monkeypatch):
     run, calls = SharedJoin.run, []
 

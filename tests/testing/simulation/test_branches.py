@@ -40,6 +40,8 @@ class BranchRun(SessionRun):
     def __init__(self, seed):
         super().__init__(3 * seed)  # These seeds have the scan engine.
         self._numbers, self._is_filled, self._is_ending = count(1), False, False
+        # A merge makes writes to its rows wait, which leaves other branches less to catch up with.
+        self._large_updates = [UPDATE, UPDATE, *MERGES] if seed % 4 < 2 else [UPDATE]
         self._keys, self._acknowledged = {}, set()
         self._inserted, self._deleted, self._deleted_below = set(), set(), 0
         for name in (
@@ -83,7 +85,7 @@ class BranchRun(SessionRun):
     def _update(self, session, key, random):
         number = next(self._numbers)
         self._keys[number] = key
-        statement = random.choice([UPDATE, UPDATE, *MERGES]) if key is None else f"{UPDATE} AND id = {key}"
+        statement = random.choice(self._large_updates) if key is None else f"{UPDATE} AND id = {key}"
         result = session.sql(statement, [number, f" {number}"])
         assert result.affected == (N_ROWS if key is None else 1)
         self._acknowledged.add(number)
